@@ -8,16 +8,19 @@ mod meant;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use serde::Serialize;
 
 use super::child::{Ended, Simulator, Trial};
 use super::corpus::Corpus;
 use super::output::{Output, write_file};
+use super::simulator::Named;
 use super::{Case, End, names};
 use crate::returned::{self, Returned};
 
@@ -39,7 +42,7 @@ pub struct Hunt {
     out: Option<PathBuf>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Row {
     bug: String,
     about: String,
@@ -55,22 +58,20 @@ struct Row {
     seconds: f64,
 }
 
-/// With what a bug is hunted.
-struct Ground<'g> {
-    bug: &'g str,
+/// With what bugs are hunted.
+struct Grounds<'g> {
+    simulator: &'g Simulator,
+    /// For the files of the bugs' own scenarios.
+    folder: &'g Path,
+    /// A scenario on the command line is what is to be tried, for all of them.
     scenario: Option<&'g Path>,
-    /// Those that are tried, in order.
-    seeds: Vec<u64>,
-    jobs: usize,
-}
-
-/// The first seed that catches a bug, and what was broken; or what was broken by seeds that do not count.
-#[derive(Default)]
-struct Hunted {
-    seed: Option<u64>,
-    tried: u64,
-    by: Vec<String>,
-    beside: Vec<String>,
+    /// The corpus.
+    first: Vec<u64>,
+    max_seeds: u64,
+    /// Seeds of one bug that are tried at a time.
+    wave: usize,
+    /// What a seed of a scenario breaks without any bug. Half of all bugs ask for the same few.
+    without_bugs: Mutex<BTreeMap<(Option<PathBuf>, u64), Ended>>,
 }
 
 #[derive(Serialize)]
@@ -95,37 +96,21 @@ impl Hunt {
             self.corpus.as_deref().map(Corpus::read).transpose()?.map_or_else(Vec::new, |corpus| corpus.seeds());
         let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
-        let mut rows = Vec::new();
-        for (i, bug) in bugs.iter().enumerate() {
-            let started = Instant::now();
-            // A scenario on the command line is what is to be tried, for all of them.
-            let own = returned::scenario_of(&bug.name).filter(|_| self.case.scenario.is_none());
-            let written = own.map(|own| own_file(folder.path(), own)).transpose()?;
-            let scenario = written.as_deref().or(self.case.scenario.as_deref());
-            let first = if scenario.is_none() { &first[..] } else { &[] };
-            let most = own.map_or(self.max_seeds, |own| own.seeds.min(self.max_seeds));
-            let seeds = in_turns(first, most);
-            let ground = Ground { bug: &bug.name, scenario, seeds, jobs };
-            let hunted = hunt(simulator, &ground, |tried| {
-                out.progress(&format!("{} of {}: {}, {tried} seeds", i + 1, bugs.len(), bug.name));
-            })?;
-            let row = Row {
-                bug: bug.name.clone(),
-                about: bug.about.clone(),
-                scenario: match (own, &self.case.scenario) {
-                    (Some(own), _) => format!("returned/{}", own.bug),
-                    (None, Some(file)) => file.display().to_string(),
-                    (None, None) => "default".into(),
-                },
-                seed: hunted.seed,
-                seeds: hunted.tried,
-                caught_by: hunted.by,
-                beside: hunted.beside,
-                seconds: started.elapsed().as_secs_f64(),
-            };
-            out.note(&said(&row));
-            rows.push(row);
-        }
+        // Most bugs are caught by their first seed, so processes are better spent on other bugs than on later seeds.
+        let hunters = jobs.min(bugs.len());
+        let grounds = Grounds {
+            simulator,
+            folder: folder.path(),
+            scenario: self.case.scenario.as_deref(),
+            first,
+            max_seeds: self.max_seeds,
+            wave: jobs / hunters,
+            without_bugs: Mutex::default(),
+        };
+        let rows = each(&bugs, hunters, |nth, bug| {
+            let progress = |tried| out.progress(&format!("{} of {}: {}, {tried} seeds", nth + 1, bugs.len(), bug.name));
+            grounds.hunt(bug, progress).inspect(|row| out.note(&said(row)))
+        })?;
         let mut counts: Vec<u64> = rows.iter().filter(|row| row.seed.is_some()).map(|row| row.seeds).collect();
         counts.sort_unstable();
         let table = Table {
@@ -162,43 +147,84 @@ fn own_file(folder: &Path, own: &Returned) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// The first seed that catches a bug. Seeds are tried in waves; of a wave the first counts, so that the table is the
-/// same however many processes there are.
-fn hunt(simulator: &Simulator, ground: &Ground<'_>, mut progress: impl FnMut(u64)) -> Result<Hunted> {
-    let mut hunted = Hunted::default();
-    for wave in ground.seeds.chunks(ground.jobs) {
-        progress(hunted.tried);
-        let results: Vec<Result<Ended>> = thread::scope(|scope| {
-            let running: Vec<_> = wave
-                .iter()
-                .map(|seed| scope.spawn(|| simulator.run(&trial(ground, *seed, Some(ground.bug)))))
-                .collect();
-            let joined = running.into_iter().map(|run| match run.join() {
-                Ok(result) => result,
-                Err(_) => bail!("a thread ended early"),
-            });
-            joined.collect()
-        });
-        for (seed, result) in wave.iter().zip(results) {
-            hunted.tried += 1;
-            let broken = result?.broken();
-            if !meant::catches(ground.bug, &broken) {
-                hunted.beside.extend(broken);
-                continue;
+impl Grounds<'_> {
+    /// The first seed that catches a bug. Seeds are tried in waves; of a wave the first counts, so that the table is the
+    /// same however many processes there are.
+    fn hunt(&self, bug: &Named, progress: impl Fn(u64)) -> Result<Row> {
+        let started = Instant::now();
+        let own = returned::scenario_of(&bug.name).filter(|_| self.scenario.is_none());
+        let written = own.map(|own| own_file(self.folder, own)).transpose()?;
+        let scenario = written.as_deref().or(self.scenario);
+        let first = if scenario.is_none() { &self.first[..] } else { &[] };
+        let seeds = in_turns(first, own.map_or(self.max_seeds, |own| own.seeds.min(self.max_seeds)));
+        let mut row = Row {
+            bug: bug.name.clone(),
+            about: bug.about.clone(),
+            scenario: match (own, self.scenario) {
+                (Some(own), _) => format!("returned/{}", own.bug),
+                (None, Some(file)) => file.display().to_string(),
+                (None, None) => "default".into(),
+            },
+            ..Row::default()
+        };
+        'seeds: for wave in seeds.chunks(self.wave) {
+            progress(row.seeds);
+            let ends = each(wave, wave.len(), |_, &seed| {
+                self.simulator.run(&Trial { scenario, seed, planted: Some(&bug.name), ..Trial::default() })
+            })?;
+            for (&seed, ended) in wave.iter().zip(ends) {
+                row.seeds += 1;
+                let broken = ended.broken();
+                if !meant::catches(&bug.name, &broken) {
+                    row.beside.extend(broken);
+                    continue;
+                }
+                let without = self.without_bug(scenario, seed)?;
+                if without.held() {
+                    (row.seed, row.caught_by) = (Some(seed), broken);
+                    break 'seeds;
+                }
+                row.beside.extend(without.broken().iter().map(|name| format!("{name} (without the bug)")));
             }
-            let without = simulator.run(&trial(ground, *seed, None))?;
-            if without.held() {
-                (hunted.seed, hunted.by) = (Some(*seed), broken);
-                return Ok(hunted);
-            }
-            hunted.beside.extend(without.broken().iter().map(|name| format!("{name} (without the bug)")));
         }
+        Ok(Row { seconds: started.elapsed().as_secs_f64(), ..row })
     }
-    Ok(hunted)
+
+    fn without_bug(&self, scenario: Option<&Path>, seed: u64) -> Result<Ended> {
+        let known = || self.without_bugs.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (scenario.map(Path::to_owned), seed);
+        if let Some(ended) = known().get(&key) {
+            return Ok(ended.clone());
+        }
+        let ended = self.simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
+        known().insert(key, ended.clone());
+        Ok(ended)
+    }
 }
 
-fn trial<'t>(ground: &Ground<'t>, seed: u64, planted: Option<&'t str>) -> Trial<'t> {
-    Trial { scenario: ground.scenario, seed, planted, ..Trial::default() }
+/// What the work makes of each item, in their order, with so many at a time. After an error no more is begun.
+fn each<T: Sync, R: Send>(
+    items: &[T],
+    at_a_time: usize,
+    work: impl Fn(usize, &T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let next = AtomicUsize::new(0);
+    let worker = || -> Result<Vec<(usize, R)>> {
+        let mut done = Vec::new();
+        loop {
+            let nth = next.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(nth) else { return Ok(done) };
+            done.push((nth, work(nth, item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed))?));
+        }
+    };
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..at_a_time).map(|_| scope.spawn(worker)).collect();
+        let mut done = BTreeMap::new();
+        for worker in workers {
+            done.extend(worker.join().map_err(|_| anyhow!("a thread ended early"))??);
+        }
+        Ok(done.into_values().collect())
+    })
 }
 
 fn said(row: &Row) -> String {
@@ -241,7 +267,30 @@ fn markdown(table: &Table) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::in_turns;
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn results_keep_their_order_though_the_first_ends_last() {
+        let (ended, waits) = mpsc::channel();
+        let waits = Mutex::new(waits);
+        let done = each(&["a", "b", "c"], 2, |nth, item| {
+            match nth {
+                0 => waits.lock().unwrap().recv()?,
+                2 => ended.send(())?,
+                _ => {}
+            }
+            Ok(item.to_uppercase())
+        });
+        assert_eq!(done.unwrap(), ["A", "B", "C"]);
+    }
+
+    #[test]
+    fn an_error_ends_the_hunt() {
+        let done = each(&[1, 2, 3], 1, |_, item| if *item == 2 { bail!("no simulator") } else { Ok(()) });
+        assert_eq!(done.unwrap_err().to_string(), "no simulator");
+    }
 
     #[test]
     fn rare_seeds_and_others_take_turns() {
