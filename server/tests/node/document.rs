@@ -215,7 +215,8 @@ fn queries(operation: &Value) -> Vec<String> {
 fn names_a_fault(answer: &http::Answer) -> bool {
     let Ok(answer) = serde_json::from_slice::<Value>(&answer.body) else { return false };
     let mut lines = ["runs", "refused"].into_iter().filter_map(|lines| answer[lines].as_array()).flatten();
-    lines.any(|line| !line["code"].is_null())
+    // Nearly every line of `complete` has some code: its run is not the caller's.
+    lines.any(|line| matches!(line["code"].as_str(), Some("invalid_field" | "limit_exceeded" | "unknown_field")))
 }
 
 #[tokio::test(flavor = "multi_thread")]

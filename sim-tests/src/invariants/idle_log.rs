@@ -28,7 +28,7 @@ const GOES: u64 = 5_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("idle_log");
-    let (mut wrote, mut closed) = (BTreeSet::new(), None);
+    let (mut wrote, mut closed, mut has_workshop) = (BTreeSet::new(), None, false);
     for timed in &facts.history.events {
         match &timed.event {
             Event::Task(row) => drop(wrote.insert(row.index)),
@@ -37,6 +37,7 @@ pub fn check(facts: &Facts) -> Finding {
                 wrote.insert(*index);
             }
             Event::Work(Work::Closed) => closed = Some(timed.t),
+            Event::Work(_) => has_workshop = true,
             _ => {}
         }
     }
@@ -57,7 +58,8 @@ pub fn check(facts: &Facts) -> Finding {
     for (stretch, (idle, asked, others)) in stretches {
         let (from, to) = (stretch * STRETCH, (stretch + 1) * STRETCH);
         if facts.is_calm(from, to) && closed.is_none_or(|t| t >= to || t + GOES <= from) {
-            let most = (STRETCH / every + 1) * OF_A_LOOK + 2 * asked + OTHERS + others / REFUSED;
+            let refused = if has_workshop { others / REFUSED } else { 0 };
+            let most = (STRETCH / every + 1) * OF_A_LOOK + 2 * asked + OTHERS + refused;
             report.hold(idle <= most, to, || format!("{idle} entries changed nothing in ten seconds; {most} may"));
         }
     }
@@ -86,5 +88,15 @@ mod tests {
         accepts(NAME, written.task(10, 1, 0));
         not_applicable(NAME, entries(Script::new().begin(0, Fault::LeaderInMinority), most + 1));
         not_applicable(NAME, entries(Script::new(), most + 1).work(Work::Closed));
+    }
+
+    #[test]
+    fn only_workers_may_say_things_twice() {
+        let busy = || {
+            let all = entries(Script::new(), 2 * OF_A_LOOK + OTHERS + 1 + REFUSED);
+            (0..REFUSED).fold(all, |script, nth| script.task(10 + nth, 1, 0))
+        };
+        refuses(NAME, busy());
+        accepts(NAME, busy().work(Work::Limited { queue: "q".into(), concurrency: 1 }));
     }
 }
