@@ -241,6 +241,19 @@ async fn what_a_program_leaves_behind_goes_with_it() {
 }
 
 #[tokio::test]
+async fn a_thousand_strays_wait_for_their_own_program_and_hold_up_no_other() {
+    let commands = commands();
+    let line = "for i in $(seq 1000); do setsid -f sleep 60.2; done; echo left; exec sleep 60";
+    let (mut crowd, printed) = start(&commands, program(shell(line), 1024, LONG), MINUTE);
+    until("it has left them", || printed.lock().unwrap().0 == "left\n").await;
+    until("all of them sleep", || processes("cmdline", "60.2") == 1000).await;
+    let (mut other, _) = start(&commands, program(shell("exit 3"), 1025, LONG), MINUTE);
+    assert_eq!((other.ended().await, processes("cmdline", "60.2")), (End::Exited(3), 1000));
+    crowd.stop(Instant::now());
+    assert_eq!((crowd.ended().await, marked(1024)), (End::Stopped, 0));
+}
+
+#[tokio::test]
 async fn a_program_has_a_cgroup_of_its_own() {
     let (commands, told) = limited_commands();
     let means = told.recv_timeout(Duration::from_secs(20)).expect("the runner says how it limits programs");

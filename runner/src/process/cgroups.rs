@@ -140,9 +140,9 @@ impl Cgroup {
         self.set(PROCESSES, process.as_raw() as u64)
     }
 
-    pub fn has(&self, process: Pid) -> bool {
+    pub fn processes(&self) -> Vec<Pid> {
         let processes = fs::read_to_string(self.dir.join(PROCESSES)).unwrap_or_default();
-        processes.lines().any(|line| line.parse().is_ok_and(|number: i32| number == process.as_raw()))
+        processes.lines().filter_map(|line| line.parse().ok()).map(Pid::from_raw).collect()
     }
 
     pub fn kill(&self) {
@@ -372,7 +372,7 @@ mod tests {
             assert_eq!(cgroup.wanted_memory(), wanted, "{events}");
         }
         says("cgroup.procs", "12\n345\n");
-        assert!(cgroup.has(Pid::from_raw(345)) && !cgroup.has(Pid::from_raw(34)));
+        assert_eq!(cgroup.processes(), [12, 345].map(Pid::from_raw));
         says("cgroup.events", "populated 0\nfrozen 0\n");
         assert!(cgroup.clear() && file("cgroup.kill").is_none());
         says("cgroup.events", "populated 1\nfrozen 0\n");

@@ -181,9 +181,9 @@ impl Child {
         has_ended_it.then_some(End::Failed(why))
     }
 
-    /// Whether a process is in its cgroup.
-    pub fn has(&self, process: Pid) -> bool {
-        self.cgroup.as_ref().is_some_and(|cgroup| cgroup.has(process))
+    /// The processes in its cgroup, if it has one.
+    pub fn in_cgroup(&self) -> Vec<Pid> {
+        self.cgroup.as_ref().map_or_else(Vec::new, Cgroup::processes)
     }
 
     /// Whether its first process lives.

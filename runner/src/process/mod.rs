@@ -8,6 +8,7 @@ mod cgroups;
 mod child;
 mod keeper;
 mod rules;
+mod strays;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,7 +27,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeValLike;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{Pid, close, getsid};
+use nix::unistd::{Pid, close};
 
 use crate::client::{NAME, monotonic};
 use crate::messages::{self, FromRunner, ToRunner};
@@ -34,6 +35,7 @@ use crate::program::{End, Program, Rules};
 use cgroups::Cgroups;
 use child::Child;
 use keeper::Keeper;
+use strays::Strays;
 
 /// What the node has not heard yet; beyond that nobody's output is read.
 const UNHEARD: usize = 1 << 20;
@@ -80,6 +82,7 @@ pub fn serve() -> io::Result<()> {
         come: Vec::new(),
         goes: Vec::new(),
         running: BTreeMap::new(),
+        strays: Strays::default(),
         looked_at: monotonic(),
         keeper: Keeper::start(cgroups.place())?,
         cgroups,
@@ -108,15 +111,15 @@ fn numbers(dir: &str) -> impl Iterator<Item = i32> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Whether a process began with this variable. Of one that has ended, nobody knows.
-fn began_with(pid: Pid, variable: &str) -> bool {
+/// Tells whether a process began with a variable. Of one that has ended, nobody knows.
+fn began_with(pid: Pid) -> impl Fn(&str) -> bool {
     let surroundings = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    surroundings.split(|byte| *byte == 0).any(|known| known == variable.as_bytes())
+    move |variable| surroundings.split(|byte| *byte == 0).any(|known| known == variable.as_bytes())
 }
 
 /// Whether a process is of this runner, by its variable or by the limit that says the same.
 fn is_of(pid: Pid, runner: u32) -> bool {
-    began_with(pid, &format!("{RUNNER}={runner}")) || limited_by(pid) == Some(runner.into())
+    began_with(pid)(&format!("{RUNNER}={runner}")) || limited_by(pid) == Some(runner.into())
 }
 
 /// The runner that a process is of, by its limit.
@@ -194,6 +197,7 @@ struct Runner {
     /// What has yet to be sent.
     goes: Vec<u8>,
     running: BTreeMap<u64, Child>,
+    strays: Strays,
     /// When it was last looked whose time is over.
     looked_at: u64,
     keeper: Keeper,
@@ -212,7 +216,7 @@ impl Runner {
         self.looked_at = monotonic();
         let now = self.looked_at;
         let has_room = self.goes.len() < UNHEARD || self.node_is_gone;
-        let (strays, mut ended) = (self.kill_strays(), Vec::new());
+        let (strays, mut ended) = (self.strays.kill(&self.running, &self.keeper), Vec::new());
         for (id, child) in &mut self.running {
             child.feed();
             if has_room {
@@ -221,7 +225,7 @@ impl Runner {
                 }
             }
             child.keep_time(now);
-            if let Some(end) = child.has_ended(now, strays.iter().any(|of| of.is_none_or(|of| of == *id))) {
+            if let Some(end) = child.has_ended(now, strays.contains(&None) || strays.contains(&Some(*id))) {
                 ended.push((*id, end));
             }
         }
@@ -230,30 +234,6 @@ impl Runner {
             self.tell(id, end);
         }
         self.say()
-    }
-
-    /// When a program has died, kills what has left its group: it has lost its parent, and is this process's child. What belongs
-    /// to a program that goes on is left to it. Says whose the others were, if that can be seen.
-    fn kill_strays(&self) -> Vec<Option<u64>> {
-        let mut strays = Vec::new();
-        if self.running.values().all(Child::lives) {
-            return strays;
-        }
-        let children = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
-        let children = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);
-        for pid in children.filter(|pid| !self.keeper.is(*pid)) {
-            // Nearly all are first processes: only for the others files are read, of each program that runs.
-            let session = getsid(Some(pid));
-            // One that has just begun may be in no session of its own yet.
-            let of = self.running.iter().find(|(_, child)| pid == child.pid || session == Ok(child.pid));
-            let of = of.or_else(|| self.running.iter().find(|(_, child)| child.has(pid)));
-            let of = of.or_else(|| self.running.iter().find(|(_, child)| began_with(pid, &child.mark)));
-            if of.is_none_or(|(_, child)| !child.lives()) {
-                let _ = kill(pid, Signal::SIGKILL);
-                strays.push(of.map(|(id, _)| *id));
-            }
-        }
-        strays
     }
 
     fn tell(&mut self, id: u64, end: End) {
@@ -354,6 +334,7 @@ impl Runner {
                 Ok(_) | Err(Errno::EINTR) => continue,
                 Err(error) => return Err(error.into()),
             };
+            self.strays.forget(pid);
             if let Some(child) = self.running.values_mut().find(|child| child.pid == pid) {
                 child.died(end, Millis(spent().saturating_sub(before)));
             } else if self.keeper.is(pid) {
