@@ -200,7 +200,9 @@ impl<'h> Story<'h> {
     /// Once the cluster has converged, members are those that the answers make them.
     fn judge_the_end(&self, report: &mut Report) {
         let (Some(converged), false) = (self.converged, self.members.is_empty()) else { return };
-        let Some(last) = latest(self.members.iter()) else { return };
+        // A node takes members from entries that are not committed, and takes them back if a new leader has no such entry.
+        let last_words: BTreeMap<NodeId, _> = self.members.iter().map(|seen| (seen.1.node, seen)).collect();
+        let Some(last) = latest(last_words.into_values()) else { return };
         report.hold(!last.joint, converged, || {
             format!("the last change of members, entry {}, was left half made: two majorities are needed", last.index)
         });
@@ -385,7 +387,11 @@ mod tests {
         refuses(NAME, ended(refused(), &[1, 2, 3, 4]));
         let joint = Members { node: NodeId(1), term: 1, index: 9, joint: true, voters: vec![], learners: vec![] };
         let half = Members { voters: vec![NodeId(1), NodeId(2), NodeId(3)], ..joint };
-        refuses(NAME, over(asked(calm().killed(3), ADD, unknown()).event(Event::Members(half))));
+        let half_made = || asked(calm().killed(3), ADD, unknown()).event(Event::Members(half.clone()));
+        refuses(NAME, over(half_made()));
+        // The entry was never committed, and its node has taken it back. What another node says takes nothing back.
+        accepts(NAME, over(half_made().members(1, 1, &[1, 2, 3])));
+        refuses(NAME, over(half_made().members(2, 1, &[1, 2, 3])));
         // One that waits to be added knows of no members.
         accepts(NAME, ended(refused(), &[1, 2, 3]).members(4, 9, &[]));
     }
