@@ -251,7 +251,7 @@ const MEANT: &[(&str, &[&str])] = &[
     ("writes_in_one_line", &["access_kept"]),
     ("stands_late", &["majority_serves"]),
     ("old_connection_kept", &["serves_in_calm"]),
-    ("begun_forgotten", &["work_done"]),
+    ("begun_forgotten", &["work_done", "shared_keys"]),
     ("dedup_untold", &["shared_keys"]),
     ("grace_forgotten", &["work_counted"]),
     ("claim_without_end", &["work_counted"]),
