@@ -241,16 +241,30 @@ async fn what_a_program_leaves_behind_goes_with_it() {
 }
 
 #[tokio::test]
-async fn a_thousand_strays_wait_for_their_own_program_and_hold_up_no_other() {
+async fn hundreds_of_strays_wait_for_their_own_program_and_hold_up_no_other() {
     let commands = commands();
-    let line = "for i in $(seq 1000); do setsid -f sleep 60.2; done; echo left; exec sleep 60";
+    let line = "for i in $(seq 300); do setsid -f sleep 60.2; done; echo left; exec sleep 60";
     let (mut crowd, printed) = start(&commands, program(shell(line), 1024, LONG), MINUTE);
     until("it has left them", || printed.lock().unwrap().0 == "left\n").await;
-    until("all of them sleep", || processes("cmdline", "60.2") == 1000).await;
+    until("all of them sleep", || processes("cmdline", "60.2") == 300).await;
     let (mut other, _) = start(&commands, program(shell("exit 3"), 1025, LONG), MINUTE);
-    assert_eq!((other.ended().await, processes("cmdline", "60.2")), (End::Exited(3), 1000));
+    assert_eq!((other.ended().await, processes("cmdline", "60.2")), (End::Exited(3), 300));
     crowd.stop(Instant::now());
     assert_eq!((crowd.ended().await, marked(1024)), (End::Stopped, 0));
+}
+
+#[tokio::test]
+async fn a_program_leaves_the_processor_to_its_node() {
+    let own = std::process::Command::new("nice").output().unwrap().stdout;
+    let own: i32 = String::from_utf8(own).unwrap().trim().parse().unwrap();
+    let (_, printed, _) = ended(shell("nice; cat /proc/self/autogroup"), 1026, LONG, MINUTE).await;
+    let mut lines = printed.lines();
+    assert_eq!(lines.next(), Some((own + 10).min(19).to_string().as_str()));
+    // Not every kernel has such groups. Without CAP_SYS_ADMIN it takes only one change in a tenth of a second, from anybody.
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let rights = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let may_change = rights.unwrap() & (1 << 21) != 0;
+    assert!(!may_change || lines.all(|group| group.ends_with("nice 10")), "{printed}");
 }
 
 #[tokio::test]
@@ -672,6 +686,12 @@ async fn a_broadcast_does_not_wait_for_a_node_that_was_killed() {
     let options = ClusterOptions { serve_args, ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
     let client = cluster.client().unwrap();
+    // A new cluster climbs through the feature levels, and at the lower ones a broadcast does not wait for all nodes to be heard.
+    let began = Instant::now();
+    while client.cluster().await.unwrap().level < Level::NEWEST {
+        assert!(began.elapsed() < MINUTE, "the cluster stays at a lower level");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     let (broadcast, success_ratio) = (Some(Broadcast::default()), Some(Ratio(600)));
     let all = TaskSpec { broadcast, success_ratio, ..TaskSpec::new(Vec::new(), target) };

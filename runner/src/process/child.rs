@@ -32,6 +32,8 @@ const EAR_EVERY: u64 = 50_000_000;
 const LISTEN_ON: u64 = 200_000_000;
 /// One that goes on when it is told that it has had its processor time is killed after so many seconds more of that.
 const CPU_GRACE: u64 = 1;
+/// By so much programs are nicer than their node, as with `nice(1)`: one of its threads gets as much of a busy processor as nine of them.
+const NICER: i32 = 10;
 
 pub struct Child {
     pub pid: Pid,
@@ -331,6 +333,7 @@ fn break_away(runner: Pid, [input, output, error]: [&OwnedFd; 3], link: &mut Uni
         let _ = unsafe { signal(number, SigHandler::SigDfl) };
     }
     setsid()?;
+    step_back();
     // What it was sent before arrives now.
     SigSet::empty().thread_set_mask()?;
     dup2_stdin(input)?;
@@ -344,6 +347,14 @@ fn break_away(runner: Pid, [input, output, error]: [&OwnedFd; 3], link: &mut Uni
     let mut is_counted = [0];
     link.read_exact(&mut is_counted)?;
     Ok(is_counted == [1])
+}
+
+/// Has the system prefer the node to this process. Otherwise programs that compute hold up its timers and its heartbeats. Where that
+/// cannot be had, the program runs all the same.
+fn step_back() {
+    let _ = rustix::process::nice(NICER);
+    // Outside containers Linux may share the processor among sessions first, and this process has one of its own (sched(7)).
+    let _ = std::fs::write("/proc/self/autogroup", NICER.to_string());
 }
 
 /// Has the system kill this process when the runner is gone.
