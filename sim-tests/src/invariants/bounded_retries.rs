@@ -118,7 +118,9 @@ fn recorded(facts: &Facts, run: &RunFacts, report: &mut Report) {
         });
         let waited = matches!(pair[0].result, AttemptResult::Failed | AttemptResult::TimedOut);
         let (from, to) = (facts.earliest(pair[0].ended_at), facts.since_start(pair[1].ended_at));
-        let until = to.saturating_add(facts.clock_error() + ROUNDED);
+        // The log's time stands still with a clock that does, or that was set back: the attempt ended when its row came.
+        let row = run.rows.iter().find(|row| row.it.last.as_ref().is_some_and(|last| last.number == pair[1].number));
+        let until = to.saturating_add(facts.clock_error() + ROUNDED).max(row.map_or(0, |row| row.t));
         let is_hurried = run.hurried.iter().any(|asked| asked.invoked <= until && asked.over_at() >= from);
         let waited = waited && !run.was_forgotten(&pair[0]) && !is_hurried;
         if let (true, Some(retry)) = (waited, &retry) {
@@ -265,6 +267,16 @@ mod tests {
         accepts(NAME, asked(10_200));
         refuses(NAME, asked(9_800));
         refuses(NAME, asked(10_600));
+        // The clock stood still, and the second one ended much later than its record says.
+        let row = RunRow { last: Some(record(&again, AttemptResult::Succeeded)), ..end.clone() };
+        let frozen = |script: Script| {
+            script.at(15_000).row(&again).row(&row).final_view(&end, |view| {
+                view.attempts = vec![record(&run, AttemptResult::Failed), record(&again, AttemptResult::Succeeded)];
+            })
+        };
+        let begun = || known().at(10_000).row(&run).at(14_000);
+        accepts(NAME, frozen(begun().invoke(2, Action::RetryNow { run: run.run }).at(14_100).read_run(2, &again)));
+        refuses(NAME, frozen(begun()));
         let third = ended(&attempt(&run, 3, 8), 9, RunState::Succeeded);
         let gap = known().real().final_view(&third, |view| {
             view.attempts.insert(0, record(&run, AttemptResult::OutcomeUnknown));

@@ -25,7 +25,7 @@ pub fn check(facts: &Facts) -> Finding {
                 Event::Entry { .. } => lines.values_mut().for_each(|line| line.judge(timed.t, &mut report)),
                 Event::Work(Work::Width { task, queue, limit }) => {
                     let line = lines.entry(queue).or_default();
-                    line.limits.insert(*task, *limit);
+                    line.replaced = line.replaced.max(line.limits.insert(*task, *limit));
                     line.has_changed = true;
                 }
                 Event::Work(Work::Moved(moved)) => {
@@ -50,6 +50,8 @@ fn who_leaves(event: &Event) -> Option<RunId> {
 struct Line {
     /// Of each task whose runs stand there. Where they differ, each run goes by its own.
     limits: BTreeMap<TaskId, u32>,
+    /// The largest limit that this entry has changed. A run may have gone by it earlier in the entry.
+    replaced: Option<u32>,
     /// With their priorities, and since when.
     waiting: BTreeMap<RunId, (i8, Timestamp)>,
     under_way: BTreeSet<RunId>,
@@ -104,13 +106,13 @@ impl Line {
     fn judge(&mut self, t: u64, report: &mut Report) {
         let (has_changed, has_let_in) = (self.has_changed, self.has_let_in);
         (self.has_changed, self.has_let_in) = (false, false);
-        let limits = self.limits.values().min().zip(self.limits.values().max());
+        let limits = self.limits.values().min().zip(self.limits.values().copied().chain(self.replaced.take()).max());
         let Some((least, most)) = limits.filter(|_| has_changed) else { return };
         let (waiting, under_way) = (self.waiting.len(), self.under_way.len());
         report.hold(waiting == 0 || under_way >= *least as usize, t, || {
             format!("{waiting} runs stand in line, where {least} may go and {under_way} have")
         });
-        report.hold(!has_let_in || under_way <= *most as usize, t, || {
+        report.hold(!has_let_in || under_way <= most as usize, t, || {
             format!("a run went as the {under_way}th at one time, and {most} may")
         });
     }
@@ -159,6 +161,13 @@ mod tests {
         refuses(NAME, line().moved(3, 0, Stop::Away).moved(5, 0, Stop::Queue).entry(7));
         accepts(NAME, line().moved(3, 0, Stop::Worker).moved(3, 0, Stop::Queue).entry(7));
         not_applicable(NAME, Script::new().moved(3, 0, Stop::Queue).entry(7));
+    }
+
+    #[test]
+    fn a_limit_that_is_lowered_may_have_let_one_in_earlier_in_its_entry() {
+        let one_of_two = || wide(Script::new(), 2).moved(3, 0, Stop::Queue).entry(7);
+        accepts(NAME, wide(one_of_two().moved(4, 0, Stop::Queue), 1).entry(8));
+        refuses(NAME, wide(one_of_two(), 1).entry(8).moved(4, 0, Stop::Queue).entry(9));
     }
 
     #[test]

@@ -89,6 +89,14 @@ mod tests {
     }
 
     #[test]
+    fn it_ends_when_the_leader_knows_that_it_is_taken_out() {
+        let taken_out = |script: Script| script.at(1050).members(1, 5, &[2, 3]);
+        accepts(NAME, another_leads(100, taken_out));
+        refuses(NAME, another_leads(100, |script| taken_out(script).at(1060).lease(1, 7, 1, 400)));
+        refuses(NAME, another_leads(100, |script| script.at(1050).members(2, 5, &[2, 3])));
+    }
+
+    #[test]
     fn only_the_leader_of_a_term_has_one() {
         let leads = |node| Script::new().at(1000).raft(node, 1, |state| state.leads = true).lease(1, 7, 1, 400);
         accepts(NAME, leads(1));

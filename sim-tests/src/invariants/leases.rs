@@ -30,7 +30,7 @@ struct Of {
     given: Vec<Lease>,
     /// When its processes began and ended.
     lives: Vec<u64>,
-    /// When it gave up its own.
+    /// When it gave up its own, or was seen to know that it is no voter.
     resigned: Vec<u64>,
     /// When it was first seen not to lead, and which term it was in.
     follows: Vec<(u64, u64)>,
@@ -58,6 +58,10 @@ impl Leases {
                     } else {
                         of.given.push(lease);
                     }
+                }
+                // A leader that takes itself out says nothing of its lease, unless it is about to deliver. If it goes on, it says so.
+                Event::Members(members) if !members.voters.is_empty() && !members.voters.contains(&members.node) => {
+                    leases.nodes.entry(members.node).or_default().resigned.push(t);
                 }
                 Event::Raft(state) => {
                     let of = leases.nodes.entry(state.node).or_default();

@@ -21,7 +21,8 @@
 //! | `invalid_field`, `limit_exceeded` | 400 | the definition has that fault, or the request asks for too many items or none |
 //! | `never_occurs` | 400 | the definition has no occurrence from then on |
 //! | `overloaded` | 503 | the buffer of the task is full, a lane is small, or something is wrong |
-//! | `no_leader`, `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | something is wrong |
+//! | `no_leader` | 503 | the node that was asked has been taken out, or something is wrong |
+//! | `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | something is wrong |
 //!
 //! No other code has a cause in what clients of the simulator ask for.
 //!
@@ -33,14 +34,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Millis, Overlap, RunId, RunState, TaskId, TaskStatus, Timestamp, limits};
+use campanile_model::{Millis, NodeId, Overlap, RunId, RunState, TaskId, TaskStatus, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
 use super::index::{Facts, Operation};
 use super::report::Report;
 use super::tables::{Named, Tables, Window};
 use crate::drive::clients::TOO_FAST;
-use crate::history::{Action, Event, Work};
+use crate::history::{Action, Event, Members, Wanted, Work};
 use crate::verdict::Finding;
 
 const NAME: &str = "refusals";
@@ -195,6 +196,7 @@ impl Judge<'_, '_> {
             "run_live" => self.at_work(action, window),
             "invalid_page_token" => self.of_page(action, window),
             "quota_exceeded" => self.keys_full(action, t),
+            "no_leader" if self.was_removed(operation.node, t) => Ok(()),
             "overloaded" if self.small(Bound::ApiLane) || self.buffer_full(action, window) => Ok(()),
             _ => because(self.is_disturbed(operation, t), || "nothing was wrong, nor had been for a while".into()),
         }
@@ -212,6 +214,14 @@ impl Judge<'_, '_> {
     /// Whether something was wrong, or is too small to serve everybody.
     fn is_disturbed(&self, operation: &Operation, t: u64) -> bool {
         !self.facts.is_calm(operation.invoked, t)
+    }
+
+    /// Whether an operator has asked to take the node out, and some node has known members without it since.
+    fn was_removed(&self, id: NodeId, by: u64) -> bool {
+        let mut before = self.facts.history.events.iter().take_while(|timed| timed.t <= by).map(|timed| &timed.event);
+        let lacks_it = |it: &Members| !it.voters.is_empty() && !it.voters.contains(&id) && !it.learners.contains(&id);
+        before.any(|event| matches!(event, Event::Ask { wanted, .. } if *wanted == Wanted::RemoveNode { id }))
+            && before.any(|event| matches!(event, Event::Members(members) if lacks_it(members)))
     }
 
     fn small(&self, bound: Bound) -> bool {

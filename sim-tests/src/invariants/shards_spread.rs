@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{NodeId, ShardId};
+use campanile_model::{Level, NodeId, ShardId};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
@@ -33,6 +33,13 @@ pub fn check(facts: &Facts) -> Finding {
         _ => false,
     });
     let known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
+    // Nor does any, if a member that was lost for good keeps the cluster at the level of such a build.
+    let stays_below = facts.history.events.iter().any(|timed| match &timed.event {
+        Event::Commanded { command, count } if command == "RaiseLevel" => {
+            upgrade.is_some() && u64::from(Level::FIRST.0) + count < u64::from(Level::COMMANDS.0)
+        }
+        _ => false,
+    });
     // Those that are about to stop give their shards up, and may take long to end.
     let mut draining: BTreeSet<NodeId> = BTreeSet::new();
     for timed in &facts.history.events {
@@ -50,7 +57,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Event::Rows(rows) = &timed.event else { continue };
         let quiet = facts.troubles.quiet_since(timed.t).is_some_and(|since| since + WITHIN <= timed.t);
         let changed = facts.fences.values().flatten().filter(|row| row.index <= rows.index).map(|row| row.t).max();
-        let is_known = small.is_none() || timed.t >= known_from;
+        let is_known = small.is_none() || timed.t >= known_from && !stays_below;
         if !is_known || !draining.is_empty() || !quiet || changed.is_none_or(|changed| changed + WITHIN > timed.t) {
             continue;
         }
@@ -103,6 +110,19 @@ mod tests {
         refuses(NAME, owned(8_000, &[(1, half + 1), (2, half - 1)]));
         refuses(NAME, owned(8_000, &[(1, 2 * half)]));
         refuses(NAME, owned(8_000, &[(1, half), (2, half - 1), (3, 1)]));
+    }
+
+    #[test]
+    fn offers_count_when_an_upgrade_has_raised_the_level() {
+        let alike = |count| {
+            let upgrade = Fault::RollingUpgrade { every: campanile_model::Millis(1000), back: false };
+            let script = Script::new().small(Bound::DeliveryWeight, 24).begin(0, upgrade).end(0);
+            let script = script.node_row(1, 1, 7, 1, true).node_row(2, 2, 7, 2, true).at(9_000);
+            let script = script.rows(4, |rows| rows.shards = vec![(NodeId(1), 128), (NodeId(2), 128)]);
+            script.event(Event::Commanded { command: "RaiseLevel".into(), count })
+        };
+        refuses(NAME, alike(4));
+        not_applicable(NAME, alike(3));
     }
 
     #[test]

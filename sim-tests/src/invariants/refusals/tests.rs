@@ -1,11 +1,11 @@
 //! Refusals that have a cause, and others that have none.
 
-use campanile_model::{Overlap, RunState, TaskStatus};
+use campanile_model::{NodeId, Overlap, RunState, TaskStatus};
 use campanile_seam::sim::Bound;
 
 use super::super::testing::*;
 use super::NAME;
-use crate::history::{Action, Outcome, Paging, Work};
+use crate::history::{Action, Outcome, Paging, Wanted, Work};
 use crate::plan::Fault;
 
 fn name() -> String {
@@ -179,6 +179,17 @@ fn nobody_is_turned_away_without_trouble() {
     refuses(NAME, asked(get(), 0, "unreachable"));
     refuses(NAME, asked(get(), 500, "internal"));
     accepts(NAME, asked(get(), 503, "overloaded").small(Bound::ApiLane, 1024));
+}
+
+#[test]
+fn a_node_that_was_taken_out_knows_no_leader() {
+    let asked_after = |id, voters: &[u64]| {
+        let script = Script::new().entry(2).ask(1, 1, 2, Wanted::RemoveNode { id: NodeId(id) }).members(2, 5, voters);
+        script.at(1000).invoke(1, get()).at(2000).returned(1, refusal(503, "no_leader"))
+    };
+    accepts(NAME, asked_after(1, &[2, 3]));
+    refuses(NAME, asked_after(1, &[1, 2, 3]));
+    refuses(NAME, asked_after(3, &[1, 2]));
 }
 
 #[test]
