@@ -25,7 +25,8 @@ pub fn check(facts: &Facts) -> Finding {
                 Event::Entry { .. } => lines.values_mut().for_each(|line| line.judge(timed.t, &mut report)),
                 Event::Work(Work::Width { task, queue, limit }) => {
                     let line = lines.entry(queue).or_default();
-                    line.replaced = line.replaced.max(line.limits.insert(*task, *limit));
+                    let before = line.limits.insert(*task, *limit);
+                    line.replaced = line.replaced.max(before.filter(|_| line.has_let_in));
                     line.has_changed = true;
                 }
                 Event::Work(Work::Moved(moved)) => {
@@ -50,7 +51,7 @@ fn who_leaves(event: &Event) -> Option<RunId> {
 struct Line {
     /// Of each task whose runs stand there. Where they differ, each run goes by its own.
     limits: BTreeMap<TaskId, u32>,
-    /// The largest limit that this entry has changed. A run may have gone by it earlier in the entry.
+    /// The largest limit that this entry has changed after a run had gone by it.
     replaced: Option<u32>,
     /// With their priorities, and since when.
     waiting: BTreeMap<RunId, (i8, Timestamp)>,

@@ -33,7 +33,7 @@ pub fn check(facts: &Facts) -> Finding {
         _ => false,
     });
     let known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
-    // Nor does any, if a member that was lost for good keeps the cluster at the level of such a build.
+    // Nor does any, if a member that was lost for good keeps the cluster at the level of such a build: then any share is fair.
     let stays_below = facts.history.events.iter().any(|timed| match &timed.event {
         Event::Commanded { command, count } if command == "RaiseLevel" => {
             upgrade.is_some() && u64::from(Level::FIRST.0) + count < u64::from(Level::COMMANDS.0)
@@ -57,7 +57,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Event::Rows(rows) = &timed.event else { continue };
         let quiet = facts.troubles.quiet_since(timed.t).is_some_and(|since| since + WITHIN <= timed.t);
         let changed = facts.fences.values().flatten().filter(|row| row.index <= rows.index).map(|row| row.t).max();
-        let is_known = small.is_none() || timed.t >= known_from && !stays_below;
+        let is_known = small.is_none() || timed.t >= known_from;
         if !is_known || !draining.is_empty() || !quiet || changed.is_none_or(|changed| changed + WITHIN > timed.t) {
             continue;
         }
@@ -80,7 +80,9 @@ pub fn check(facts: &Facts) -> Finding {
             // One that has few connections may not keep up, and be relieved.
             let is_relieved = may_be_short && (owned > 0) == (due >= sum);
             let (least, most) = (due / sum, due.div_ceil(sum));
-            (least - spare(least)..=most + spare(most)).contains(&owned) || is_relieved
+            (least - spare(least)..=most + spare(most)).contains(&owned)
+                || is_relieved
+                || small.is_some() && stays_below
         };
         report.hold(up.iter().all(is_fair) && shards.keys().all(|node| up.contains(node)), timed.t, || {
             format!("at entry {} nodes {up:?} are up, and shards belong to {:?}", rows.index, rows.shards)
@@ -122,7 +124,7 @@ mod tests {
             script.event(Event::Commanded { command: "RaiseLevel".into(), count })
         };
         refuses(NAME, alike(4));
-        not_applicable(NAME, alike(3));
+        accepts(NAME, alike(3));
     }
 
     #[test]
