@@ -686,12 +686,6 @@ async fn a_broadcast_does_not_wait_for_a_node_that_was_killed() {
     let options = ClusterOptions { serve_args, ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
     let client = cluster.client().unwrap();
-    // A new cluster climbs through the feature levels, and at the lower ones a broadcast does not wait for all nodes to be heard.
-    let began = Instant::now();
-    while client.cluster().await.unwrap().level < Level::NEWEST {
-        assert!(began.elapsed() < MINUTE, "the cluster stays at a lower level");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     let (broadcast, success_ratio) = (Some(Broadcast::default()), Some(Ratio(600)));
     let all = TaskSpec { broadcast, success_ratio, ..TaskSpec::new(Vec::new(), target) };

@@ -1,7 +1,7 @@
 //! Feature levels: what the members of a cluster can read and write.
 //!
-//! A build knows all levels up to its newest. The cluster's level is replicated, and raised one by one when every member
-//! knows the next. Until then commands of the next level are refused, and whatever has a newer form is written in the old
+//! A build knows all levels up to its newest. The cluster's level is replicated, and raised to the highest that every member
+//! knows. Until then commands of the next level are refused, and whatever has a newer form is written in the old
 //! one, so that each member reads it, and a member may be put back to the build before.
 
 use std::fmt;

@@ -96,15 +96,16 @@ impl Placement {
         if self.in_flight || lost != self.lost(&heard, replica.lost_after(), now) {
             return Ok(());
         }
-        let level = replica.levels().current().next();
-        if let Some(command) = self.change(lost, &heard, now).or_else(|| raise(level, &heard)) {
+        let change = self.change(lost, &heard, now);
+        if let Some(Command::NodeLost { node, .. }) = change {
+            self.give_up(node);
+        }
+        let commands = change.map_or_else(|| raise(replica.levels().current(), &heard), |change| vec![change]);
+        if !commands.is_empty() {
             self.in_flight = true;
-            if let Command::NodeLost { node, .. } = command {
-                self.give_up(node);
-            }
             proposals.push(Proposal {
                 lane: Lane::Fire,
-                commands: vec![command],
+                commands,
                 from: From::Placement,
                 first_due: None,
                 dues: Vec::new(),
@@ -260,14 +261,18 @@ impl Placement {
     }
 }
 
-/// The cluster goes on to a feature level when every member, learners too, has said that it knows it.
-fn raise(to: Level, heard: &BTreeMap<NodeId, Heard>) -> Option<Command> {
-    let knows = |heard: &Heard| heard.incarnation != 0 && heard.knows >= to || planted!(LevelRaisedAlone);
-    let known = to <= Level::NEWEST && heard.values().filter(|heard| heard.is_member).all(knows);
-    known.then(|| {
-        tracing::info!(level = %to, "every member knows it: the cluster's feature level is raised");
-        Command::RaiseLevel { to }
-    })
+/// The cluster goes on to the highest feature level that every member, learners too, has said that it knows. All steps are in one
+/// entry: a request that waits for one of them would else be served as a build of long ago served it.
+fn raise(current: Level, heard: &BTreeMap<NodeId, Heard>) -> Vec<Command> {
+    let is_known = |to: &Level| {
+        let knows = |heard: &Heard| heard.incarnation != 0 && heard.knows >= *to || planted!(LevelRaisedAlone);
+        heard.values().filter(|heard| heard.is_member).all(knows)
+    };
+    let steps: Vec<Level> = (current.next().0..=Level::NEWEST.0).map(Level).take_while(is_known).collect();
+    if let Some(level) = steps.last() {
+        tracing::info!(%level, "every member knows it: the cluster's feature level is raised");
+    }
+    steps.into_iter().map(|to| Command::RaiseLevel { to }).collect()
 }
 
 fn drains(heard: &BTreeMap<NodeId, Heard>, node: NodeId) -> bool {
@@ -544,18 +549,21 @@ mod tests {
     fn the_level_is_raised_when_every_member_knows_it() {
         let now = campanile_seam::Clock::system().instant();
         let knowing = |knows| Heard { knows, ..heard_at(now, 7) };
-        let (newest, before) = (Level::NEWEST, Level::FIRST);
+        let (newest, first) = (Level::NEWEST, Level::FIRST);
+        // From where, what the other has said, and how far.
         let cases = [
-            (newest, knowing(newest), true),
-            (before, knowing(newest), true),
-            (newest, knowing(before), false),
-            (newest.next(), knowing(newest.next()), false),
-            (newest, Heard { incarnation: 0, ..knowing(newest) }, false),
-            (newest, Heard { is_member: false, ..knowing(before) }, true),
+            (first, knowing(newest), newest),
+            (first, knowing(Level(4)), Level(4)),
+            (Level(3), knowing(Level(4)), Level(4)),
+            (Level(4), knowing(Level(4)), Level(4)),
+            (newest, knowing(newest.next()), newest),
+            (first, Heard { incarnation: 0, ..knowing(newest) }, first),
+            (first, Heard { is_member: false, ..knowing(first) }, newest),
         ];
-        for (to, it, is_raised) in cases {
+        for (from, it, to) in cases {
             let heard = BTreeMap::from([(NodeId(1), knowing(newest.next())), (NodeId(2), it)]);
-            assert_eq!(raise(to, &heard), is_raised.then_some(Command::RaiseLevel { to }), "{to}: {it:?}");
+            let steps: Vec<_> = (from.0 + 1..=to.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
+            assert_eq!(raise(from, &heard), steps, "from {from}: {it:?}");
         }
     }
 
