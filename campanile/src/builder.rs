@@ -188,8 +188,7 @@ impl NodeBuilder {
             }
         };
         let handlers = config.handlers.clone();
-        // Boxed, or what a host's compiler has to lay out would be too deep for it.
-        let node = Box::pin(campanile_server::Node::start(config, disk, clock)).await?;
+        let node = campanile_server::Node::start(config, disk, clock).await?;
         Ok(Node { node, handlers })
     }
 }

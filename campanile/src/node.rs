@@ -66,7 +66,6 @@ impl Node {
 
     /// Takes nothing more, gives what it has so long to end, hands leadership over and stops.
     pub async fn shutdown(self, drain: Duration) -> Result<(), NodeError> {
-        // Boxed, or what a host's compiler has to lay out would be too deep for it.
-        Box::pin(self.node.shutdown(drain)).await
+        self.node.shutdown(drain).await
     }
 }

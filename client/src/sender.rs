@@ -4,6 +4,7 @@
 //! It must never send a write again whose outcome is unknown, unless the call says that a second time changes nothing.
 
 use std::error::Error as _;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -49,7 +50,12 @@ impl Sender {
         Self { transport, endpoints, preferred: AtomicUsize::new(0), options: Options::default() }
     }
 
-    pub async fn send(&self, call: &Call) -> Result<Answer> {
+    /// Boxed: each crate that awaits an `async fn` compiles it again, and this one with all of hyper's client.
+    pub fn send<'s>(&'s self, call: &'s Call) -> Pin<Box<dyn Future<Output = Result<Answer>> + Send + 's>> {
+        Box::pin(self.send_until_answered(call))
+    }
+
+    async fn send_until_answered(&self, call: &Call) -> Result<Answer> {
         let patience = self.options.deadline.max(call.patience) + call.waits;
         let deadline = Instant::now() + patience.min(call.useful_for);
         let mut at = self.preferred.load(Ordering::Relaxed) % self.endpoints.len();

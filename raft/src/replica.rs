@@ -63,7 +63,18 @@ pub struct Replica {
 impl Replica {
     /// Opens what is on the disk, binds the peer listener and starts. An empty node is then brought into a cluster in
     /// the background: until it is, [`Replica::leadership`] names no leader.
-    pub async fn start(
+    ///
+    /// Boxed: an `async fn` is compiled, with all that it starts, by each crate that awaits it, and this one starts openraft.
+    pub fn start(
+        config: ReplicaConfig,
+        disk: Arc<dyn Disk>,
+        prepare: Arc<dyn Prepare>,
+        clock: Clock,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_parts(config, disk, prepare, clock))
+    }
+
+    async fn start_parts(
         config: ReplicaConfig,
         disk: Arc<dyn Disk>,
         prepare: Arc<dyn Prepare>,

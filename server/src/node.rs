@@ -16,6 +16,7 @@ use campanile_seam::tls::Tls;
 use campanile_seam::{self as seam, Clock, Failure, OwnThreads, Supervisor, Threads, bound, planted};
 use campanile_store::StoreError;
 use campanile_store::engine::Disk;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::access::{Access, FileTokens, Issuers, Principal};
@@ -173,7 +174,13 @@ pub struct Node {
 impl Node {
     /// Starts a node on its disk. Returns once it listens; it may still have no leader. Requests are answered on the
     /// caller's threads.
-    pub async fn start(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
+    ///
+    /// Boxed, like [`Node::shutdown`]: each crate that awaits an `async fn` compiles it again, with all that it starts.
+    pub fn start(config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> BoxFuture<'static, Result<Self, NodeError>> {
+        Box::pin(Self::start_parts(config, disk, clock))
+    }
+
+    async fn start_parts(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
         check_node_labels(&config.labels).map_err(|refused| NodeError::Labels(refused.message))?;
         let listening = match &config.listen {
             Some(address) => Some(listen(address).await?),
@@ -421,7 +428,11 @@ impl Node {
     ///
     /// Ends at once with what is fatal, if anything is meanwhile: a node without consensus neither votes nor records
     /// outcomes, and the sooner it is started again the sooner there may be a majority.
-    pub async fn shutdown(self, within: Duration) -> Result<(), NodeError> {
+    pub fn shutdown(self, within: Duration) -> BoxFuture<'static, Result<(), NodeError>> {
+        Box::pin(self.stop_parts(within))
+    }
+
+    async fn stop_parts(self, within: Duration) -> Result<(), NodeError> {
         let Self { door, replica, drain_dispatcher, drain_executor, drain_api, draining, room, events, .. } = self;
         let (dispatcher_ended, executor_ended, logs) = (self.dispatcher_ended, self.executor_ended, self.logs);
         let (server_ended, access) = (self.server_ended, self.access);
