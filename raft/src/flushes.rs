@@ -7,6 +7,7 @@
 //! longer has what a follower lacks, that one is sent the state whole.
 
 use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ const QUIET: u64 = 16;
 /// Positions that are remembered for each [`SnapshotPolicy::keep_bytes`] of log.
 const GRAIN: u64 = 16;
 
-/// Triggers flushes and purges until the node stops.
+/// Triggers flushes and purges until the node stops, or its disk fails.
 pub async fn run(
     raft: Raft,
     log: LogStore,
@@ -45,14 +46,14 @@ pub async fn run(
     clock: Clock,
     metrics: Arc<Metrics>,
     mut stopping: watch::Receiver<bool>,
-) {
+) -> io::Result<()> {
     let (mut taken_at, mut noted_at, mut note) = (clock.instant(), clock.instant(), NOTE_FIRST);
     let mut bytes_then = metrics.log_bytes.get();
     let mut written = Written::default();
     loop {
         tokio::select! {
             biased;
-            _ = stopping.wait_for(|stopping| *stopping) => return,
+            _ = stopping.wait_for(|stopping| *stopping) => return Ok(()),
             () = clock.sleep(LOOK.min(note)) => {}
         }
         let bytes = metrics.log_bytes.get();
@@ -65,12 +66,16 @@ pub async fn run(
             (metrics.last_log, metrics.last_applied, metrics.snapshot, metrics.purged, needed)
         };
         let now = clock.instant();
-        // What is applied is committed. A disk that cannot take this down will soon fail the log.
+        // What is applied is committed.
         let is_due = now.saturating_duration_since(noted_at) >= note;
         let reached = if is_due { applied.max(snapshot) } else { snapshot };
         if let Some(reached) = reached
             && let Err(error) = note_reach(&identity, &log, reached.index).await
         {
+            // Without room it is tried again. A disk that has failed a sync may say so once only, and not to the log.
+            if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                return Err(error);
+            }
             tracing::warn!(%error, "how far the log reaches was not written down");
         }
         if is_due && reached.is_some() {
@@ -88,10 +93,10 @@ pub async fn run(
         let long = now.saturating_duration_since(taken_at) >= policy.interval && applied > snapshot;
         if much || long {
             if raft.trigger().snapshot().await.is_err() {
-                return;
+                return Ok(());
             }
             if quiet && log.write_out().await.is_err() {
-                return;
+                return Ok(());
             }
             (taken_at, bytes_then) = (now, bytes);
         }
@@ -101,13 +106,13 @@ pub async fn run(
             && !planted!(LogStays)
             && raft.trigger().purge_log(upto).await.is_err()
         {
-            return;
+            return Ok(());
         }
     }
 }
 
 /// Writes down how far the log reaches, as far as it is committed.
-pub async fn note_reach(identity: &Identity, log: &LogStore, committed: u64) -> std::io::Result<()> {
+pub async fn note_reach(identity: &Identity, log: &LogStore, committed: u64) -> io::Result<()> {
     let (identity, until) = (identity.clone(), committed.min(log.synced()));
     if until == 0 {
         return Ok(());

@@ -230,7 +230,12 @@ impl Replica {
             metrics.clone(),
             stopping.clone(),
         );
-        supervisor.start("flushes", flushes);
+        let watching = supervisor.clone();
+        supervisor.start("flushes", async move {
+            if let Err(error) = flushes.await {
+                watching.raise(format!("identity file: {error}"));
+            }
+        });
         supervisor.start("the watch over raft", watch_core(raft.clone(), supervisor.clone(), stopping.clone()));
         let node = Arc::new(Running {
             identity,

@@ -107,6 +107,23 @@ async fn a_failed_fsync_stops_the_node_and_only_it() {
     cluster.stop().await;
 }
 
+/// Nothing more is written to the log: the next sync is that of the note of how far it reaches.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_fsync_beside_the_log_stops_the_node_too() {
+    // The note may come between the write and the fault, and then there is no other.
+    for _ in 0..3 {
+        let mut cluster = Cluster::start(1).await;
+        put_on(cluster.replica(1), "x").await;
+        cluster.host(1).disk.fail_next_sync();
+        let failed = tokio::time::timeout(PATIENCE, cluster.replica(1).failed()).await;
+        cluster.stop().await;
+        if let Ok(reason) = failed {
+            return assert_eq!(reason.to_string(), "identity file: the simulated disk failed to sync");
+        }
+    }
+    panic!("it goes on");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_lane_pushes_back() {
     let cluster = Cluster::start_with(1, |config| config.limits.backlog_bytes = 4096).await;

@@ -9,6 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 use super::rocks::{Memory, RocksEngine};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
@@ -168,5 +170,10 @@ fn parent(path: &Path) -> &Path {
 
 /// Says which file an error is about.
 fn about(path: &Path, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    // Too many open files have no kind of their own, and could not be told from a disk that fails.
+    let kind = match Errno::from_io_error(&error) {
+        Some(Errno::MFILE | Errno::NFILE) => io::ErrorKind::QuotaExceeded,
+        _ => error.kind(),
+    };
+    io::Error::new(kind, format!("{}: {error}", path.display()))
 }
