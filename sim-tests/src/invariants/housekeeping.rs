@@ -24,6 +24,8 @@ const WITHIN: Millis = Millis::from_secs(8);
 /// Between two looks of housekeeping, usually; and ledger lines between two reminders.
 const EVERY: Millis = Millis::from_secs(10);
 const TRIM_EVERY: u64 = 64;
+/// Of the leases that the simulator's workers ask for: what they get who ask for none.
+const LONGEST_LEASE: Millis = Millis::from_secs(30);
 /// So many lines may come while others are removed.
 const MEANWHILE: usize = 8;
 /// Between two snapshots, usually; and how long it takes at most to see that one is due, and that something may go.
@@ -92,6 +94,7 @@ struct Owed<'f> {
     facts: &'f Facts<'f>,
     tables: Tables<'f, 'f>,
     runs: BTreeMap<TaskId, Vec<OfRun<'f>>>,
+    has_workers: bool,
 }
 
 /// A run and its rows.
@@ -105,7 +108,8 @@ impl<'f> Owed<'f> {
                 runs.entry(first.it.occurrence.task).or_default().push((*id, run.rows.as_slice()));
             }
         }
-        Self { facts, tables: Tables::new(facts), runs }
+        let has_workers = facts.history.events.iter().any(|timed| matches!(timed.event, Event::Work(_)));
+        Self { facts, tables: Tables::new(facts), runs, has_workers }
     }
 
     fn judge(&self, t: u64, rows: &Rows, report: &mut Report) {
@@ -122,7 +126,7 @@ impl<'f> Owed<'f> {
             });
         }
         if let Some(first) = rows.first_timer {
-            report.hold(!over(self.facts.since_start(first), every), t, || {
+            report.hold(!over(self.facts.since_start(first), every) || self.may_hold_a_lease(t, every), t, || {
                 format!("the time index begins at {first} at entry {}", rows.index)
             });
         }
@@ -155,6 +159,12 @@ impl<'f> Owed<'f> {
         report.hold(rows.runs <= most, t, || {
             format!("{} finished runs are there at entry {}, of {most} that a ledger may name", rows.runs, rows.index)
         });
+    }
+
+    /// A leader whose clock has jumped ends no lease for as long as its worker may be silent, and the lease's timer stays.
+    fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
+        let since = t.saturating_sub((LONGEST_LEASE.0 + WITHIN.0 + every.0) * 1000);
+        self.has_workers && self.facts.replicas.keys().any(|node| self.facts.wrong_by(*node, since, t) > 0)
     }
 
     /// From when on a task that is deleted or finished need not be there; `None` if it stays, or is not known to go.
@@ -267,8 +277,8 @@ mod tests {
 
     use super::super::testing::*;
     use super::*;
-    use crate::history::RaftState;
-    use crate::plan::Fault;
+    use crate::history::{RaftState, Work};
+    use crate::plan::{Fault, Who};
 
     const NAME: &str = "housekeeping";
 
@@ -293,6 +303,18 @@ mod tests {
     fn the_time_index_follows_the_time() {
         accepts(NAME, counted(14_000, |rows| rows.first_timer = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_timer = Some(second(5))));
+    }
+
+    #[test]
+    fn a_lease_may_hold_the_time_index_after_a_clock_has_jumped() {
+        let jump = Fault::ClockJump { node: Who::Node(NodeId(1)), by_ms: 2000 };
+        let seen_at = |script: Script, at| {
+            let jumped = small(script).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
+            jumped.at(at).rows(3, |rows| rows.first_timer = Some(second(5)))
+        };
+        accepts(NAME, seen_at(Script::new().work(Work::Watches), 45_000));
+        refuses(NAME, seen_at(Script::new().work(Work::Watches), 45_001));
+        refuses(NAME, seen_at(Script::new(), 45_000));
     }
 
     #[test]
