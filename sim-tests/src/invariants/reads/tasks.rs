@@ -28,7 +28,8 @@ pub fn one(asked: &Asked, name: &str, view: &TaskView) -> Judged {
     if view.name != name && view.id.to_string() != name {
         return Err(format!("{name:?} was asked for, and task {} ({:?}) is the answer", view.id, view.name));
     }
-    explained(asked.tables.moments_of(view.id, asked.window), |index| shows(asked.tables, view, index))
+    // It may have expired without a row, and its name be another's by the time of the answer.
+    explained(asked.tables.moments_of_name(&view.name, asked.window), |index| shows(asked.tables, view, index))
 }
 
 /// What a write answers: the row that it left, or that it found as it was to be. Under an idempotency key it may be one of

@@ -45,6 +45,15 @@ fn a_task_reads_as_it_was_at_one_time() {
 }
 
 #[test]
+fn a_task_may_go_and_leave_its_name_to_another_before_the_answer() {
+    let finished = || Script::new().at(100).entry(3).task_is(3, 1, TaskStatus::Finished);
+    let as_before = finished().seen("a");
+    let succeeded = |script: Script| script.at(2000).entry(4).other_task(1, "a", 4, TaskStatus::Active).at(3000);
+    accepts(NAME, succeeded(finished().at(1000).invoke(1, get())).read(1, |task| *task = as_before.clone()));
+    refuses(NAME, succeeded(finished()).invoke(1, get()).read(1, |task| *task = as_before.clone()));
+}
+
+#[test]
 fn a_write_is_answered_with_what_it_wrote() {
     let with = |change: fn(&mut TaskWritten)| {
         let pause = Action::Pause { name: name(), if_version: None };
