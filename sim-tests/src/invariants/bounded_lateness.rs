@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Origin, TaskStatus};
+use campanile_model::{Origin, TaskId, TaskStatus};
 
 use super::index::Facts;
 use super::report::Report;
@@ -21,10 +21,20 @@ const CALM: u64 = 30_000;
 /// own that takes up to this.
 const NEXT: u64 = 10_000;
 
-/// By when what is due at `due` has been fired.
-fn deadline(facts: &Facts, due: u64) -> u64 {
+/// Since when nothing keeps a task from being on time in the closing round. Its occurrences are decided in order, so those
+/// that it had yet to catch up on when the round began hold up the next ones.
+fn caught_up(facts: &Facts, task: TaskId) -> Option<u64> {
+    let closing = facts.closing?;
+    let Some(rows) = facts.tasks.get(&task).map(|task| &task.rows) else { return Some(closing) };
+    let Some(then) = rows.partition_point(|row| row.t <= closing).checked_sub(1) else { return Some(closing) };
+    let mut since = rows[then..].iter().map(|row| (row.t.max(closing), row.it.next));
+    since.find(|(t, next)| next.is_none_or(|next| facts.since_start(next.due_at) >= *t)).map(|(t, _)| t)
+}
+
+/// By when what is due of a task at `due` has been fired.
+fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let usual = facts.deadline(due);
-    let closing = facts.closing.is_some_and(|closing| due >= closing);
+    let closing = caught_up(facts, task).is_some_and(|since| due >= since);
     match facts.history.header.source {
         Source::Simulated if closing => usual.min(due + CALM),
         Source::Simulated if facts.is_calm(due, due + CALM) => usual.min(due + CALM + facts.clock_error()),
@@ -44,7 +54,7 @@ pub fn check(facts: &Facts) -> Finding {
         // What a client triggers is due when it is written.
         if occurrence.origin == Origin::Schedule {
             let before = together.entry((occurrence.task, due_at)).or_insert(0);
-            let deadline = deadline(facts, facts.since_start(due_at)) + *before * NEXT;
+            let deadline = deadline(facts, occurrence.task, facts.since_start(due_at)) + *before * NEXT;
             *before += 1;
             report.hold(fired <= deadline, fired, || {
                 format!(
@@ -60,7 +70,7 @@ pub fn check(facts: &Facts) -> Finding {
             continue;
         };
         if let Some(next) = last.next {
-            report.hold(end <= deadline(facts, facts.since_start(next.due_at)), end, || {
+            report.hold(end <= deadline(facts, *id, facts.since_start(next.due_at)), end, || {
                 format!("task {id} had an occurrence due at {} that was never decided", next.due_at)
             });
         }
@@ -98,6 +108,16 @@ mod tests {
         accepts(NAME, Script::new().real().at(20_000).final_run(&late));
         let late = changed(&fired(5, 10), |row| row.fired_at = second(13));
         refuses(NAME, Script::new().real().at(20_000).final_run(&late));
+    }
+
+    #[test]
+    fn a_task_that_is_catching_up_is_held_to_it_when_it_has() {
+        let behind = || Script::new().entry(3).task_due(3, 1, 8).at(7_000).begin(0, cut()).at(9_000).end(0);
+        let closing = || behind().at(9_500).event(Event::Closing);
+        let fire = |script: Script| script.at(10_200).row(&fired(6, 10)).task_due(6, 1, 11);
+        accepts(NAME, fire(closing().at(10_100).task_due(5, 1, 10)));
+        refuses(NAME, fire(closing().at(9_900).task_due(5, 1, 10)));
+        refuses(NAME, fire(behind().task_due(5, 1, 10).at(9_500).event(Event::Closing)));
     }
 
     #[test]

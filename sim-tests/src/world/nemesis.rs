@@ -346,6 +346,8 @@ impl Nemesis {
         for id in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(id);
         }
+        // A node that stood still or had nothing to write would be struck when all is said to be well.
+        self.cluster.hosts.values().for_each(|host| host.disk.spare_next_sync());
         self.note_links();
         self.receiver.heal();
         let nodes = self.cluster.hosts.keys().copied().filter(|node| !self.lost.contains(node)).collect::<Vec<_>>();

@@ -94,6 +94,11 @@ impl MemDisk {
         lock(&self.platter).fail_next_sync = true;
     }
 
+    /// Takes [`Self::fail_next_sync`] back, if no sync has come since.
+    pub fn spare_next_sync(&self) {
+        lock(&self.platter).fail_next_sync = false;
+    }
+
     /// While full, everything that would write fails.
     pub fn set_full(&self, full: bool) {
         lock(&self.platter).full = full;
