@@ -20,6 +20,9 @@ pub struct Rows {
     /// The first row of the time index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_timer: Option<Timestamp>,
+    /// Whether leases end at that instant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lease_first: bool,
     /// How many shards each node owns.
     #[serde(default)]
     pub shards: Vec<(NodeId, u64)>,

@@ -94,7 +94,6 @@ struct Owed<'f> {
     facts: &'f Facts<'f>,
     tables: Tables<'f, 'f>,
     runs: BTreeMap<TaskId, Vec<OfRun<'f>>>,
-    has_workers: bool,
 }
 
 /// A run and its rows.
@@ -108,8 +107,7 @@ impl<'f> Owed<'f> {
                 runs.entry(first.it.occurrence.task).or_default().push((*id, run.rows.as_slice()));
             }
         }
-        let has_workers = facts.history.events.iter().any(|timed| matches!(timed.event, Event::Work(_)));
-        Self { facts, tables: Tables::new(facts), runs, has_workers }
+        Self { facts, tables: Tables::new(facts), runs }
     }
 
     fn judge(&self, t: u64, rows: &Rows, report: &mut Report) {
@@ -126,7 +124,8 @@ impl<'f> Owed<'f> {
             });
         }
         if let Some(first) = rows.first_timer {
-            report.hold(!over(self.facts.since_start(first), every) || self.may_hold_a_lease(t, every), t, || {
+            let is_held = rows.is_lease_first && self.may_hold_a_lease(t, every);
+            report.hold(!over(self.facts.since_start(first), every) || is_held, t, || {
                 format!("the time index begins at {first} at entry {}", rows.index)
             });
         }
@@ -164,7 +163,7 @@ impl<'f> Owed<'f> {
     /// A leader whose clock has jumped ends no lease for as long as its worker may be silent, and the lease's timer stays.
     fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
         let since = t.saturating_sub((LONGEST_LEASE.0 + WITHIN.0 + every.0) * 1000);
-        self.has_workers && self.facts.replicas.keys().any(|node| self.facts.wrong_by(*node, since, t) > 0)
+        self.facts.replicas.keys().any(|node| self.facts.wrong_by(*node, since, t) > 0)
     }
 
     /// From when on a task that is deleted or finished need not be there; `None` if it stays, or is not known to go.
@@ -277,7 +276,7 @@ mod tests {
 
     use super::super::testing::*;
     use super::*;
-    use crate::history::{RaftState, Work};
+    use crate::history::RaftState;
     use crate::plan::{Fault, Who};
 
     const NAME: &str = "housekeeping";
@@ -308,13 +307,13 @@ mod tests {
     #[test]
     fn a_lease_may_hold_the_time_index_after_a_clock_has_jumped() {
         let jump = Fault::ClockJump { node: Who::Node(NodeId(1)), by_ms: 2000 };
-        let seen_at = |script: Script, at| {
-            let jumped = small(script).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
-            jumped.at(at).rows(3, |rows| rows.first_timer = Some(second(5)))
+        let seen_at = |is_lease, at| {
+            let jumped = small(Script::new()).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
+            jumped.at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
         };
-        accepts(NAME, seen_at(Script::new().work(Work::Watches), 45_000));
-        refuses(NAME, seen_at(Script::new().work(Work::Watches), 45_001));
-        refuses(NAME, seen_at(Script::new(), 45_000));
+        accepts(NAME, seen_at(true, 45_000));
+        refuses(NAME, seen_at(true, 45_001));
+        refuses(NAME, seen_at(false, 16_000));
     }
 
     #[test]

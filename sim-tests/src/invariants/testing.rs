@@ -581,9 +581,11 @@ impl Script {
     /// The leader's rows: the task's, its definition, and what is changed.
     pub fn rows(self, index: u64, change: impl FnOnce(&mut Rows)) -> Self {
         let tasks = vec![TaskRows { task: TASK, fired: 0, ranges: 0, versions: 1 }];
-        let (first_key, first_timer, contradictions) = Default::default();
+        let (runs, first_key, first_timer, is_lease_first, contradictions) = Default::default();
         let shards = vec![(NodeId(1), u64::from(ShardId::COUNT))];
-        let mut rows = Rows { node: NodeId(1), index, tasks, runs: 0, first_key, first_timer, shards, contradictions };
+        let node = NodeId(1);
+        let mut rows =
+            Rows { node, index, tasks, runs, first_key, first_timer, is_lease_first, shards, contradictions };
         change(&mut rows);
         self.event(Event::Rows(rows))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use campanile_model::{LedgerRow, TaskId, TaskState, Timestamp};
+use campanile_model::{LedgerRow, TaskId, TaskState, Timer, Timestamp};
 
 use super::View;
 use crate::engine::Family;
@@ -22,6 +22,8 @@ pub struct Census {
     pub first_key: Option<Timestamp>,
     /// The first row of the time index.
     pub first_timer: Option<Timestamp>,
+    /// Whether leases end at that instant.
+    pub is_lease_first: bool,
 }
 
 /// Rows of one task.
@@ -64,8 +66,12 @@ impl View {
         if let Some(row) = all(keys::IDEM_EXPIRY).next() {
             census.first_key = keys::read_key_expiry(&row?.0).map(|(at, _)| at);
         }
-        if let Some(row) = all(keys::TIME).next() {
-            census.first_timer = keys::read_timer(&row?.0).map(|key| key.wake_at);
+        for row in all(keys::TIME) {
+            let Some(key) = keys::read_timer(&row?.0) else { continue };
+            if *census.first_timer.get_or_insert(key.wake_at) < key.wake_at {
+                break;
+            }
+            census.is_lease_first |= matches!(key.timer, Timer::Leases(_));
         }
         Ok(census)
     }

@@ -67,7 +67,7 @@ pub(super) async fn live(mut life: Life) {
 
 /// Counts the rows of a state, and holds them against each other.
 fn rows(node: NodeId, view: &View) -> StoreResult<Rows> {
-    let Census { tasks, runs, first_key, first_timer } = view.census()?;
+    let Census { tasks, runs, first_key, first_timer, is_lease_first } = view.census()?;
     let mut shards: BTreeMap<NodeId, u64> = BTreeMap::new();
     for shard in view.shards()?.shards {
         *shards.entry(shard.owner).or_default() += 1;
@@ -85,6 +85,7 @@ fn rows(node: NodeId, view: &View) -> StoreResult<Rows> {
         runs,
         first_key,
         first_timer,
+        is_lease_first,
         shards: shards.into_iter().collect(),
         contradictions: view.contradictions()?,
     })
