@@ -143,6 +143,8 @@ async fn a_state_that_outlived_the_end_of_its_log_starts_again() {
 struct Noted {
     disk: Arc<dyn Disk>,
     written: Arc<Mutex<Vec<(ThreadId, String)>>>,
+    /// How the next such writes fail, the last of these first.
+    failures: Arc<Mutex<Vec<io::ErrorKind>>>,
 }
 
 impl Disk for Noted {
@@ -153,6 +155,9 @@ impl Disk for Noted {
         self.disk.read_file(name)
     }
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        if let Some(kind) = self.failures.lock().unwrap().pop() {
+            return Err(kind.into());
+        }
         self.written.lock().unwrap().push((thread::current().id(), String::from_utf8_lossy(content).into_owned()));
         self.disk.write_file(name, content)
     }
@@ -183,7 +188,7 @@ impl Disk for Noted {
 #[tokio::test]
 async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
     let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
-    let disk = Noted { disk: host.disk.attach(), written: written.clone() };
+    let disk = Noted { disk: host.disk.attach(), written: written.clone(), failures: Arc::default() };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
@@ -194,5 +199,24 @@ async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
     };
     until("it has written down that it has a log, too", || writers().len() > 1).await;
     assert!(!writers().contains(&thread::current().id()));
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_note_for_which_there_is_no_room_is_written_later() {
+    let (host, written, failures) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
+    let disk = Noted { disk: host.disk.attach(), written: Arc::clone(&written), failures: Arc::clone(&failures) };
+    let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
+    let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
+    wait_leadership(&replica, |now| now.ready).await;
+    let cluster = replica.cluster_id().unwrap().to_string();
+    let notes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
+    until("it has written down its cluster", || notes() > 0).await;
+    *failures.lock().unwrap() = vec![io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+    let before = notes();
+    put_on(&replica, "a").await;
+    until("it has written down how far its log reaches", || failures.lock().unwrap().is_empty() && notes() > before)
+        .await;
+    assert_eq!(put_on(&replica, "b").await, TaskChange::Created);
     replica.shutdown().await;
 }
