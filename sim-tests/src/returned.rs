@@ -60,6 +60,7 @@ pub const ALL: &[Returned] = returned! {
     "ends_untold": 3,
     "events_skipped": 10,
     "fairness_forgotten": 10,
+    "fire_behind_removals": 10,
     "flushes_unwatched": 10,
     "followed_twice": 10,
     "forget_the_fence": 10,

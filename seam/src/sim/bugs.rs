@@ -168,6 +168,7 @@ named! {
         RefusalUntold, "refusal_untold", "the audit has what was refused as if it had been done";
         OnlyFirstRoleCounts, "only_first_role_counts", "a role can be deleted that a token has beside another one";
         // From here on, bugs that were ours once: what was mended is undone.
+        FireBehindRemovals, "fire_behind_removals", "nothing fires while as many tasks wait to be removed as may";
         SpillForgetsTheLast, "spill_forgets_the_last", "of what is overdue and left to the disk, the timer that rang last is forgotten";
         FoundStateNotSynced, "found_state_not_synced", "the state that a node finds when it starts counts as durable without a sync";
         StateAheadRefused, "state_ahead_refused", "a node does not start whose state is ahead of the log that a power failure has left";

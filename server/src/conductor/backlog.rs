@@ -2,6 +2,7 @@
 //! its own, so that it never delays what is on time (P8). Decisions that were not committed in time come here too, and
 //! leases that only a clock that has jumped says are over.
 //! Looks at paused tasks go last: they fire nothing, and there can be a hundred thousand at one instant.
+//! Tasks that are to be removed when too many wait for that already stay on disk until there is room.
 
 use std::collections::VecDeque;
 
@@ -19,8 +20,10 @@ use super::{Context, From, Proposal};
 /// Late timers in memory. Where there are more, all are read again from the time index, which has them until they are
 /// decided: a million that are due in one minute stay on disk.
 const LATE: usize = 20_000;
-/// How often in one tick the next rows are read if all were looks at paused tasks.
+/// How often in one tick the next rows are read if none of them was wanted.
 const PASSED_OVER: usize = 8;
+/// Rows read in one tick for the tasks that are to be removed.
+const EXPIRIES_READ: usize = 4096;
 
 pub(crate) struct Backlog {
     partition: Partition,
@@ -31,14 +34,43 @@ pub(crate) struct Backlog {
     after: Option<TimerKey>,
     /// Timers that became late in the window, and decisions to be made anew: so many at most, see [`LATE`].
     late: VecDeque<(Timestamp, Late)>,
-    /// The part of the time index that has the looks at paused tasks: after a row, and before an instant.
-    looks: Option<(TimerKey, Timestamp)>,
+    /// Looks at paused tasks.
+    looks: OnDisk,
+    /// Tasks to be removed, for which there was no room.
+    expiries: OnDisk,
     /// Decisions allowed now, in thousandths; negative after a task with many.
     allowance_milli: i64,
     allowed_at: Timestamp,
     /// Earliest timers of the proposals in flight.
     in_flight: Option<Timestamp>,
     proposals_in_flight: u32,
+}
+
+/// The part of the time index that has the timers of one kind that are left for later: after a row, and before an instant.
+#[derive(Default)]
+struct OnDisk(Option<(TimerKey, Timestamp)>);
+
+impl OnDisk {
+    fn leave(&mut self, partition: Partition, wake_at: Timestamp) {
+        let (first, last) = (TimerKey::before(partition, wake_at), behind(wake_at));
+        self.0 = Some(self.0.map_or((first, last), |(after, until)| (after.min(first), until.max(last))));
+    }
+
+    fn first_due(&self) -> Option<Timestamp> {
+        self.0.map(|(after, _)| after.wake_at)
+    }
+
+    /// The next timers of the kind, `count` at most.
+    fn read(&mut self, view: &View, count: usize, is_of_kind: fn(&Armed) -> bool) -> Result<Vec<Rang>, StoreError> {
+        let mut batch = Vec::new();
+        for _ in 0..PASSED_OVER {
+            let Some((after, until)) = self.0.filter(|_| batch.is_empty()) else { break };
+            let rows = view.timers(Some(after), until, count)?;
+            self.0 = rows.last().filter(|_| rows.len() == count).map(|row| (row.key, until));
+            batch = rows.iter().filter_map(rang).filter(|(_, armed)| is_of_kind(armed)).collect();
+        }
+        Ok(batch)
+    }
 }
 
 /// What is decided here.
@@ -77,7 +109,8 @@ impl Backlog {
             until,
             after: (from < until).then(|| TimerKey::before(view.partition(), from)),
             late: VecDeque::new(),
-            looks: None,
+            looks: OnDisk::default(),
+            expiries: OnDisk::default(),
             allowance_milli: 0,
             allowed_at: now,
             in_flight: None,
@@ -89,7 +122,10 @@ impl Backlog {
         self.until
     }
 
-    pub fn add(&mut self, late: Vec<Rang>, now: Timestamp) {
+    pub fn add(&mut self, mut late: Vec<Rang>, now: Timestamp) {
+        for (wake_at, _) in late.extract_if(.., |(_, armed)| is_expiry(armed)) {
+            self.expiries.leave(self.partition, wake_at);
+        }
         let late = self.without_looks(late.into_iter());
         self.late.extend(late);
         self.spill(now);
@@ -100,9 +136,7 @@ impl Backlog {
         let mut others = Vec::new();
         for (wake_at, armed) in rang {
             if is_look(&armed) {
-                let (first, last) = (TimerKey::before(self.partition, wake_at), behind(wake_at));
-                self.looks =
-                    Some(self.looks.map_or((first, last), |(after, until)| (after.min(first), until.max(last))));
+                self.looks.leave(self.partition, wake_at);
             } else {
                 others.push((wake_at, Late::Timer(armed)));
             }
@@ -142,8 +176,7 @@ impl Backlog {
     pub fn first_due(&self) -> Option<Timestamp> {
         let on_disk = self.after.map(|key| key.wake_at);
         let late = self.late.iter().map(|(wake_at, _)| *wake_at).min();
-        let looks = self.looks.map(|(after, _)| after.wake_at);
-        [on_disk, late, looks, self.in_flight].into_iter().flatten().min()
+        [on_disk, late, self.looks.first_due(), self.expiries.first_due(), self.in_flight].into_iter().flatten().min()
     }
 
     pub fn finished(&mut self) {
@@ -161,6 +194,7 @@ impl Backlog {
         proposals: &mut Proposals,
         window: &mut Window,
     ) -> Result<(), StoreError> {
+        self.expire(context, proposals)?;
         let elapsed_ms = now.since(self.allowed_at).0.min(1000) as i64;
         self.allowed_at = now;
         let rate = i64::from(self.rate_per_second);
@@ -169,7 +203,7 @@ impl Backlog {
         if planted!(CatchUpUnbounded) {
             self.allowance_milli = 1_000_000_000;
         }
-        let idle = self.after.is_none() && self.late.is_empty() && self.looks.is_none();
+        let idle = self.after.is_none() && self.late.is_empty() && self.looks.first_due().is_none();
         if idle || self.proposals_in_flight > 0 || self.allowance_milli < 1000 {
             return Ok(());
         }
@@ -181,7 +215,8 @@ impl Backlog {
             let mut batch: Vec<_> = self.late.drain(..count.min(self.late.len())).collect();
             // Leases may stay for long after the clock has jumped, and looks are not to wait for their end.
             if batch.len() < count {
-                batch.extend(self.read_looks(&view, count - batch.len())?);
+                let looks = self.looks.read(&view, count - batch.len(), is_look)?;
+                batch.extend(looks.into_iter().map(|(wake_at, armed)| (wake_at, Late::Timer(armed))));
             }
             batch
         };
@@ -200,17 +235,18 @@ impl Backlog {
         Ok(batch)
     }
 
-    /// The next looks at paused tasks.
-    fn read_looks(&mut self, view: &View, count: usize) -> Result<Vec<(Timestamp, Late)>, StoreError> {
-        let mut batch = Vec::new();
-        for _ in 0..PASSED_OVER {
-            let Some((after, until)) = self.looks.filter(|_| batch.is_empty()) else { break };
-            let rows = view.timers(Some(after), until, count)?;
-            self.looks = rows.last().filter(|_| rows.len() == count).map(|row| (row.key, until));
-            let looks = rows.iter().filter_map(rang).filter(|(_, armed)| is_look(armed));
-            batch = looks.map(|(wake_at, armed)| (wake_at, Late::Timer(armed))).collect();
+    /// Has the next tasks removed that were left on disk, as many as there is room for.
+    fn expire(&mut self, context: &Context, proposals: &mut Proposals) -> Result<(), StoreError> {
+        let room = proposals.room_for_expiries().min(EXPIRIES_READ);
+        if room == 0 || self.expiries.first_due().is_none() {
+            return Ok(());
         }
-        Ok(batch)
+        for (wake_at, armed) in self.expiries.read(&context.replica.store().view(), room, is_expiry)? {
+            if let Armed::Expire(task) = armed {
+                proposals.expire(task, wake_at);
+            }
+        }
+        Ok(())
     }
 
     fn decide(
@@ -291,6 +327,10 @@ fn is_look(armed: &Armed) -> bool {
     matches!(armed, Armed::Task(_, timer) if timer.paused)
 }
 
+fn is_expiry(armed: &Armed) -> bool {
+    matches!(armed, Armed::Expire(_))
+}
+
 /// Where to stop reading, so that the timer that rang last is read as well.
 fn behind(last: Timestamp) -> Timestamp {
     if planted!(SpillForgetsTheLast) { last } else { last.saturating_add(Millis(1)) }
@@ -299,12 +339,14 @@ fn behind(last: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use campanile_model::{
-        AboutWorker, AttemptAction, CatchUp, CatchUpPolicy, Claim, DeleteTask, Outcome, PutMode, PutTask, Reply,
-        Schedule, TaskSpec, TaskStatus, WorkerName,
+        AboutWorker, AttemptAction, CatchUp, CatchUpPolicy, Claim, DELETED_KEPT, DeleteTask, Outcome, PutMode, PutTask,
+        Reply, RunId, Schedule, TaskSpec, TaskStatus, Token, WorkerName,
     };
     use campanile_store::Store;
     use campanile_store::engine::MemDisk;
 
+    use super::super::ring::ring;
+    use super::super::rung::Rung;
     use super::super::testing::{conducting, proposed};
     use super::*;
     use crate::testing::{OneNode, at, for_workers, named, webhook};
@@ -334,6 +376,10 @@ mod tests {
         node.stop().await;
     }
 
+    fn stale_retry() -> Armed {
+        Armed::Retry(RunId(1), Token(1))
+    }
+
     async fn put_paused(node: &OneNode, name: &str) -> TaskId {
         let (task, spec) = (named(name), webhook(vec![Schedule::Every(Millis::from_secs(10))]));
         let (mode, begins) = (PutMode::Create, TaskStatus::Paused);
@@ -352,10 +398,10 @@ mod tests {
         let mut backlog = Backlog::new(&view, at(60), 12);
         // All that was there has been read.
         backlog.after = None;
-        backlog.add(looks.iter().filter_map(rang).chain([(at(40), Armed::Expire(TaskId(1)))]).collect(), at(60));
+        backlog.add(looks.iter().filter_map(rang).chain([(at(40), stale_retry())]).collect(), at(60));
         backlog.tick(&context, at(61), &mut proposals, &mut window).unwrap();
         let commands = proposed(&context, &mut proposals);
-        let [Command::Fire { lines }, Command::ExpireTask { .. }] = &commands[..] else { panic!("{commands:?}") };
+        let [Command::Fire { lines }] = &commands[..] else { panic!("{commands:?}") };
         assert!(lines.iter().all(|line| line.task == paused));
         assert_eq!(backlog.first_due(), Some(looks[0].key.wake_at), "the earliest one that is on its way");
         node.stop().await;
@@ -392,13 +438,43 @@ mod tests {
         node.stop().await;
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn removals_without_room_hold_up_no_fire_and_are_made_when_there_is_some() {
+        let node = OneNode::start().await;
+        let gone = node.put("gone", webhook(Vec::new())).await;
+        node.write(Command::DeleteTask(DeleteTask { task: named("gone"), if_version: None, cancel_runs: false })).await;
+        let now = at(0).saturating_add(DELETED_KEPT).saturating_add(Millis::from_secs(5));
+        let due = node.put("due", webhook(vec![Schedule::At(now)])).await;
+        let (context, mut proposals, mut window) = (conducting(&node), Proposals::default(), Window::new(now));
+        let view = node.replica.store().view();
+        (0..proposals.room_for_expiries()).for_each(|_| proposals.expire(TaskId(0), at(0)));
+        let (mut rung, mut backlog) = (Rung::new(now), Backlog::new(&view, now, 4));
+        // All that was there has been read.
+        backlog.after = None;
+        rung.extend(view.timers(None, behind(now), 9).unwrap().iter().filter_map(rang).collect(), now);
+        backlog.add(ring(&context, &mut rung, now, &mut proposals).unwrap(), now);
+        let mut tick = |backlog: &mut Backlog| {
+            backlog.tick(&context, now, &mut proposals, &mut window).unwrap();
+            let tasks = proposed(&context, &mut proposals).into_iter().flat_map(|command| match command {
+                Command::Fire { lines } => lines.iter().map(|line| line.task).collect(),
+                Command::ExpireTask { task, .. } => vec![task],
+                command => panic!("{command:?}"),
+            });
+            tasks.filter(|task| *task != TaskId(0)).collect::<Vec<_>>()
+        };
+        assert_eq!(tick(&mut backlog), [due]);
+        assert!(backlog.first_due().is_some_and(|first| first < now), "its timer is not to be trimmed");
+        assert_eq!((tick(&mut backlog), backlog.first_due()), (vec![gone], None));
+        node.stop().await;
+    }
+
     #[test]
     fn what_is_too_much_for_memory_is_read_again() {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
         let mut backlog = Backlog::new(&store.view(), at(60), 4);
         // All that was there has been read.
         backlog.after = None;
-        let late = |secs| (at(secs), Armed::Expire(TaskId(1)));
+        let late = |secs| (at(secs), stale_retry());
         backlog.add(vec![late(9); LATE], at(60));
         assert_eq!((backlog.first_due(), backlog.reads_until()), (Some(at(9)), at(50)));
         backlog.add(vec![late(8)], at(60));
@@ -454,7 +530,7 @@ mod tests {
         let mut backlog = Backlog::new(&node.replica.store().view(), at(60), 8);
         // All that was there has been read.
         backlog.after = None;
-        backlog.add(vec![(at(1), Armed::Expire(TaskId(1))); 30], at(60));
+        backlog.add(vec![(at(1), stale_retry()); 30], at(60));
         for _ in 0..20 {
             let now = at(60).saturating_add(Millis(250));
             backlog.tick(&context, now, &mut proposals, &mut window).unwrap();

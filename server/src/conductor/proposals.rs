@@ -27,7 +27,7 @@ const LINES: usize = 250;
 /// Lines that may wait for a place in flight; beyond that timers wait undecided. No more than are in flight: what waited
 /// longer would have to be decided anew.
 const WAITING_LINES: usize = IN_FLIGHT * LINES;
-/// Tasks that may wait to be removed; beyond that the wheel waits.
+/// Tasks that may wait to be removed; beyond that they are left on disk, and no fire waits for them.
 const WAITING_EXPIRIES: usize = 100_000;
 /// Tasks removed by one entry.
 const EXPIRIES: usize = 128;
@@ -229,8 +229,13 @@ impl Proposals {
     pub fn has_room(&self, first: bool) -> bool {
         filled!("conductor lines", self.fires.len() + self.attempts.len(), 3 * WAITING_LINES);
         let lines = bound!(WaitingLines, WAITING_LINES) * if first { 2 } else { 1 };
-        self.fires.len() + self.attempts.len() < lines
-            && self.expiries.len() < bound!(WaitingExpiries, WAITING_EXPIRIES)
+        let is_held_up = planted!(FireBehindRemovals) && self.room_for_expiries() == 0;
+        self.fires.len() + self.attempts.len() < lines && !is_held_up
+    }
+
+    /// How many more tasks may wait to be removed.
+    pub fn room_for_expiries(&self) -> usize {
+        bound!(WaitingExpiries, WAITING_EXPIRIES).saturating_sub(self.expiries.len())
     }
 
     /// Whether anything is on its way.
@@ -533,8 +538,7 @@ mod tests {
             (WAITING_LINES, 0, [false, true]),
             (2 * WAITING_LINES - 1, 0, [false, true]),
             (2 * WAITING_LINES, 0, [false, false]),
-            (0, WAITING_EXPIRIES - 1, [true, true]),
-            (0, WAITING_EXPIRIES, [false, false]),
+            (0, WAITING_EXPIRIES, [true, true]),
         ];
         for (lines, expiries, expected) in cases {
             let (mut proposals, fires) = (Proposals::default(), lines as u64 / 2);

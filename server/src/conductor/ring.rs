@@ -30,7 +30,8 @@ pub(crate) fn late_after() -> Millis {
 /// Plans read together. Far fewer than are kept.
 const PLAN_AT_ONCE: usize = 512;
 
-/// Decides what has rung, as far as there is room for decisions. Returns what is too late to be decided here, or too early.
+/// Decides what has rung, as far as there is room for decisions. Returns what is too late to be decided here, or too early,
+/// and removals that find no room.
 pub(crate) fn ring(
     context: &Context,
     rung: &mut Rung,
@@ -83,6 +84,7 @@ pub(crate) fn ring(
                 let view = view.get_or_insert_with(|| context.replica.store().view());
                 proposals.attempt(retry(context, view, (wake_at, run, token), now)?, made);
             }
+            Armed::Expire(_) if proposals.room_for_expiries() == 0 => late.push((wake_at, armed)),
             Armed::Expire(task) => proposals.expire(task, wake_at),
             Armed::Leases(place) => {
                 let view = view.get_or_insert_with(|| context.replica.store().view());

@@ -90,7 +90,7 @@ async fn what_has_rung_waits_for_the_clock_and_for_room() {
     }
     assert_eq!((reign.until_due(at(5)), reign.undecided_since(at(9))), (second, at(2)), "there is no room");
     reign.backlog.add(vec![(at(1), Armed::Expire(TaskId(1)))], at(9));
-    assert_eq!(reign.backlog.first_due(), Some(at(1)));
+    assert_eq!(reign.backlog.first_due(), Some(at(1).saturating_sub(Millis(1))));
     reign.follow(Delivery::Lagged { until: 0 }).unwrap();
     assert_eq!(reign.backlog.first_due(), None);
     assert_eq!((reign.rung.len(), reign.window.len()), (0, 0), "all is read again");

@@ -116,6 +116,7 @@ const MEANT: &[(&str, &[&str])] = &[
     ("namespace_takes_tasks", &["namespaces"]),
     ("deletion_takes_the_next", &["namespaces"]),
     ("rung_meanwhile_lost", &["bounded_lateness", "chronos"]),
+    ("fire_behind_removals", &["bounded_lateness"]),
     ("spill_forgets_the_last", &["no_lost_fire", "chronos"]),
     ("level_raised_alone", &["no_crash"]),
     ("stale_worker_heard", &["work_done"]),
