@@ -65,6 +65,7 @@ pub const ALL: &[Returned] = returned! {
     "followed_twice": 10,
     "forget_the_fence": 10,
     "found_state_not_synced": 10,
+    "gap_not_told": 10,
     "grace_forgotten": 10,
     "groups_ignored": 10,
     "head_must_end": 10,
