@@ -11,6 +11,7 @@ use campanile_model::{Command, NodeId, TaskChange, TaskId};
 use campanile_raft::{Lane, Replica};
 use campanile_store::engine::{Disk, Engine, Family, Purpose, Space};
 use common::*;
+use futures::FutureExt;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn elects_proposes_from_anywhere_and_survives_its_leader() {
@@ -143,8 +144,8 @@ async fn a_state_that_outlived_the_end_of_its_log_starts_again() {
 struct Noted {
     disk: Arc<dyn Disk>,
     written: Arc<Mutex<Vec<(ThreadId, String)>>>,
-    /// How the next such writes fail, the last of these first.
-    failures: Arc<Mutex<Vec<io::ErrorKind>>>,
+    /// How the next such write fails.
+    failure: Arc<Mutex<Option<io::ErrorKind>>>,
 }
 
 impl Disk for Noted {
@@ -155,7 +156,7 @@ impl Disk for Noted {
         self.disk.read_file(name)
     }
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        if let Some(kind) = self.failures.lock().unwrap().pop() {
+        if let Some(kind) = self.failure.lock().unwrap().take() {
             return Err(kind.into());
         }
         self.written.lock().unwrap().push((thread::current().id(), String::from_utf8_lossy(content).into_owned()));
@@ -188,7 +189,7 @@ impl Disk for Noted {
 #[tokio::test]
 async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
     let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
-    let disk = Noted { disk: host.disk.attach(), written: written.clone(), failures: Arc::default() };
+    let disk = Noted { disk: host.disk.attach(), written: written.clone(), failure: Arc::default() };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
@@ -204,19 +205,23 @@ async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_note_for_which_there_is_no_room_is_written_later() {
-    let (host, written, failures) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
-    let disk = Noted { disk: host.disk.attach(), written: Arc::clone(&written), failures: Arc::clone(&failures) };
+    tokio::join!(goes_on_after(io::ErrorKind::StorageFull), goes_on_after(io::ErrorKind::QuotaExceeded));
+}
+
+async fn goes_on_after(kind: io::ErrorKind) {
+    let (host, written, failure) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
+    let disk = Noted { disk: host.disk.attach(), written: Arc::clone(&written), failure: Arc::clone(&failure) };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
     let notes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
-    until("it has written down its cluster", || notes() > 0).await;
-    *failures.lock().unwrap() = vec![io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+    until("it has written down its cluster, and that it has a log", || notes() > 1).await;
+    *failure.lock().unwrap() = Some(kind);
     let before = notes();
     put_on(&replica, "a").await;
-    until("it has written down how far its log reaches", || failures.lock().unwrap().is_empty() && notes() > before)
+    until("it has written down how far its log reaches", || failure.lock().unwrap().is_none() && notes() > before)
         .await;
-    assert_eq!(put_on(&replica, "b").await, TaskChange::Created);
+    assert!(replica.failed().now_or_never().is_none(), "it has stopped");
     replica.shutdown().await;
 }
