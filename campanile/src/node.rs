@@ -24,7 +24,7 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Waits until the node can take writes. Fails if it never will.
+    /// Waits until the node can take writes and the cluster counts on it. Fails if that will never be.
     pub async fn ready(&self) -> Result<(), NodeError> {
         self.node.ready().await
     }

@@ -648,9 +648,12 @@ async fn a_command_waits_for_the_only_node_that_has_it() {
         vec![format!("--exec-allow={}", allowed.display()), "--exec-at-once=1".to_owned()]
     };
     let options = ClusterOptions { serve_args: allows("nothing"), ..ClusterOptions::new(CAMPANILE) };
-    let mut cluster = ProcessCluster::start(options).await.unwrap();
+    let mut cluster = ProcessCluster::prepare(options).unwrap();
+    cluster.spawn(NodeId(1)).unwrap();
+    cluster.spawn(NodeId(2)).unwrap();
     cluster.serve_with(allows("jobs"));
-    cluster.restart(NodeId(3), MINUTE).await.unwrap();
+    cluster.spawn(NodeId(3)).unwrap();
+    cluster.wait_all_ready(MINUTE).await.unwrap();
 
     let client = cluster.client().unwrap();
     // Before, the log cannot be told who has refused a run.

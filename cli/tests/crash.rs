@@ -274,6 +274,26 @@ async fn a_wiped_follower_comes_back_as_a_new_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_node_is_ready_no_sooner_than_the_cluster_counts_on_it() {
+    let _machine = MACHINE.lock().await;
+    let mut cluster = ProcessCluster::prepare(ClusterOptions::new(env!("CARGO_BIN_EXE_campanile"))).unwrap();
+    let mut asking = Vec::new();
+    for id in cluster.ids() {
+        cluster.spawn(id).unwrap();
+        let client = cluster.node(id).client.clone();
+        asking.push(tokio::spawn(async move {
+            // Without a pause: the moment is short.
+            while client.ready().await.is_err() {}
+            let view = client.cluster().await.unwrap();
+            assert!(view.nodes.iter().any(|node| node.id == id && node.up), "{view:?}");
+        }));
+    }
+    for asked in asking {
+        tokio::time::timeout(SOON, asked).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_wiped_nodes_form_no_second_cluster() {
     let _machine = MACHINE.lock().await;
     let mut work = Work::start().await;

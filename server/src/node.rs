@@ -37,7 +37,7 @@ use crate::metrics::Metrics;
 use crate::plans::Plans;
 use crate::prepare::Preparer;
 use crate::room::{self, Room};
-use crate::service::{Service, printed};
+use crate::service::{Service, is_taken_in, printed};
 use crate::vault::Vault;
 use crate::wear;
 use leaving::{all_stop, hand_over, hear_who_stays, stay_for_others};
@@ -49,7 +49,7 @@ const DELIVERY_THREADS: usize = 16;
 const READING_THREADS: usize = 4;
 const WARN_EVERY: Duration = Duration::from_secs(3600);
 /// Between two looks at whether a node that starts can take writes.
-const READY_AGAIN: Duration = Duration::from_millis(50);
+const READY_AGAIN: Duration = Duration::from_millis(10);
 
 /// Everything a node is told.
 #[derive(Clone)]
@@ -394,11 +394,14 @@ impl Node {
         self.door.router().layer(Extension(Principal::cluster()))
     }
 
-    /// Ends when the node can take writes, or never will.
+    /// Ends when the node can take writes and the cluster counts on it, or when that will never be.
     pub async fn ready(&self) -> Result<(), NodeError> {
         let mut leadership = self.replica.leadership();
         let ready = async {
-            while leadership.borrow_and_update().leader.is_none() || self.replica.read_barrier().await.is_err() {
+            while leadership.borrow_and_update().leader.is_none()
+                || self.replica.read_barrier().await.is_err()
+                || !is_taken_in(&self.replica)
+            {
                 if self.replica.is_removed() {
                     return Err(NodeError::Removed);
                 }

@@ -37,7 +37,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::certificates::Certificates;
 use crate::metrics::{Metrics, RequestLabels};
-use crate::service::{Answer, MAY_BE_AHEAD, Refusal, Service, time_ahead};
+use crate::service::{Answer, MAY_BE_AHEAD, Refusal, Service, is_taken_in, time_ahead};
 pub use admission::{Admission, Bodies};
 pub use events::Followers;
 pub use pace::Paces;
@@ -142,7 +142,7 @@ async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// The node can take writes: there is a leader, and what it has committed is applied here.
+/// The node can take writes: there is a leader, and what it has committed is applied here. And the cluster counts on it.
 async fn readyz(State(api): State<Api>) -> Response {
     if api.draining.load(Ordering::Relaxed) {
         return Refusal::new(Code::ShuttingDown, "this node is shutting down").into_response();
@@ -158,6 +158,9 @@ async fn readyz(State(api): State<Api>) -> Response {
     let is_heard = api.service.replica.status().leader.is_some();
     let within = if is_heard { READY_WITHIN } else { READY_WITHIN_SILENCE };
     match seam::timeout(within, api.service.replica.read_barrier()).await {
+        Some(Ok(())) if !is_taken_in(&api.service.replica) => {
+            Refusal::new(Code::NotReady, "this node is new, and the leader has yet to take it in").into_response()
+        }
         Some(Ok(())) => {
             let (status, time) = (api.service.replica.status(), api.service.view().time());
             if time_ahead(&status, time, api.service.clock.now()) <= MAY_BE_AHEAD {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use campanile_model::api::{AddNode, ClusterView, DigestView, NodeView, Role};
 use campanile_model::{Code, Millis, NodeId, Right, Timestamp};
-use campanile_raft::{MembershipError, Status};
+use campanile_raft::{MembershipError, Replica, Status};
 use campanile_seam as seam;
 
 use super::{Answer, Consistency, Principal, Refusal, Service};
@@ -17,6 +17,12 @@ pub(crate) fn time_ahead(status: &Status, time: Timestamp, now: Timestamp) -> Mi
     let own = status.nodes.iter().find(|node| node.id == status.node);
     let skew_ms = own.and_then(|node| node.clock_skew_ms).unwrap_or_default() as i64;
     Millis(time.millis_from(now).saturating_add(skew_ms).max(0) as u64)
+}
+
+/// Whether the log has ever said that this node is up. A new one has the log a moment sooner, and meanwhile nobody counts on
+/// it: a command that only it can run would fail, and a broadcast would leave it out.
+pub(crate) fn is_taken_in(replica: &Replica) -> bool {
+    replica.store().view().nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.id == replica.node_id()))
 }
 
 /// How long a change of members or leader may take before the answer says that it is still under way.

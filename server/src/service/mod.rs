@@ -47,7 +47,7 @@ use crate::plans::Plans;
 pub use crate::refusal::{Answer, Refusal};
 use crate::room::Room;
 use crate::vault::{Secrets, Vault};
-pub(crate) use cluster::{MAY_BE_AHEAD, time_ahead};
+pub(crate) use cluster::{MAY_BE_AHEAD, is_taken_in, time_ahead};
 use doubts::Doubts;
 pub use events::EventQuery;
 pub use for_nodes::Taken;
