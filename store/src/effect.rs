@@ -52,6 +52,29 @@ pub enum Effect {
     WorkCancelled { worker: WorkerName, run: RunId, token: Token },
 }
 
+#[cfg(madsim)]
+impl Effect {
+    /// As the simulator is told of it.
+    pub(crate) fn hint(&self) -> campanile_seam::sim::Hint {
+        use campanile_seam::sim::Hint;
+        match self {
+            Self::TaskArmed { task, wake_at, .. } => Hint::TaskArmed(*task, *wake_at),
+            Self::TaskDisarmed { task } => Hint::TaskDisarmed(*task),
+            Self::RetryArmed { run, token, wake_at } => Hint::RetryArmed(*run, *token, *wake_at),
+            Self::ExpiryArmed { task, .. } => Hint::ExpiryArmed(*task),
+            Self::LeasesArmed { wake_at, .. } => Hint::LeasesArmed(*wake_at),
+            Self::AttemptReady { run } => Hint::AttemptReady(run.id, run.token),
+            Self::RunChanged(change) => Hint::RunChanged(change.run, change.state, change.attempt),
+            Self::RunEnded { run, .. } => Hint::RunEnded(*run),
+            Self::QueueReady { queue, .. } => Hint::QueueReady(queue.clone()),
+            Self::WorkCancelled { run, .. } => Hint::WorkCancelled(*run),
+            Self::WorkerOrdered { .. } => Hint::WorkerOrdered,
+            Self::LimitEased => Hint::LimitEased,
+            Self::TrimDue { .. } | Self::NodeFenced { .. } | Self::ShardsMoved => Hint::Other,
+        }
+    }
+}
+
 /// A run, as an entry of the log has left it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunChange {

@@ -278,5 +278,8 @@ named! {
         LastWriteUnread, "last_write_unread", "a node answers reads when it lacks the last entry before them";
         LongLineLeftOut, "long_line_left_out", "a ledger from some time on lacks the range that began before";
         MissedUntold, "missed_untold", "a node that has missed events of runs goes on as if there had been none";
+        WaitingUntold, "waiting_untold", "who follows events is not told of a run that waits for an earlier one of its task";
+        PartHasOwnTimeout, "part_has_own_timeout", "the parts of a run may take as long as they like, whatever its task says";
+        EndedForAnyToken, "ended_for_any_token", "a worker that has lost a run is told that its attempt has ended as another one did";
     }
 }

@@ -8,10 +8,11 @@ mod bounds;
 mod bugs;
 mod marks;
 mod named;
+mod rows;
 #[cfg(madsim)]
 mod told;
 
-pub use {bounds::Bound, marks::Mark};
+pub use {bounds::Bound, marks::Mark, rows::*};
 #[cfg(madsim)]
 pub use {bugs::Bug, told::*};
 

@@ -5,33 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use campanile_model::{
-    Entry, Millis, NodeId, NodeState, Reason, Reply, Run, RunId, TaskId, TaskState, Timestamp, Token,
-};
+use campanile_model::{Entry, Millis, NodeId, Reply, RunId, Token};
 
-use super::{Bound, Bug, Mark};
-
-/// A row as a log entry left it.
-#[derive(Clone, Debug)]
-pub enum Row {
-    Task(Box<TaskState>),
-    Run(Box<Run>),
-    Lapse(Lapse),
-    Node(NodeState),
-    /// A task whose row the entry took away.
-    Gone(TaskId),
-}
-
-/// Occurrences of a task that did not fire.
-#[derive(Clone, Copy, Debug)]
-pub struct Lapse {
-    pub task: TaskId,
-    pub version: u32,
-    pub first: Timestamp,
-    pub last: Timestamp,
-    pub count: u64,
-    pub reason: Reason,
-}
+use super::{Bound, Bug, Mark, Row};
 
 /// A lease that the leader which is running gives to a node, or counts for itself.
 #[derive(Clone, Copy, Debug)]

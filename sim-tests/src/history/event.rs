@@ -301,6 +301,15 @@ pub enum Event {
         command: String,
         count: u64,
     },
+    /// A command of this entry has not done what it says: see [`crate::postconditions`].
+    Unmet {
+        index: u64,
+        what: String,
+    },
+    /// How many postconditions of commands have held.
+    Met {
+        count: u64,
+    },
     /// How often a rare thing has happened.
     Sometimes {
         mark: String,

@@ -125,7 +125,9 @@ mod tests {
     use crate::invariants::{ALL, ORACLES};
 
     /// Checkers of what a closing round does not bring about.
-    const OF_FAULTS: [&str; 28] = [
+    const OF_FAULTS: [&str; 29] = [
+        // Only once the cluster has come to its level.
+        "postconditions",
         "caught_up_first",
         "parts_joined",
         "events_seen",

@@ -63,6 +63,7 @@ mod overlap;
 mod paced_lines;
 mod parts_joined;
 mod paused_workers;
+mod postconditions;
 mod programs_found;
 mod raft_order;
 mod reads;
@@ -148,6 +149,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("bounds", bounds::check),
     ("housekeeping", housekeeping::check),
     ("integrity", integrity::check),
+    ("postconditions", postconditions::check),
     ("shards_spread", shards_spread::check),
     ("shard_epochs", shard_epochs::check),
     ("caught_up_first", caught_up_first::check),
@@ -219,7 +221,8 @@ mod tests {
     use super::*;
 
     /// Checkers of what is not in a calm history as short as that.
-    const OF_OTHER_TIMES: [&str; 24] = [
+    const OF_OTHER_TIMES: [&str; 25] = [
+        "postconditions",
         "access_kept",
         "caught_up_first",
         "parts_joined",

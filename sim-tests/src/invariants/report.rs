@@ -24,6 +24,11 @@ impl Report {
         self.checked += 1;
     }
 
+    /// So many things were, by somebody else.
+    pub fn looked_at(&mut self, count: u64) {
+        self.checked += count;
+    }
+
     /// Something was looked at, and must hold; `what` is made only if it does not.
     pub fn hold<W: Display>(&mut self, held: bool, t: u64, what: impl FnOnce() -> W) {
         self.checked += 1;

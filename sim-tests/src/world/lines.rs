@@ -24,7 +24,7 @@ impl Lines {
             let changed = match row {
                 Row::Run(run) => self.moved(run, applied.entry.time),
                 Row::Task(task) => self.widened(task),
-                Row::Lapse(_) | Row::Node(_) | Row::Gone(_) => None,
+                Row::Lapse(_) | Row::Node(_) | Row::Gone(_) | Row::Detail(_) => None,
             };
             if let Some(work) = changed {
                 recorder.record(Event::Work(work));

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::Level;
@@ -16,6 +17,7 @@ use super::lines::Lines;
 use crate::drive::recorder::Recorder;
 use crate::drive::{neighbour, porter, workshop};
 use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, Work};
+use crate::postconditions::{Judged, Known};
 
 /// A leader's own lease is told again when it has grown by so many microseconds.
 const LEASE_GROWS: u64 = 500;
@@ -43,6 +45,8 @@ impl Names {
 pub struct Gauges {
     gauges: Arc<Mutex<BTreeMap<(NodeId, &'static str), Gauge>>>,
     commands: Arc<Mutex<BTreeMap<&'static str, u64>>>,
+    /// How many of theirs have held.
+    postconditions: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -77,6 +81,7 @@ impl Gauges {
             let count = commands.get(name).copied().unwrap_or_default();
             recorder.record(Event::Commanded { command: (*name).to_owned(), count });
         }
+        recorder.record(Event::Met { count: self.postconditions.load(Ordering::Relaxed) });
     }
 }
 
@@ -94,16 +99,18 @@ pub fn start(recorder: Recorder, names: Names) -> Gauges {
         programs.record(Event::Work(Work::Ran { run, token, ended }));
     });
     let (mut seen, mut neighbours, mut lines) = (BTreeSet::new(), BTreeSet::new(), Lines::default());
-    let counted = gauges.clone();
+    let (counted, mut known) = (gauges.clone(), Known::default());
     sim::observe(move |applied| {
-        let node = names.current();
-        let hash = hash(&applied);
-        if seen.insert(applied.index) {
+        let (node, index, hash) = (names.current(), applied.index, hash(&applied));
+        if seen.insert(index) {
             counted.count(applied.entry);
             record_rows(&recorder, &applied, &mut neighbours);
             lines.follow(&recorder, &applied);
+            let Judged { held, unmet } = known.judge(index, applied.entry, applied.replies, applied.rows);
+            counted.postconditions.fetch_add(held, Ordering::Relaxed);
+            unmet.into_iter().for_each(|what| recorder.record(Event::Unmet { index, what }));
         }
-        recorder.record(Event::Apply { node, index: applied.index, hash });
+        recorder.record(Event::Apply { node, index, hash });
     });
     gauges
 }
@@ -170,7 +177,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, neighbours: &mut BTre
         Row::Run(run) => neighbours.contains(&run.task),
         Row::Lapse(lapse) => neighbours.contains(&lapse.task),
         Row::Gone(task) => neighbours.contains(task),
-        Row::Node(_) => false,
+        Row::Node(_) | Row::Detail(_) => false,
     };
     recorder.record(Event::Entry { index, term: applied.term, time: applied.entry.time });
     if applied.rows.iter().any(is_neighbours) || applied.entry.commands.iter().any(is_of_workers) {
@@ -208,6 +215,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, neighbours: &mut BTre
                 Event::NodeRow { index, node: node.id, incarnation: node.incarnation, fence: node.fence, up: node.up }
             }
             Row::Gone(_) => Event::Neighbour { index },
+            Row::Detail(_) => continue,
         });
     }
 }
@@ -259,6 +267,7 @@ fn hash(applied: &Applied<'_>) -> u64 {
             Row::Node(node) => update(&mut hasher, node),
             Row::Lapse(lapse) => hasher.update(format!("{lapse:?}").as_bytes()),
             Row::Gone(task) => hasher.update(&task.0.to_be_bytes()),
+            Row::Detail(_) => {}
         }
     }
     hasher.digest()

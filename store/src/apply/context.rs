@@ -4,7 +4,7 @@ use campanile_model::{
     Code, Command, Level, LogPlace, Millis, Next, NodeId, Partition, Rejection, Reply, Run, ShardId, ShardOwner,
     TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::{planted, sometimes, wrote};
 
 use super::Cached;
 use crate::database::Database;
@@ -188,6 +188,7 @@ impl<'a> Apply<'a> {
     }
 
     pub fn emit(&mut self, effect: Effect) {
+        wrote!(Detail, campanile_seam::sim::Detail::Hint(effect.hint()));
         self.effects.push(effect);
     }
 

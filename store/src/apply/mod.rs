@@ -49,6 +49,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use campanile_model::{Entry, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
+use campanile_seam::wrote;
 
 use crate::database::Database;
 use crate::effect::{Effect, Effects};
@@ -162,7 +163,12 @@ impl Applier {
         building.cached.globals.time = entry.time;
         let Building { database, cached, overlay, effects, .. } = building;
         let mut apply = Apply::new(database, overlay, cached, effects, index, entry.time);
-        entry.commands.iter().map(|command| apply.command(command)).collect()
+        let answer = |command| {
+            let reply = apply.command(command);
+            wrote!(Detail, campanile_seam::sim::Detail::Answered);
+            reply
+        };
+        entry.commands.iter().map(answer).collect()
     }
 
     /// Writes everything applied since the last commit, together with `mark` and `index`, in one unsynced batch.

@@ -34,7 +34,7 @@ fn spec_of(part: Part, run: &Run, whole: TaskSpec, own_payload: Option<Json>, no
         payload: own_payload.or(whole.payload),
         labels: [("campanile/part-of".to_owned(), part.of.to_string())].into(),
         priority: whole.priority,
-        timeout: whole.timeout,
+        timeout: if planted!(PartHasOwnTimeout) { Millis::from_hours(1) } else { whole.timeout },
         deadline: whole.deadline,
         catch_up: ALWAYS,
         retry: whole.retry,

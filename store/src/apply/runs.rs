@@ -188,7 +188,9 @@ impl Apply<'_> {
         self.enter_fired(task, &run);
         if waits {
             self.arm_giving_up(&run);
-            self.announce(&run);
+            if !planted!(WaitingUntold) {
+                self.announce(&run);
+            }
             tables::put_live_run(self.overlay, &run);
         } else {
             self.hand_out(run, Token::at(place))?;

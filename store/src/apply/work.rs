@@ -203,7 +203,8 @@ impl Apply<'_> {
     fn beat_line(&mut self, line: &BeatLine, by: &WorkerName, ending: &mut Ending) -> StoreResult<Beating> {
         let Some(mut run) = tables::live_run(&self.read(), line.run)? else {
             let ended = tables::finished_run(&self.read(), line.run)?;
-            let ended = ended.filter(|run| run.token == line.token && self.is_of(run, by));
+            let is_its = |run: &Run| run.token == line.token || planted!(EndedForAnyToken);
+            let ended = ended.filter(|run| is_its(run) && self.is_of(run, by));
             return Ok(ended.map_or(Beating::Lost, |run| Beating::Ended(run.state)));
         };
         let is_held = self.is_held(&run, line.token, by);

@@ -202,7 +202,7 @@ impl Apply<'_> {
         for number in 0..limits::CLAIMS_REMEMBERED as u8 {
             self.overlay.delete(keys::NAMES, keys::claim(&key, number));
         }
-        self.overlay.delete(keys::NAMES, key);
+        tables::delete_worker(self.overlay, key);
         if let Some(count) = self.cached.workers.get_mut(namespace) {
             *count -= 1;
         }

@@ -4,6 +4,8 @@ use campanile_model::{
     AccessToken, AuditRow, ClaimRow, IdempotencyRow, Json, LedgerRow, Line, Namespace, NodeState, Partition, Queue,
     Role, Run, RunId, Secret, ShardTable, TaskId, TaskSpec, TaskState, Timer, Timestamp, Token, WorkerState,
 };
+#[cfg(madsim)]
+use campanile_seam::sim::Detail;
 use campanile_seam::wrote;
 
 use super::{
@@ -52,6 +54,7 @@ pub(crate) fn delete_task(overlay: &mut Overlay, id: TaskId) {
 }
 
 pub(crate) fn put_spec(overlay: &mut Overlay, id: TaskId, version: u32, spec: &TaskSpec) {
+    wrote!(Detail, Detail::Spec(id, version, Box::new(spec.clone())));
     put(overlay, keys::SPECS, keys::version(id, version), spec);
 }
 
@@ -83,6 +86,7 @@ pub(crate) fn move_finished_run(overlay: &mut Overlay, run: &Run) {
 
 /// A run that has moved before.
 pub(crate) fn put_finished_run(overlay: &mut Overlay, run: &Run) {
+    wrote!(Detail, Detail::Ended(Box::new(run.clone())));
     put(overlay, keys::RUNS, keys::run(run.id).to_vec(), run);
 }
 
@@ -149,7 +153,20 @@ pub(crate) fn put_waiting(overlay: &mut Overlay, queue: &[u8], place: Place, sin
 }
 
 pub(crate) fn put_worker(overlay: &mut Overlay, key: Vec<u8>, worker: &WorkerState) {
+    wrote!(Detail, of_worker(&key, Some(worker)));
     put(overlay, keys::NAMES, key, worker);
+}
+
+pub(crate) fn delete_worker(overlay: &mut Overlay, key: Vec<u8>) {
+    wrote!(Detail, of_worker(&key, None));
+    overlay.delete(keys::NAMES, key);
+}
+
+#[cfg(madsim)]
+fn of_worker(key: &[u8], row: Option<&WorkerState>) -> Detail {
+    let (namespace, name) = keys::read_beside(key).unwrap_or_default();
+    let worker = campanile_model::WorkerName { namespace: namespace.to_owned(), name: name.to_owned() };
+    Detail::Worker(worker, row.cloned().map(Box::new))
 }
 
 pub(crate) fn put_claim(overlay: &mut Overlay, worker: &[u8], number: u8, claim: &ClaimRow) {

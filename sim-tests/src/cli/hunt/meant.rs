@@ -278,6 +278,9 @@ const MEANT: &[(&str, &[&str])] = &[
     ("last_write_unread", &["events_seen", "reads", "linearizable"]),
     ("long_line_left_out", &["reads"]),
     ("missed_untold", &["events_seen"]),
+    ("waiting_untold", &["postconditions"]),
+    ("part_has_own_timeout", &["postconditions"]),
+    ("ended_for_any_token", &["postconditions"]),
 ];
 
 /// Whether what was broken includes a checker that is meant for the bug. Of a bug that only another build knows, any.

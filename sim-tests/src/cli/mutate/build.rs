@@ -1,4 +1,4 @@
-//! Builds the copy with all mutants in it. Those that do not compile are found by rustc's errors, left out, and the
+//! Builds the copy with all mutants in it that are meant. Those that do not compile are found by rustc's errors, left out, and the
 //! rest is built again, until there is no error.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub struct Recipe<'b> {
 
 pub struct Built {
     pub programs: Vec<Program>,
-    /// Mutants that do not compile.
+    /// Of the mutants that are meant, those that do not compile.
     pub unviable: BTreeSet<u32>,
 }
 
@@ -85,15 +85,23 @@ struct Span {
 
 type Pieces = BTreeMap<String, Vec<Piece>>;
 
-pub fn build(tree: &Tree, sources: &[Source], recipe: &Recipe<'_>, out: Output) -> Result<Built> {
+pub fn build(
+    tree: &Tree,
+    sources: &[Source],
+    meant: &BTreeSet<u32>,
+    recipe: &Recipe<'_>,
+    out: Output,
+) -> Result<Built> {
     let kept = recipe.folder.join("unviable.json");
     let mut unviable = read_unviable(&kept, sources)?;
     for round in 1..=MOST_ROUNDS {
-        let left = unviable.len();
+        let all = sources.iter().flat_map(Source::mutants).map(|(id, _)| id);
+        let without = all.filter(|id| !meant.contains(id) || unviable.contains(id)).collect();
+        let left = unviable.intersection(meant).count();
         out.progress(&format!("{}: building, round {round}, {left} mutants do not compile", recipe.name));
         let mut pieces = Pieces::new();
         for source in sources {
-            let new = source.instrument(&unviable);
+            let new = source.instrument(&without);
             copy::write_if_other(&tree.folder.join(&source.file), new.text.as_bytes())?;
             pieces.insert(source.file.clone(), new.pieces);
         }
@@ -110,7 +118,7 @@ pub fn build(tree: &Tree, sources: &[Source], recipe: &Recipe<'_>, out: Output) 
             continue;
         };
         out.progress("");
-        return Ok(Built { programs, unviable });
+        return Ok(Built { programs, unviable: &unviable & meant });
     }
     bail!("{}: there still are errors after {MOST_ROUNDS} rounds", recipe.name)
 }

@@ -40,6 +40,8 @@ use trial::{Reach, Tests, Trials};
 
 /// A wave goes on to this many times the seeds of the one before it.
 const WAVE: u64 = 4;
+/// For a sample so many times as many are built, because not all of them compile.
+const BUILT_FOR_SAMPLE: usize = 2;
 
 #[derive(Args)]
 pub struct Mutate {
@@ -145,27 +147,36 @@ impl Mutate {
     fn build(&self, tree: &Path, sources: &[Source], recipe: &Recipe<'_>, out: Output) -> Result<(Built, String)> {
         let files: BTreeSet<&str> = sources.iter().map(|source| source.file.as_str()).collect();
         let copied = copy::copy(tree, &recipe.folder.join("tree"), |file| files.contains(file))?;
-        let built = build::build(&copied, sources, recipe, out)?;
-        let unviable: Vec<u8> = built.unviable.iter().flat_map(|id| id.to_le_bytes()).collect();
-        let fingerprint = format!("{}-{:016x}", copied.fingerprint, xxh3_64(&unviable));
-        let all: usize = sources.iter().map(|source| source.mutants().count()).sum();
-        out.note(&format!("{}: {all} mutants, {} of them do not compile", recipe.name, built.unviable.len()));
+        let meant: BTreeSet<u32> = self.meant(sources)?.iter().map(|meant| meant.id).collect();
+        let built = build::build(&copied, sources, &meant, recipe, out)?;
+        let there: Vec<u8> = meant.difference(&built.unviable).flat_map(|id| id.to_le_bytes()).collect();
+        let fingerprint = format!("{}-{:016x}", copied.fingerprint, xxh3_64(&there));
+        out.note(&format!("{}: {} mutants, {} of them do not compile", recipe.name, meant.len(), built.unviable.len()));
         Ok((built, fingerprint))
     }
 
-    /// Those that were asked for, in an order of their own.
-    fn wanted(&self, sources: &[Source], unviable: &BTreeSet<u32>) -> Result<Vec<Wanted>> {
-        let meant = |file: &str| self.file.is_empty() || self.file.iter().any(|pattern| scope::matches(pattern, file));
-        let mutants = sources.iter().filter(|source| meant(&source.file)).flat_map(Source::mutants);
-        let viable = mutants.filter(|(id, _)| !unviable.contains(id));
-        let mut wanted: Vec<Wanted> = viable.map(|(id, mutant)| Wanted { id, mutant: mutant.clone() }).collect();
-        if wanted.is_empty() {
+    /// Those that are built, in an order of their own. The fewer, the sooner that is done, and the faster they run.
+    fn meant(&self, sources: &[Source]) -> Result<Vec<Wanted>> {
+        let is_meant = |file: &str| self.file.is_empty() || self.file.iter().any(|it| scope::matches(it, file));
+        let mutants = sources.iter().filter(|source| is_meant(&source.file)).flat_map(Source::mutants);
+        let mut meant: Vec<Wanted> = mutants.map(|(id, mutant)| Wanted { id, mutant: mutant.clone() }).collect();
+        if meant.is_empty() {
             bail!("no mutant is meant by --file {}", self.file.join(" --file "));
         }
         // By name, so that a change of one file does not draw others in the next; and shuffled, so that a wave that is
         // interrupted has tried some of every file.
-        wanted.sort_by_cached_key(|wanted| xxh3_64(wanted.mutant.key.to_string().as_bytes()));
-        wanted.truncate(self.sample.unwrap_or(usize::MAX));
+        meant.sort_by_cached_key(|meant| xxh3_64(meant.key().to_string().as_bytes()));
+        meant.truncate(self.sample.map_or(usize::MAX, |sample| sample.saturating_mul(BUILT_FOR_SAMPLE)));
+        Ok(meant)
+    }
+
+    /// Those of them that are tried.
+    fn wanted(&self, sources: &[Source], unviable: &BTreeSet<u32>) -> Result<Vec<Wanted>> {
+        let viable = self.meant(sources)?.into_iter().filter(|meant| !unviable.contains(&meant.id));
+        let wanted: Vec<Wanted> = viable.take(self.sample.unwrap_or(usize::MAX)).collect();
+        if wanted.is_empty() {
+            bail!("none of the mutants that are meant compiles");
+        }
         Ok(wanted)
     }
 

@@ -116,6 +116,8 @@ impl<'h> Facts<'h> {
             | Event::Lease { .. }
             | Event::Bound { .. }
             | Event::Commanded { .. }
+            | Event::Unmet { .. }
+            | Event::Met { .. }
             | Event::Sometimes { .. }
             | Event::Message { .. } => {}
         }

@@ -1,0 +1,62 @@
+//! What the simulator is told of an entry of the log while it is applied. Only types: what judges them builds everywhere.
+
+use campanile_model::{
+    NodeState, Reason, Run, RunId, RunState, TaskId, TaskSpec, TaskState, Timestamp, Token, WorkerName, WorkerState,
+};
+
+/// A row as a log entry left it.
+#[derive(Clone, Debug)]
+pub enum Row {
+    Task(Box<TaskState>),
+    Run(Box<Run>),
+    Lapse(Lapse),
+    Node(NodeState),
+    /// A task whose row the entry took away.
+    Gone(TaskId),
+    /// What no history has. It is judged on the spot.
+    Detail(Detail),
+}
+
+/// Occurrences of a task that did not fire.
+#[derive(Clone, Copy, Debug)]
+pub struct Lapse {
+    pub task: TaskId,
+    pub version: u32,
+    pub first: Timestamp,
+    pub last: Timestamp,
+    pub count: u64,
+    pub reason: Reason,
+}
+
+#[derive(Clone, Debug)]
+pub enum Detail {
+    /// A version of a task's definition.
+    Spec(TaskId, u32, Box<TaskSpec>),
+    /// A worker's row, or that it was taken away.
+    Worker(WorkerName, Option<Box<WorkerState>>),
+    /// The row of a run that had ended before.
+    Ended(Box<Run>),
+    Hint(Hint),
+    /// All since the last of these was done by one command.
+    Answered,
+}
+
+/// What an effect of `apply` is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hint {
+    TaskArmed(TaskId, Timestamp),
+    TaskDisarmed(TaskId),
+    RetryArmed(RunId, Token, Timestamp),
+    ExpiryArmed(TaskId),
+    LeasesArmed(Timestamp),
+    AttemptReady(RunId, Token),
+    /// With the number of its attempt.
+    RunChanged(RunId, RunState, u32),
+    RunEnded(RunId),
+    QueueReady(String),
+    WorkCancelled(RunId),
+    WorkerOrdered,
+    LimitEased,
+    /// One that nobody judges.
+    Other,
+}

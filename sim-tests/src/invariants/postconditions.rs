@@ -1,0 +1,35 @@
+//! Each command of the log does what it says, in every namespace. That is judged while it is applied, by
+//! [`crate::postconditions`]: the history has only what did not hold, and how much did.
+
+use super::index::Facts;
+use super::report::Report;
+use crate::history::Event;
+use crate::verdict::Finding;
+
+pub fn check(facts: &Facts) -> Finding {
+    let mut report = Report::new("postconditions");
+    for timed in &facts.history.events {
+        match &timed.event {
+            Event::Met { count } => report.looked_at(*count),
+            Event::Unmet { index, what } => report.violated(timed.t, format!("entry {index}: {what}")),
+            _ => {}
+        }
+    }
+    report.finish_if_any("what commands did to rows")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use crate::history::Event;
+
+    const NAME: &str = "postconditions";
+
+    #[test]
+    fn what_was_unmet_is_told() {
+        let met = |count| Script::new().event(Event::Met { count });
+        accepts(NAME, met(7));
+        refuses(NAME, met(7).event(Event::Unmet { index: 3, what: "it has done nothing".into() }));
+        not_applicable(NAME, met(0));
+    }
+}

@@ -1,0 +1,87 @@
+//! The effects of a command tell of all that it has changed. They are hints only, but nobody reads the tables before half a minute
+//! has passed or the leader has changed: what is not told is late by as much, and under faults that is excused.
+
+use std::collections::BTreeMap;
+
+use campanile_model::{AttemptResult, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_seam::sim::Hint;
+
+use super::Step;
+
+pub(super) fn judge(step: &Step) {
+    for (id, rows) in &step.written.runs {
+        if let Some(run) = rows.last() {
+            of_run(step, step.before.runs.get(id), run);
+        }
+    }
+    let tasks: BTreeMap<TaskId, &TaskState> = step.written.tasks.iter().map(|task| (task.id, task)).collect();
+    for task in tasks.into_values() {
+        of_task(step, step.before.tasks.get(&task.id), task);
+    }
+}
+
+fn of_run(step: &Step, before: Option<&Run>, run: &Run) {
+    let hints = &step.written.hints;
+    // What is new of it is told so.
+    let tells = |is_so: &dyn Fn(&Run) -> bool, hint: Hint| {
+        let was_so = before.is_some_and(|before| is_so(before) && before.token == run.token);
+        !is_so(run) || was_so || hints.contains(&hint)
+    };
+    let rings_at = |at: Timestamp| Hint::RetryArmed(run.id, run.token, at.max(step.time));
+    let last_told = hints.iter().rfind(|hint| matches!(hint, Hint::RunChanged(told, ..) if *told == run.id));
+    let is_same = before.is_some_and(|before| (before.state, before.attempt) == (run.state, run.attempt));
+    let is_followed = is_same || last_told == Some(&Hint::RunChanged(run.id, run.state, run.attempt));
+    let is_sent = |run: &Run| run.state == RunState::Running && run.work.is_none() && run.shards().is_none();
+    let is_delivered = tells(&is_sent, Hint::AttemptReady(run.id, run.token));
+    let is_retried = run.retry_at.is_none_or(|at| tells(&|run| run.state == RunState::Retrying, rings_at(at)));
+    let is_given_up = run.given_up_at().is_none_or(|at| tells(&|run| run.given_up_at() == Some(at), rings_at(at)));
+    let is_called_for =
+        run.work.as_ref().is_none_or(|work| tells(&Run::is_in_queue, Hint::QueueReady(work.route.place().into())));
+    let ends = |run: &Run| run.lease().map(|lease| lease.until);
+    let is_watched = ends(run).is_none_or(|until| tells(&|run| ends(run) == Some(until), Hint::LeasesArmed(until)));
+    let is_taken = |run: &Run| {
+        let is_cancelled = run.attempts.last().is_some_and(|last| last.result == AttemptResult::Cancelled);
+        is_cancelled || (run.lease().is_some() && super::cancelled_by(run).is_some())
+    };
+    let was_leased = before.is_some_and(|before| before.lease().is_some());
+    step.hold_of(
+        run,
+        [
+            ("who follows events is told last what it has come to", is_followed),
+            ("its node is told to deliver it", is_delivered),
+            ("a timer rings for its retry", is_retried),
+            ("a timer rings when it is too late", is_given_up),
+            ("workers are called for it", is_called_for),
+            ("a timer rings when its lease ends", is_watched),
+            ("its worker is told of a cancel", !was_leased || tells(&is_taken, Hint::WorkCancelled(run.id))),
+            ("its end is told", tells(&|run| run.state.is_finished(), Hint::RunEnded(run.id))),
+            ("a timer rings for what follows it", tells(&Run::is_to_be_followed, rings_at(step.time))),
+        ],
+    );
+}
+
+fn of_task(step: &Step, before: Option<&TaskState>, task: &TaskState) {
+    let hints = &step.written.hints;
+    let said = |task: &TaskState| (task.version, task.status, task.next);
+    if before.is_some_and(|before| said(before) == said(task)) {
+        return;
+    }
+    let armed = hints.iter().rev().find_map(|hint| match hint {
+        Hint::TaskArmed(armed, at) if *armed == task.id => Some(*at),
+        _ => None,
+    });
+    let is_told = match (task.status, task.next.map(|next| next.due_at.max(step.time))) {
+        (TaskStatus::Active, due) => armed == due,
+        // It is looked at with all others that are paused.
+        (TaskStatus::Paused, due) => armed >= due,
+        (TaskStatus::Finished, _) => hints.contains(&Hint::TaskDisarmed(task.id)),
+        (TaskStatus::Deleted, _) => {
+            [Hint::TaskDisarmed, Hint::ExpiryArmed].iter().all(|it| hints.contains(&it(task.id)))
+        }
+    };
+    step.hold(is_told, || format!("the timer of task {} is at {armed:?}, and it is {:?}", task.id, said(task)));
+    let limit = |task: &TaskState| task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|it| it.limit);
+    if before.and_then(limit).is_some_and(|was| limit(task).is_none_or(|is| is > was)) {
+        step.hold(hints.contains(&Hint::LimitEased), || format!("nobody hears that task {} lets more go", task.id));
+    }
+}

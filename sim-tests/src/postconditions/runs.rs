@@ -1,0 +1,123 @@
+//! Every row of a run, whatever command writes it: it agrees with itself, with the row before it, and at first with its definition.
+
+use campanile_model::{CLOCKS_DIFFER, Gate, NodeId, Run, RunState, TaskId, TaskSpec};
+
+use super::Step;
+
+pub(super) fn judge(step: &Step) {
+    for (id, rows) in &step.written.runs {
+        let mut before = step.before.runs.get(id);
+        for run in rows {
+            by_itself(step, run);
+            match before {
+                Some(before) => after(step, before, run),
+                None => new(step, run),
+            }
+            before = Some(run);
+        }
+    }
+    step.written.ended.iter().for_each(|run| taken_back(step, run));
+}
+
+/// Nothing is left to be done of the parts that a cancelled run does not list any more.
+fn taken_back(step: &Step, whole: &Run) {
+    let Some((had, has)) = step.before.runs.get(&whole.id).and_then(Run::parts).zip(whole.parts()) else { return };
+    for (first, count) in had.tasks.iter().filter(|tasks| !has.tasks.contains(tasks)) {
+        let parts = first.0..first.0 + u64::from(*count);
+        let will_fire = parts.clone().any(|part| step.task(TaskId(part)).is_some_and(|task| task.next.is_some()));
+        let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0));
+        let have_ended = runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished());
+        step.hold_of(whole, [("its parts are taken back", !will_fire && have_ended)]);
+    }
+}
+
+fn by_itself(step: &Step, run: &Run) {
+    let (has_ended, is_running) = (run.state.is_finished(), run.state == RunState::Running);
+    let ended_attempts = run.attempts.last().map_or(0, |last| last.number);
+    let limited = run.flow.as_deref().filter(|flow| flow.flow.concurrency.is_some() && run.shards().is_none());
+    let goes = is_running || run.is_in_queue();
+    step.hold_of(
+        run,
+        [
+            ("it says when it has ended, and no sooner", run.finished_at == has_ended.then_some(step.time)),
+            ("each attempt but the current one is on record", run.attempt == ended_attempts + u32::from(is_running)),
+            ("a retry has its time", run.state != RunState::Retrying || run.retry_at.is_some()),
+            ("only what waits has a time to go on", !(is_running || has_ended) || run.retry_at.is_none()),
+            ("only what is pending is in a queue", !run.is_in_queue() || run.state == RunState::Pending),
+            ("only what is pending stands in line", !run.is_in_line() || run.state == RunState::Pending),
+            ("what goes has a place of its key", !goes || limited.is_none_or(|flow| flow.gate == Gate::Through)),
+            ("a worker has what runs in a queue", !is_running || run.work.is_none() || run.lease().is_some()),
+        ],
+    );
+    let Some(lease) = run.lease() else { return };
+    step.hold_of(
+        run,
+        [
+            ("its lease ends with its time", lease.until <= lease.times_out.saturating_add(CLOCKS_DIFFER)),
+            ("its time ends with its deadline", run.ends_by().is_none_or(|deadline| lease.times_out <= deadline)),
+            ("it ends when a cancel says", super::cancelled_by(run).is_none_or(|by| lease.times_out <= by)),
+        ],
+    );
+}
+
+fn new(step: &Step, run: &Run) {
+    let task = step.task(run.task);
+    step.hold_of(
+        run,
+        [
+            ("it is named after its entry", run.id.place().index() == step.index),
+            ("it has fired now", run.fired_at == step.time),
+            ("it is of its task's version", task.is_some_and(|task| task.version == run.version)),
+        ],
+    );
+    if let Some(spec) = step.spec(run.task, run.version) {
+        as_defined(step, run, spec);
+    }
+}
+
+fn as_defined(step: &Step, run: &Run, spec: &TaskSpec) {
+    let is_whole = spec.shards.is_some() || spec.broadcast.is_some();
+    let route = run.work.as_ref().map(|work| &work.route);
+    let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
+    let keys = [flow.concurrency.is_some(), flow.rate.is_some(), flow.dedup.is_some()];
+    let wanted = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some()];
+    step.hold_of(
+        run,
+        [
+            ("it is done in parts if its task says so", run.shards().is_some() == is_whole),
+            ("it has its task's queue", route.map(|it| it.queue.clone()) == spec.target.queue().filter(|_| !is_whole)),
+            ("it has its task's priority", run.priority().is_none_or(|priority| priority == spec.priority)),
+            ("it has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
+            ("it is for its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
+            ("it begins by when its task says", flow.start_by == spec.start_by),
+            ("it has the keys that its task names", keys == wanted),
+        ],
+    );
+}
+
+fn after(step: &Step, before: &Run, run: &Run) {
+    let fixed = |run: &Run| {
+        let caused_by = run.flow.as_ref().and_then(|flow| flow.caused_by);
+        (run.occurrence(), run.version, run.due_at, run.fired_at, run.retry_of, run.own_payload, caused_by)
+    };
+    let was_running = before.state == RunState::Running;
+    let is_new_attempt = run.state == RunState::Running && !(was_running && run.token == before.token);
+    let is_over = was_running && (run.state != RunState::Running || is_new_attempt);
+    let record = run.attempts.last().filter(|last| before.attempts.last() != Some(last));
+    // A worker gives it back, or its shard had no owner.
+    let may_not_count = before.lease().is_some() || before.owner == NodeId::default();
+    let is_on_record = record.map_or(may_not_count, |record| {
+        (record.number, record.token, record.node) == (before.attempt, before.token, before.node().unwrap_or_default())
+    });
+    step.hold_of(
+        run,
+        [
+            ("what has ended stays as it is", !before.state.is_finished()),
+            ("it is what it was fired as", fixed(before) == fixed(run)),
+            ("a new attempt has a new token", !is_new_attempt || run.token.index() == step.index),
+            ("an attempt that is over is on record", !is_over || is_on_record),
+            ("an attempt ends when the log says so", record.is_none_or(|record| record.ended_at == step.time)),
+            ("what has begun stays so", !before.work.as_ref().is_some_and(|work| work.begun) || run.has_begun()),
+        ],
+    );
+}
