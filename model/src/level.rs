@@ -56,8 +56,10 @@ impl Level {
     /// and a webhook that is under way gets no other priority. A run that waits for its time under a rate holds no place of its
     /// `concurrency` key. A worker may claim from each of its queues by itself.
     pub const ACCOUNTS: Self = Self(14);
+    /// A run that was cancelled ends with its worker's lease, whatever the leader had decided before the cancel came.
+    pub const GRACE: Self = Self(15);
     /// The highest that this build knows.
-    pub const NEWEST: Self = Self::ACCOUNTS;
+    pub const NEWEST: Self = Self::GRACE;
 
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))

@@ -34,6 +34,7 @@ pub const ALL: &[Returned] = returned! {
     "call_lost": 10,
     "callback_given_up": 10,
     "caller_pace_ignored": 10,
+    "cancel_overlooked": 20,
     "cancelled_is_refused": 10,
     "catch_up_unbounded": 10,
     "change_left_half_made": 10,

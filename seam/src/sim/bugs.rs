@@ -281,5 +281,6 @@ named! {
         WaitingUntold, "waiting_untold", "who follows events is not told of a run that waits for an earlier one of its task";
         PartHasOwnTimeout, "part_has_own_timeout", "the parts of a run may take as long as they like, whatever its task says";
         EndedForAnyToken, "ended_for_any_token", "a worker that has lost a run is told that its attempt has ended as another one did";
+        CancelOverlooked, "cancel_overlooked", "a run that is cancelled just as its lease ends goes on, or fails, as if it were not";
     }
 }

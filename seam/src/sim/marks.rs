@@ -67,6 +67,7 @@ named! {
         CancelledInParts, "cancelled_in_parts", "a task was deleted that had more runs than one entry cancels";
         NobodysAttempt, "nobodys_attempt", "an attempt was handed out while its shard had no owner, and began later";
         ClaimReturned, "claim_returned", "a worker never said that it had its runs, and they went back";
+        CancelMetLeaseEnd, "cancel_met_lease_end", "a run was cancelled while the end of its lease was on its way to the log";
         CompletionRefused, "completion_refused", "a worker said how a run ended that it did not have any more";
         LeaseExtended, "lease_extended", "a new leader gave a worker its time again";
         LeaseLost, "lease_lost", "a worker was not heard in time, and its attempt counted as lost";

@@ -100,6 +100,9 @@ fn lease_is_over(step: &Step, action: AttemptAction, (before, lease): (&Run, &Le
             ended(step, before, outcome, (None, why));
             ("it says which time was up", why.contains(if is_last { "deadline" } else { "timeout" }))
         }
+        AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp if cancelled_by(before).is_some() => {
+            ("a cancel holds against what was decided before it", run.state == RunState::Cancelled)
+        }
         AttemptAction::Return if lease.confirmed => {
             ("what was begun does not go back as if it were not", run == before)
         }

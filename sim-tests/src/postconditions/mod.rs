@@ -25,7 +25,7 @@ use campanile_model::{
 use campanile_seam::sim::{Detail, Hint, Row};
 
 /// Builds before this level did some things otherwise, and so does this one beside them.
-const JUDGED_FROM: Level = Level::ACCOUNTS;
+const JUDGED_FROM: Level = Level::GRACE;
 
 /// The rows, as the log has left them so far.
 #[derive(Default)]

@@ -214,6 +214,8 @@ fn a_lease_holds_until_it_has_ended() {
     assert_eq!(unmet(over(false), returned()), [""; 0]);
     is_unmet("until it has ended", leased(false), returned());
     is_unmet("what was begun", over(true), returned());
+    let flow = Later(Some(Box::new(RunFlow { cancelled_by: Some(after(60)), ..RunFlow::default() })));
+    is_unmet("a cancel holds", Run { flow, ..over(false) }, returned());
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl Apply<'_> {
         let lost = run.state == RunState::Running && is_lost;
         // A first beat may have come since that was decided. To builds before this level the run goes back all the same.
         let is_begun = run.lease().is_some_and(|lease| lease.confirmed) && self.cached.globals.level >= Level::ACCOUNTS;
-        match line.action {
+        match self.despite_cancel(line.action, &run) {
             AttemptAction::Retry if waits => {
                 if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time && !planted!(RetryTooEarly)) {
                     // The clock that found it due was ahead of the log's. Its row in the time index is still there.
@@ -104,6 +104,16 @@ impl Apply<'_> {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// What is left of a decision about a lease if the run was cancelled while that was on its way: it gets no other attempt,
+    /// and has not failed. Builds before this level do as was decided.
+    fn despite_cancel(&self, action: AttemptAction, run: &Run) -> AttemptAction {
+        let is_cancelled = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        let is_overtaken = matches!(action, AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp);
+        sometimes!(CancelMetLeaseEnd, is_cancelled && is_overtaken);
+        let knows = self.cached.globals.level >= Level::GRACE && !planted!(CancelOverlooked);
+        if is_cancelled && is_overtaken && knows { AttemptAction::Cancel } else { action }
     }
 
     /// Whether an attempt that was lost does not count, because nobody had it. To builds before this level it does.

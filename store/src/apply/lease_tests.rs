@@ -99,6 +99,26 @@ fn what_was_begun_meanwhile_does_not_go_back() {
 }
 
 #[test]
+fn a_cancel_holds_against_what_was_decided_before_it() {
+    use AttemptAction::{GiveUp, Repeat, Return};
+    for (action, before) in [(Return, RunState::Pending), (Repeat, RunState::Pending), (GiveUp, RunState::Failed)] {
+        for (level, state) in [(Level::ACCOUNTS, before), (Level::GRACE, RunState::Cancelled)] {
+            let mut m = Machine::at_level(level).with_node();
+            m.create("a", for_workers(), None);
+            let run = m.trigger("a");
+            let claimed = m.claim(claim_of("w", None, 1));
+            if action != Return {
+                m.beat("w", held(&claimed[0]), None);
+            }
+            m.now = at(31);
+            m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(5) });
+            assert!(m.attempt(run, claimed[0].token, action), "{action:?} at level {level}");
+            assert_eq!(m.get_run(run).state, state, "{action:?} at level {level}");
+        }
+    }
+}
+
+#[test]
 fn who_gives_a_run_back_is_answered_the_same_until_another_one_does() {
     for (level, again) in [(Level::PATIENCE, Completing::Lost), (Level::PACE, Completing::Taken(RunState::Pending))] {
         let mut m = Machine::at_level(level).with_node();

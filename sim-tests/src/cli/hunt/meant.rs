@@ -281,6 +281,7 @@ const MEANT: &[(&str, &[&str])] = &[
     ("waiting_untold", &["postconditions"]),
     ("part_has_own_timeout", &["postconditions"]),
     ("ended_for_any_token", &["postconditions"]),
+    ("cancel_overlooked", &["postconditions"]),
 ];
 
 /// Whether what was broken includes a checker that is meant for the bug. Of a bug that only another build knows, any.

@@ -7,10 +7,11 @@ use campanile_client::{Error, ErrorKind};
 use campanile_model::api::{
     BeatRequest, BeatRun, ClaimRequest, CompleteRequest, CompleteRun, EndedRun, Held, Holding, RetryAsked, WorkResult,
 };
-use campanile_model::{Json, Level, Millis, Ratio, RunId, limits};
+use campanile_model::{CLOCKS_DIFFER, Json, Level, Millis, Ratio, RunId, limits};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
+use tokio::time::Instant;
 
 use super::errands::{POST, REPORT, SIDE, equipped};
 use super::{EMPTY, FEW, GRACE, Hours, MANY, NARROW, Nodes, PAUSE, SLOW, revoke};
@@ -21,6 +22,8 @@ use crate::history::{Claimed, Event, Heard, Taken, Work};
 const TRIES: usize = 3;
 /// How often it asks for its claim again, if it cannot make up its mind to begin: for longer than it is given the same runs.
 const HESITATES: usize = 45;
+/// About so long take an answer, the next request and their entries together, at most.
+const ON_THE_WAY: Duration = Duration::from_millis(40);
 /// A number with this behind it is the same.
 const POWER: &str = "e0";
 /// Of so many checkpoints one is larger than it may be.
@@ -58,8 +61,8 @@ pub(super) struct Worker {
     rng: SmallRng,
     /// Checkpoints that it has sent.
     saved: u32,
-    /// A run of its last claim that nobody misses.
-    spare: Option<RunId>,
+    /// A run of its last claim that nobody misses, and when its lease ends, as far as the worker can tell.
+    spare: Option<(RunId, Instant)>,
 }
 
 /// A diligent worker, and two or three others. Each begins with another node.
@@ -114,7 +117,7 @@ impl Worker {
             if character == Character::Forgetful && self.rng.random_bool(0.5) {
                 self.rest(0, 2).await;
                 let revoked = self.spare.filter(|_| self.rng.random_bool(0.5));
-                if let Some(run) = revoked {
+                if let Some((run, _)) = revoked {
                     revoke(&mut self.nodes, run, GRACE, &self.recorder).await;
                 }
                 self.nodes.next();
@@ -147,6 +150,9 @@ impl Worker {
         }
         // Each attempt leaves something else.
         let output = self.recorder.now();
+        if matches!(character, Character::Silent | Character::Slow) && self.rng.random_bool(0.5) {
+            self.revoke_at_the_end().await;
+        }
         match character {
             Character::Diligent => {
                 // Some runs take longer than a lease, and some longer than an attempt may. In the end all are to be done soon.
@@ -187,6 +193,13 @@ impl Worker {
         }
     }
 
+    /// Has its spare run cancelled just when the leader decides what becomes of its lease.
+    async fn revoke_at_the_end(&mut self) {
+        let Some((run, ends)) = self.spare else { return };
+        tokio::time::sleep_until(ends - self.rng.random_range(Duration::ZERO..ON_THE_WAY)).await;
+        revoke(&mut self.nodes, run, GRACE, &self.recorder).await;
+    }
+
     /// So many thirds of its lease.
     async fn rest(&mut self, least: u64, most: u64) {
         let thirds = least * self.lease.0 / 3..=most * self.lease.0 / 3;
@@ -211,7 +224,8 @@ impl Worker {
         let asked = self.recorder.now();
         let answer = self.nodes.ask(|client| async move { client.claim(&request).await }).await;
         let answer = answer.inspect_err(|error| self.hear_refusal(error)).ok()?;
-        self.spare = answer.runs.iter().find(|run| [MANY, FEW].contains(&run.task.as_str())).map(|run| run.run);
+        let spare = answer.runs.iter().find(|run| [MANY, FEW].contains(&run.task.as_str()));
+        self.spare = spare.map(|run| (run.run, ends_after(run.expires_in.min(answer.beat_within))));
         for run in &answer.runs {
             self.record(Work::Claimed(Claimed {
                 worker: self.name.clone(),
@@ -264,6 +278,11 @@ impl Worker {
         }
         let told: Vec<Heard> = match self.nodes.ask(|client| async move { client.beat(&request).await }).await {
             Ok(beaten) => {
+                if let Some((spare, ends)) = &mut self.spare
+                    && let Some(lasts) = beaten.runs.iter().find(|run| run.run == *spare).and_then(|run| run.expires_in)
+                {
+                    *ends = ends_after(lasts);
+                }
                 for run in beaten.runs.iter().filter(|run| run.state == Holding::Cancel) {
                     if let Some(Millis(lasts_ms)) = run.expires_in {
                         self.record(Work::ToStop { run: run.run, lasts_ms });
@@ -349,6 +368,11 @@ impl Worker {
     fn record(&self, work: Work) {
         self.recorder.record(Event::Work(work));
     }
+}
+
+/// When the leader finds a lease ended that lasts so long from now.
+fn ends_after(lasts: Millis) -> Instant {
+    Instant::now() + lasts.to_std() + CLOCKS_DIFFER.to_std()
 }
 
 /// What a worker has left: 0 is none of that.
