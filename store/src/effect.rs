@@ -61,16 +61,20 @@ impl Effect {
             Self::TaskArmed { task, wake_at, .. } => Hint::TaskArmed(*task, *wake_at),
             Self::TaskDisarmed { task } => Hint::TaskDisarmed(*task),
             Self::RetryArmed { run, token, wake_at } => Hint::RetryArmed(*run, *token, *wake_at),
-            Self::ExpiryArmed { task, .. } => Hint::ExpiryArmed(*task),
+            Self::ExpiryArmed { task, wake_at } => Hint::ExpiryArmed(*task, *wake_at),
             Self::LeasesArmed { wake_at, .. } => Hint::LeasesArmed(*wake_at),
             Self::AttemptReady { run } => Hint::AttemptReady(run.id, run.token),
             Self::RunChanged(change) => Hint::RunChanged(change.run, change.state, change.attempt),
             Self::RunEnded { run, .. } => Hint::RunEnded(*run),
-            Self::QueueReady { queue, .. } => Hint::QueueReady(queue.clone()),
+            Self::QueueReady { namespace, queue, wanted } => {
+                Hint::QueueReady(namespace.clone(), queue.clone(), wanted.clone())
+            }
             Self::WorkCancelled { run, .. } => Hint::WorkCancelled(*run),
             Self::WorkerOrdered { .. } => Hint::WorkerOrdered,
             Self::LimitEased => Hint::LimitEased,
-            Self::TrimDue { .. } | Self::NodeFenced { .. } | Self::ShardsMoved => Hint::Other,
+            Self::TrimDue { task } => Hint::TrimDue(*task),
+            Self::NodeFenced { node, fence } => Hint::NodeFenced(*node, *fence),
+            Self::ShardsMoved => Hint::ShardsMoved,
         }
     }
 }

@@ -38,11 +38,15 @@ impl Overlay {
     }
 
     pub fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+        #[cfg(madsim)]
+        tell(family, &key, Some(&value));
         self.bytes += key.len() + value.len();
         self.families.entry(family).or_default().rows.insert(key, Some(value));
     }
 
     pub fn delete(&mut self, family: Family, key: Vec<u8>) {
+        #[cfg(madsim)]
+        tell(family, &key, None);
         self.bytes += key.len();
         self.families.entry(family).or_default().rows.insert(key, None);
     }
@@ -87,6 +91,18 @@ impl Overlay {
             }
         }
         batch
+    }
+}
+
+/// Tells the simulator of a row, unless it hears of those of this family in another way.
+#[cfg(madsim)]
+pub(crate) fn tell(family: Family, key: &[u8], value: Option<&[u8]>) {
+    use crate::keys::{IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS};
+    if [IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS].contains(&family) {
+        campanile_seam::wrote!(
+            Detail,
+            campanile_seam::sim::Detail::Stored(family.0, key.to_vec(), value.map(Vec::from))
+        );
     }
 }
 

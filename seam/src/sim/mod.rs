@@ -63,10 +63,15 @@ macro_rules! wrote {
     ($row:ident, $value:expr) => {};
 }
 
-/// Tells the simulator of a row that is written, as a value of `sim::Row`.
+/// Tells the simulator of a row that is written, as a value of `sim::Row`. Details are made only where they are judged.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! wrote {
+    (Detail, $value:expr) => {
+        if $crate::sim::wants_details() {
+            $crate::sim::wrote($crate::sim::Row::Detail($value))
+        }
+    };
     ($row:ident, $value:expr) => {
         $crate::sim::wrote($crate::sim::Row::$row($value))
     };

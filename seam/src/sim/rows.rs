@@ -1,7 +1,8 @@
 //! What the simulator is told of an entry of the log while it is applied. Only types: what judges them builds everywhere.
 
 use campanile_model::{
-    NodeState, Reason, Run, RunId, RunState, TaskId, TaskSpec, TaskState, Timestamp, Token, WorkerName, WorkerState,
+    Labels, NodeId, NodeState, Reason, Run, RunId, RunState, TaskId, TaskSpec, TaskState, Timestamp, Token, WorkerName,
+    WorkerState,
 };
 
 /// A row as a log entry left it.
@@ -36,6 +37,8 @@ pub enum Detail {
     Worker(WorkerName, Option<Box<WorkerState>>),
     /// The row of a run that had ended before.
     Ended(Box<Run>),
+    /// Any other row as the disk has it, or that it was taken away: its family, its key, its value.
+    Stored(&'static str, Vec<u8>, Option<Vec<u8>>),
     Hint(Hint),
     /// All since the last of these was done by one command.
     Answered,
@@ -47,16 +50,18 @@ pub enum Hint {
     TaskArmed(TaskId, Timestamp),
     TaskDisarmed(TaskId),
     RetryArmed(RunId, Token, Timestamp),
-    ExpiryArmed(TaskId),
+    ExpiryArmed(TaskId, Timestamp),
     LeasesArmed(Timestamp),
     AttemptReady(RunId, Token),
     /// With the number of its attempt.
     RunChanged(RunId, RunState, u32),
     RunEnded(RunId),
-    QueueReady(String),
+    /// Namespace and queue; and the sets of labels of which a worker has to have one, if any.
+    QueueReady(String, String, Vec<Labels>),
     WorkCancelled(RunId),
     WorkerOrdered,
     LimitEased,
-    /// One that nobody judges.
-    Other,
+    TrimDue(TaskId),
+    NodeFenced(NodeId, Token),
+    ShardsMoved,
 }

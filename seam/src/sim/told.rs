@@ -89,6 +89,9 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     static MARKS: RefCell<BTreeMap<Mark, u64>> = const { RefCell::new(BTreeMap::new()) };
     static ROWS: RefCell<Vec<Row>> = const { RefCell::new(Vec::new()) };
+    /// The last entry that any node has applied, and whether the one that is being applied comes after it.
+    static LAST_APPLIED: Cell<Option<u64>> = const { Cell::new(None) };
+    static IS_NEW: Cell<bool> = const { Cell::new(false) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
     static GAUGE: RefCell<Option<Gauge>> = const { RefCell::new(None) };
     static GRANTS: RefCell<Option<Grants>> = const { RefCell::new(None) };
@@ -125,6 +128,7 @@ pub fn marks() -> BTreeMap<Mark, u64> {
 /// Whom to tell of every entry that any node applies.
 pub fn observe(observer: impl FnMut(Applied<'_>) + 'static) {
     OBSERVER.set(Some(Box::new(observer)));
+    LAST_APPLIED.set(None);
 }
 
 /// Whom to tell how full what is bounded is: its name, its content, its limit.
@@ -154,6 +158,16 @@ pub fn filled(name: &'static str, most: usize, limit: usize) {
     GAUGE.with_borrow_mut(|gauge| gauge.as_mut().map(|gauge| gauge(name, most, limit)));
 }
 
+/// The store tells that it begins with an entry.
+pub fn applies(index: u64) {
+    IS_NEW.set(Some(index) > LAST_APPLIED.get());
+}
+
+/// Whether an entry is being applied, and for the first time in the cluster.
+pub fn wants_details() -> bool {
+    IS_NEW.get()
+}
+
 /// The store tells of a row it writes.
 pub fn wrote(row: Row) {
     ROWS.with_borrow_mut(|rows| rows.push(row));
@@ -162,6 +176,9 @@ pub fn wrote(row: Row) {
 /// The state machine tells of an entry it has applied, right after it.
 pub fn applied(index: u64, term: u64, entry: &Entry, replies: &[Reply]) {
     let rows = ROWS.take();
+    if IS_NEW.take() {
+        LAST_APPLIED.set(Some(index));
+    }
     OBSERVER.with_borrow_mut(|observer| {
         if let Some(observer) = observer {
             observer(Applied { index, term, entry, replies, rows });

@@ -2,6 +2,7 @@
 
 use campanile_model::{
     AttemptAction, AttemptLine, AttemptResult, Command, Lease, NodeId, Outcome, OutcomeLine, Reply, Run, RunState,
+    read_node_worker,
 };
 
 use super::{Step, cancelled_by};
@@ -15,6 +16,11 @@ pub(super) fn judge(step: &Step) {
         }
         (Command::Attempts { lines }, Reply::Lines { done }) => {
             step.hold(*done as usize <= lines.len(), || format!("{done} of {} lines took effect", lines.len()));
+            // A timer of a line may ring too early, or for who has left it: then that is all.
+            let has_changed = !step.written.runs.is_empty() || !step.written.ended.is_empty();
+            let is_in_line = |line: &AttemptLine| step.before.runs.get(&line.run).is_some_and(Run::is_in_line);
+            let is_counted = if *done > 0 { has_changed } else { !has_changed || lines.iter().any(is_in_line) };
+            step.hold_all([("it answers that lines took effect just if some did", is_counted)]);
             // Parts end in the train of their whole, and a follower may take another run's place.
             let has_trains =
                 lines.iter().any(|line| matches!(line.action, AttemptAction::Parts | AttemptAction::Follow));
@@ -30,7 +36,7 @@ pub(super) fn judge(step: &Step) {
 }
 
 fn reported(step: &Step, line: &OutcomeLine, before: Option<&Run>, is_accepted: bool) {
-    let is_fenced = |run: &Run| step.before.fences.get(&run.owner).is_some_and(|fence| run.token < *fence);
+    let is_fenced = |run: &Run| step.before.nodes.get(&run.owner).is_some_and(|node| run.token < node.fence);
     let is_current = |run: &&Run| run.state == RunState::Running && run.token == line.token;
     let current = before.filter(is_current).filter(|run| run.owner != NodeId::default() && !is_fenced(run));
     step.hold(is_accepted == current.is_some(), || format!("accepted: {is_accepted}, of {line:?} for {before:?}"));
@@ -76,6 +82,16 @@ fn decided(step: &Step, line: &AttemptLine, before: &Run, run: &Run) {
             true => lease_is_over(step, line.action, (before, lease), run),
             false => step.hold_of(run, [("a lease holds until it has ended", run == before)]),
         };
+    }
+    if let AttemptAction::TimeOut { retry_after } = line.action {
+        let node = before.work.as_ref().and_then(|work| read_node_worker(work.route.worker.as_deref()?));
+        let is_lost = node.is_some_and(|node| step.before.nodes.get(&node).is_none_or(|node| !node.up));
+        let state = if retry_after.is_some() { RunState::Retrying } else { RunState::Failed };
+        let is_so = match is_meant && is_lost && before.is_in_queue() {
+            true => (run.state, run.attempt) == (state, before.attempt + 1),
+            false => run.attempts == before.attempts,
+        };
+        return step.hold_of(run, [("to have waited for a lost node is an attempt", is_so)]);
     }
     if let Some(at) = before.retry_at.filter(|_| before.state == RunState::Retrying) {
         let has_gone_on = run.state != RunState::Retrying;

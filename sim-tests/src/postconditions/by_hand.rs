@@ -1,15 +1,17 @@
 //! What somebody asks of a task or a run by hand is done, and answered as it was done.
 
 use campanile_model::{
-    Carried, Command, Millis, Origin, Reply, Run, RunId, RunState, Started, TaskChange, TaskReply, TaskStatus,
+    Carried, Command, Millis, Origin, PutMode, Reply, Run, RunId, RunState, Started, TaskChange, TaskId, TaskReply,
+    TaskStatus,
 };
+
+use campanile_store::Left;
 
 use super::{Step, cancelled_by};
 
 pub(super) fn judge(step: &Step) {
     match step.reply {
         Reply::Task(reply) => of_task(step, reply),
-        // One that is asked for again is answered as before, and nothing is written.
         Reply::Run(reply) => {
             let Some(run) = step.run(reply.run) else { return };
             step.hold_of(run, [("it is answered with its occurrence", reply.occurrence == run.occurrence())]);
@@ -34,7 +36,18 @@ fn of_task(step: &Step, reply: &TaskReply) {
     };
     let is_as_shown = (reply.version, reply.status, reply.next) == (task.version, task.status, task.next);
     step.hold(is_as_said && is_as_shown, || format!("it answers {reply:?} of {task:?}"));
+    if let Some(before) = step.before.tasks.get(&task.id) {
+        let if_version = step.task_meant().and_then(|(_, version)| version);
+        step.hold_all([
+            ("nothing was due that it would overtake", before.next.is_none_or(|next| next.due_at > step.time)),
+            ("it had the version that was asked for", if_version.is_none_or(|version| version == before.version)),
+        ]);
+    }
     if let Command::PutTask(put) = step.command {
+        let may_be_new =
+            matches!(put.mode, PutMode::Create | PutMode::Upsert) && put.task.name.parse::<TaskId>().is_err();
+        let is_allowed = if reply.change == TaskChange::Created { may_be_new } else { put.mode != PutMode::Create };
+        step.hold_all([("it is made, or changed, only if that was meant", is_allowed)]);
         let is_kept = step.spec(task.id, task.version) == Some(&put.spec);
         step.hold(is_kept, || format!("version {} of task {} is not what was put", task.version, task.id));
     }
@@ -52,7 +65,12 @@ fn started(step: &Step, run: &Run) {
     };
     let triggers = step.before.tasks.get(&run.task).map_or(0, |task| task.triggers) + 1;
     // One that comes in another's place has that one's, if it is given none.
-    let has_its_payload = run.own_payload == payload.is_some() || (again.is_some() && payload.is_none());
+    let own = step.is().left(run.id, Left::Payload);
+    let has_its_payload = run.own_payload == own.is_some()
+        && match payload {
+            Some(payload) => step.is().has_left(run.id, Left::Payload, payload),
+            None => own == again.and_then(|it| step.was().left(it, Left::Payload)),
+        };
     step.hold_of(
         run,
         [
@@ -86,12 +104,10 @@ fn changed(step: &Step, before: &Run, run: &Run) {
             // Who asks a second time does not wait any more.
             let may_wait = *within > Millis(0) && cancelled_by(before).is_none();
             let is_asked = !is_cancelled && cancelled_by(run) == Some(step.time.saturating_add(*within));
-            match (may_wait && before.lease().is_some(), may_wait && before.shards().is_some()) {
-                (true, _) => ("its worker has the time that it was given", is_asked),
-                (_, true) => {
-                    ("its parts have the time that they were given, or are not all there", is_asked || is_cancelled)
-                }
-                _ => ("it is cancelled", is_cancelled),
+            let has_parts = before.shards().is_some() && before.state == RunState::Running && !before.has_parts_to_go();
+            match may_wait && (before.lease().is_some() || has_parts) {
+                true => ("its worker, or its parts, have the time that they were given", is_asked),
+                false => ("it is cancelled", is_cancelled),
             }
         }
         Command::PrioritizeRun { priority, .. } => {

@@ -3,12 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{AttemptResult, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_model::{AttemptResult, Command, Millis, Run, RunState, TaskId, TaskState, TaskStatus, Timestamp, Work};
 use campanile_seam::sim::Hint;
 
 use super::Step;
 
+/// Paused tasks are looked at together, so long after a multiple of so much.
+const LOOKS: (Millis, Millis) = (Millis(2700), Millis::from_secs(5));
+
 pub(super) fn judge(step: &Step) {
+    if let Command::PostponeTimer { task, version, wake_at } = step.command {
+        let next = step.task(*task).filter(|task| task.version == *version).and_then(|task| task.next);
+        let armed = next.map(|next| Hint::TaskArmed(*task, next.due_at.max(*wake_at).max(step.time)));
+        let is_armed = step.written.hints == Vec::from_iter(armed) && step.counts(next.iter().len());
+        step.hold_all([("its timer rings then, if it is as it was", is_armed)]);
+    }
     for (id, rows) in &step.written.runs {
         if let Some(run) = rows.last() {
             of_run(step, step.before.runs.get(id), run);
@@ -35,8 +44,10 @@ fn of_run(step: &Step, before: Option<&Run>, run: &Run) {
     let is_delivered = tells(&is_sent, Hint::AttemptReady(run.id, run.token));
     let is_retried = run.retry_at.is_none_or(|at| tells(&|run| run.state == RunState::Retrying, rings_at(at)));
     let is_given_up = run.given_up_at().is_none_or(|at| tells(&|run| run.given_up_at() == Some(at), rings_at(at)));
-    let is_called_for =
-        run.work.as_ref().is_none_or(|work| tells(&Run::is_in_queue, Hint::QueueReady(work.route.place().into())));
+    let is_called_for = run.work.as_deref().is_none_or(|Work { route, .. }| {
+        let wanted = Some(route.labels.clone()).into_iter().filter(|labels| !labels.is_empty()).collect();
+        tells(&Run::is_in_queue, Hint::QueueReady(route.namespace.clone(), route.place().into(), wanted))
+    });
     let ends = |run: &Run| run.lease().map(|lease| lease.until);
     let is_watched = ends(run).is_none_or(|until| tells(&|run| ends(run) == Some(until), Hint::LeasesArmed(until)));
     let is_taken = |run: &Run| {
@@ -72,16 +83,22 @@ fn of_task(step: &Step, before: Option<&TaskState>, task: &TaskState) {
     });
     let is_told = match (task.status, task.next.map(|next| next.due_at.max(step.time))) {
         (TaskStatus::Active, due) => armed == due,
-        // It is looked at with all others that are paused.
-        (TaskStatus::Paused, due) => armed >= due,
-        (TaskStatus::Finished, _) => hints.contains(&Hint::TaskDisarmed(task.id)),
-        (TaskStatus::Deleted, _) => {
-            [Hint::TaskDisarmed, Hint::ExpiryArmed].iter().all(|it| hints.contains(&it(task.id)))
-        }
+        (TaskStatus::Paused, due) => due.is_none_or(|due| armed.is_some_and(|at| is_look(step, task, due, at))),
+        (TaskStatus::Finished | TaskStatus::Deleted, _) => hints.contains(&Hint::TaskDisarmed(task.id)),
     };
     step.hold(is_told, || format!("the timer of task {} is at {armed:?}, and it is {:?}", task.id, said(task)));
     let limit = |task: &TaskState| task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|it| it.limit);
     if before.and_then(limit).is_some_and(|was| limit(task).is_none_or(|is| is > was)) {
         step.hold(hints.contains(&Hint::LimitEased), || format!("nobody hears that task {} lets more go", task.id));
     }
+}
+
+/// Whether a paused task of which something is `due` may be looked at then: with the others, and the more seldom the longer it has
+/// been paused.
+fn is_look(step: &Step, task: &TaskState, due: Timestamp, at: Timestamp) -> bool {
+    let (after, every) = LOOKS;
+    let paused_for = task.open_line.map_or(Millis(0), |open| step.time.since(open.first));
+    let is_among = |every: u64| at.saturating_sub(after).as_millis().rem_euclid(every as i64) == 0;
+    let is_seldom = task.period.is_some() && due > step.time && paused_for.0 >= 2 * every.0;
+    is_among(if is_seldom { 2 * every.0 } else { every.0 }) && at >= due && at.since(due) < paused_for.max(every)
 }

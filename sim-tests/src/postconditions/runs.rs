@@ -49,6 +49,11 @@ fn by_itself(step: &Step, run: &Run) {
             ("a worker has what runs in a queue", !is_running || run.work.is_none() || run.lease().is_some()),
         ],
     );
+    if let Some((parts, (total, _))) = run.parts().zip(run.shards()).filter(|_| !has_ended) {
+        let listed: u32 = parts.tasks.iter().map(|(_, count)| count).sum();
+        let is_counted = parts.made == listed || (super::cancelled_by(run).is_some() && parts.made < listed);
+        step.hold_of(run, [("it counts the parts that it has", is_counted && listed <= total)]);
+    }
     let Some(lease) = run.lease() else { return };
     step.hold_of(
         run,

@@ -5,7 +5,13 @@ use campanile_model::codec::Later;
 use campanile_model::*;
 use campanile_seam::sim::{Detail, Hint, Row};
 
+use campanile_store::engine::Family;
+use campanile_store::keys::{self, Beside, NAMES};
+
 use super::Known;
+use super::stored::key_of;
+
+mod others;
 
 const NOW: Timestamp = Timestamp::from_millis(100_000);
 const INDEX: u64 = 9;
@@ -16,6 +22,11 @@ struct Done {
     reply: Reply,
     run: Option<Run>,
     hints: Vec<Hint>,
+    others: Vec<Detail>,
+}
+
+fn stored<T: codec::Versioned>(family: Family, key: Vec<u8>, row: &T) -> Detail {
+    Detail::Stored(family.0, key, Some(codec::encode(row, Level::NEWEST)))
 }
 
 fn after(secs: u64) -> Timestamp {
@@ -104,10 +115,15 @@ fn claim() -> Done {
     let (run, lease) = (leased(false), Millis::from_secs(3));
     let (queues, about) = (vec!["mail".to_owned()], AboutWorker::default());
     let runs = vec![Claimed { run: run.id, token: run.token, task: run.task, version: 1 }];
+    let remembered = ClaimRow { runs: vec![(run.id, run.token)], since: Later(Some(Box::new(NOW))) };
     Done {
         command: Command::Claim(Box::new(Claim { worker: worker(), id: None, queues, max: 1, lease, about })),
         reply: Reply::Claimed(Claiming { runs, again_in: None }),
         hints: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
+        others: vec![
+            Detail::Worker(worker(), Some(Box::new(WorkerState { claims: vec![String::new()], ..worker_row() }))),
+            stored(NAMES, keys::claim(&key_of(Beside::Worker, "default", "w"), 0), &remembered),
+        ],
         run: Some(run),
     }
 }
@@ -119,6 +135,7 @@ fn beat(token: Token, told: Beating) -> Done {
         reply: Reply::Beaten { lines: vec![told] },
         run: matches!(told, Beating::Leased(_)).then(|| leased(true)),
         hints: Vec::new(),
+        others: Vec::new(),
     }
 }
 
@@ -129,15 +146,18 @@ fn complete(token: Token) -> Done {
         command: Command::Complete(Box::new(Complete { worker: worker(), lines })),
         reply: Reply::Completed { lines: vec![Completing::Taken(RunState::Succeeded)] },
         hints: vec![Hint::RunChanged(run.id, RunState::Succeeded, 1), Hint::RunEnded(run.id)],
+        others: Vec::new(),
         run: Some(run),
     }
 }
 
 /// What is unmet when that is done to this run.
-fn unmet(before: Run, Done { command, reply, run, hints }: Done) -> Vec<String> {
+fn unmet(before: Run, Done { command, reply, run, hints, others }: Done) -> Vec<String> {
     let (runs, workers) = ([(before.id, before)].into(), [(worker(), worker_row())].into());
     let mut known = Known { is_judged: true, runs, workers, ..Known::default() };
-    let details = hints.into_iter().map(Detail::Hint).chain([Detail::Answered]).map(Row::Detail);
+    let queue = Queue { waiting: 1, ..Queue::new(NOW, QueueSettings::default()) };
+    known.stored.write(NAMES, key_of(Beside::Queue, "default", "mail"), Some(codec::encode(&queue, Level::NEWEST)));
+    let details = hints.into_iter().map(Detail::Hint).chain(others).chain([Detail::Answered]).map(Row::Detail);
     let rows = run.map(|run| Row::Run(Box::new(run))).into_iter().chain(details).collect();
     let judged = known.judge(INDEX, &Entry { time: NOW, commands: vec![command] }, &[reply], rows);
     assert!(judged.held > 0 || !judged.unmet.is_empty(), "nothing was judged");
@@ -163,6 +183,10 @@ fn a_claim_gives_what_it_answers() {
     is_unmet("it has its time", waiting(), but(claim(), |run| lease(run).times_out = after(61)));
     is_unmet("on record", waiting(), but(claim(), |run| run.attempt = 2));
     is_unmet("what it was fired as", waiting(), but(claim(), |run| run.version = 2));
+    is_unmet("it is remembered", waiting(), Done { others: Vec::new(), ..claim() });
+    is_unmet("its queue say", waiting(), but(claim(), |run| lease(run).period = Millis::from_secs(2)));
+    let nothing = Done { reply: Reply::Claimed(Claiming::default()), run: None, ..claim() };
+    is_unmet("leaves nothing that it may have", waiting(), nothing);
 }
 
 #[test]
@@ -204,7 +228,11 @@ fn a_lease_holds_until_it_has_ended() {
         command: Command::Attempts { lines: vec![AttemptLine { run, expected, action: AttemptAction::Return }] },
         reply: Reply::Lines { done: 1 },
         run: Some(waiting()),
-        hints: vec![Hint::RunChanged(run, RunState::Pending, 0), Hint::QueueReady("mail".into())],
+        hints: vec![
+            Hint::RunChanged(run, RunState::Pending, 0),
+            Hint::QueueReady("default".into(), "mail".into(), Vec::new()),
+        ],
+        others: Vec::new(),
     };
     let over = |confirmed| {
         let mut run = leased(confirmed);
@@ -221,7 +249,7 @@ fn a_lease_holds_until_it_has_ended() {
 #[test]
 fn what_is_refused_has_changed_nothing() {
     let refused = || Done { reply: Reply::Rejected(Rejection::new(Code::Conflict, "no")), ..claim() };
-    assert_eq!(unmet(waiting(), Done { run: None, ..refused() }), [""; 0]);
+    assert_eq!(unmet(waiting(), Done { run: None, others: Vec::new(), ..refused() }), [""; 0]);
     is_unmet("it is refused", waiting(), refused());
 }
 
@@ -233,6 +261,7 @@ fn a_refusal_has_its_cause() {
         reply: Reply::Rejected(Rejection::new(code, "no")),
         run: None,
         hints: Vec::new(),
+        others: Vec::new(),
     };
     let cancel = || refused(Command::CancelRun { namespace: namespace.clone(), run }, Code::RunFinished);
     assert_eq!(unmet(succeeded(), cancel()), [""; 0]);

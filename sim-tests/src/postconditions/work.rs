@@ -1,19 +1,25 @@
 //! What workers say: a claim gives what it answers and no more, a beat renews just the attempt that it names, a completion ends just
 //! that. And workers are remembered for as long as they are heard.
 
+use std::collections::BTreeSet;
+
 use campanile_model::api::RetryAsked;
 use campanile_model::{
     BeatLine, Beating, CLOCKS_DIFFER, Claim, Claimed, Command, CompleteLine, Completing, Completion, Delivery, Lease,
-    Millis, Outcome, Reply, Run, RunState, Stage, Token, WorkerName, WorkerOrder, WorkerState, limits, suits,
+    Millis, NodeId, OTHER_THAN, Outcome, Reply, Run, RunState, Stage, Token, WorkerName, WorkerOrder, WorkerState,
+    limits, node_worker, refused_by, suits,
 };
 use campanile_seam::bound;
 use campanile_seam::sim::Hint;
+use campanile_store::Left;
 
 use super::attempts::ended;
 use super::{Step, cancelled_by};
 
 /// `campanile worker list` shows when a worker was heard to within so much.
 const HEARD_WITHIN: Millis = Millis::from_secs(5);
+/// Nodes have said by then that they do what is in a new queue.
+const INTRODUCED_WITHIN: Millis = Millis::from_secs(2);
 
 pub(super) fn judge(step: &Step) {
     match (step.command, step.reply) {
@@ -81,6 +87,17 @@ fn claimed(step: &Step, claim: &Claim, runs: &[Claimed]) {
         row.heard_at == step.time && says && claim.about.queues.iter().all(|queue| row.about.queues.contains(queue))
     });
     step.hold(is_known, || format!("worker {} is not written down as it says it is", claim.worker.name));
+    if let Some(row) = worker(step, &claim.worker) {
+        // Those that it has named lately count, too.
+        let named = claim.queues.iter().chain(row.other_queues.iter().flat_map(|it| it.iter()).map(|(queue, _)| queue));
+        let said: Vec<_> = named.filter_map(|queue| step.was().queue(&claim.worker.namespace, queue)).collect();
+        let shortest = said
+            .iter()
+            .map(|it| (it.settings.lost_after(), it.settings.weak_after()))
+            .reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)));
+        let is_so = shortest.is_none_or(|shortest| shortest == (row.lost_after(), row.weak_after()));
+        step.hold_all([("its worker may be silent as long as all its queues allow", is_so)]);
+    }
     let mut taken = 0;
     for (id, rows) in &step.written.runs {
         let Some((before, run)) = step.before.runs.get(id).zip(rows.last()) else { continue };
@@ -136,7 +153,9 @@ fn beaten(step: &Step, (by, line): (&WorkerName, &BeatLine), before: Option<&Run
         return step.hold(false, || format!("attempt {} is {told:?} of {before:?}", line.token));
     };
     let until = step.time.saturating_add(lasts).min(had.times_out).saturating_add(CLOCKS_DIFFER);
-    let has_checkpoint = run.work.as_ref().is_some_and(|work| work.checkpoint);
+    let has_checkpoint = |left| {
+        run.work.as_ref().is_some_and(|work| work.checkpoint) && step.is().has_left(run.id, Left::Checkpoint, left)
+    };
     step.hold_of(
         run,
         [
@@ -144,7 +163,7 @@ fn beaten(step: &Step, (by, line): (&WorkerName, &BeatLine), before: Option<&Run
             ("it lasts as long as was answered", (lease.renewed_at, lease.until) == (step.time, until)),
             ("it has begun", lease.confirmed),
             ("it is as far as was said last", lease.progress == line.progress.or(had.progress)),
-            ("it has the checkpoint that was left", line.checkpoint.is_none() || has_checkpoint),
+            ("it has the checkpoint that was left", line.checkpoint.as_ref().is_none_or(has_checkpoint)),
             ("its worker hears of a cancel", matches!(told, Beating::ToStop(_)) == cancelled_by(run).is_some()),
         ],
     );
@@ -162,9 +181,18 @@ fn completed(step: &Step, (by, line): (&WorkerName, &CompleteLine), before: &Run
     let is_back = run.attempt + 1 == before.attempt
         && run.work.as_ref().is_some_and(|work| work.stage == Stage::Waiting { since: lease.waited_since });
     match &line.result {
-        Completion::Succeeded { .. } => ended(step, before, Outcome::Succeeded, (None, "")),
-        // Another node may be able to do it.
-        Completion::Failed { retry: RetryAsked::Elsewhere, .. } if is_back => {}
+        Completion::Succeeded { output } => {
+            ended(step, before, Outcome::Succeeded, (None, ""));
+            let is_kept = output.as_ref().is_none_or(|output| step.is().has_left(run.id, Left::Output, output));
+            step.hold_of(run, [("its output is kept", is_kept)]);
+        }
+        Completion::Failed { retry: RetryAsked::Elsewhere, .. } if is_for_others(step, before) => {
+            let refused = run.work.as_ref().map(|work| refused_by(&work.route.labels));
+            step.hold_of(
+                run,
+                [("it waits for a node that has not refused it", is_back && refused == Some(refusers(before)))],
+            );
+        }
         Completion::Failed { error, prepared, .. } => {
             ended(step, before, prepared.unwrap_or(Outcome::Failed), (None, error));
         }
@@ -174,9 +202,34 @@ fn completed(step: &Step, (by, line): (&WorkerName, &CompleteLine), before: &Run
             let condition = match (cancelled_by(before), has_begun && is_once) {
                 (Some(_), _) => ("given back, it is cancelled", run.state == RunState::Cancelled),
                 (None, true) => ("nobody begins with it a second time", run.state == RunState::Failed),
-                (None, false) => ("it has its place in the queue again", is_back && (!has_begun || run.has_begun())),
+                (None, false) => {
+                    let is_begun = |run: &Run| run.work.as_ref().is_some_and(|work| work.begun);
+                    ("it has its place in the queue again", is_back && is_begun(run) == (has_begun || is_begun(before)))
+                }
             };
             step.hold_of(run, [condition]);
         }
     }
+}
+
+/// The nodes that cannot do a run, with the one that has it.
+fn refusers(run: &Run) -> BTreeSet<NodeId> {
+    run.work.iter().flat_map(|work| refused_by(&work.route.labels)).chain(run.node()).collect()
+}
+
+/// Whether a node is there that has not refused a run and does what waits in its queue, or has yet to say whether it does.
+fn is_for_others(step: &Step, run: &Run) -> bool {
+    let route = run.work.as_ref().map(|work| &work.route);
+    let Some(route) = route.filter(|route| route.worker.is_none() && cancelled_by(run).is_none()) else { return false };
+    let mut wanted = route.labels.clone();
+    wanted.remove(OTHER_THAN);
+    let queue = step.was().queue(&route.namespace, &route.queue);
+    let is_new = queue.is_some_and(|queue| step.time.since(queue.created_at) < INTRODUCED_WITHIN);
+    step.before.nodes.values().filter(|node| !refusers(run).contains(&node.id)).any(|node| {
+        let name = WorkerName { namespace: route.namespace.clone(), name: node_worker(node.id) };
+        let does_it = |row: &WorkerState| {
+            row.is_there(step.time) && row.about.queues.contains(&route.queue) && suits(&wanted, &row.about.labels)
+        };
+        (is_new && node.up) || step.before.workers.get(&name).is_some_and(does_it)
+    })
 }

@@ -49,7 +49,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use campanile_model::{Entry, Level, Namespace, NodeId, NodeState, Reply, ShardTable, Timestamp};
-use campanile_seam::wrote;
 
 use crate::database::Database;
 use crate::effect::{Effect, Effects};
@@ -163,9 +162,12 @@ impl Applier {
         building.cached.globals.time = entry.time;
         let Building { database, cached, overlay, effects, .. } = building;
         let mut apply = Apply::new(database, overlay, cached, effects, index, entry.time);
+        #[cfg(madsim)]
+        campanile_seam::sim::applies(index);
         let answer = |command| {
             let reply = apply.command(command);
-            wrote!(Detail, campanile_seam::sim::Detail::Answered);
+            #[cfg(madsim)]
+            tell_answered(&apply);
             reply
         };
         entry.commands.iter().map(answer).collect()
@@ -226,6 +228,27 @@ impl Applier {
             none => Ok(none.insert(Building::load(self.shared.database())?)),
         }
     }
+}
+
+/// Tells the simulator that a command is done, and of the rows that are only written with its batch.
+#[cfg(madsim)]
+fn tell_answered(apply: &Apply<'_>) {
+    use campanile_model::codec::encode;
+    use campanile_seam::sim;
+
+    use crate::keys;
+    use crate::overlay::tell;
+    if !sim::wants_details() {
+        return;
+    }
+    let Cached { namespaces, queues, changed_queues, .. } = &*apply.cached;
+    for (name, namespace) in namespaces.iter().filter(|(_, namespace)| namespace.changed) {
+        tell(keys::NAMESPACES, &keys::namespace(apply.partition, name), Some(&encode(&namespace.row, Level::NEWEST)));
+    }
+    for (key, queue) in changed_queues.iter().filter_map(|key| queues.get_key_value(key)) {
+        tell(keys::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));
+    }
+    sim::wrote(sim::Row::Detail(sim::Detail::Answered));
 }
 
 impl Drop for Applier {

@@ -22,7 +22,7 @@ use crate::TaskTimer;
 use crate::engine::{Family, KeyValue};
 use crate::error::StoreResult;
 use crate::keys::{self, Beside, LineKey};
-use crate::tables::{self, Globals, TimerRow};
+use crate::tables::{self, AccessCounts, Globals, TimerRow};
 
 /// Every row that is held against others.
 struct Rows {
@@ -293,7 +293,7 @@ impl View {
         Ok(())
     }
 
-    /// The audit knows how many rows it has, and whose they are.
+    /// The audit knows how many rows it has, and whose they are. Tokens are counted with them.
     fn check_audit(&self, found: &mut Found) -> StoreResult<()> {
         let there = |kind| tables::beside(self.read(), &keys::beside(self.partition(), kind));
         let told: BTreeSet<Vec<u8>> = there(Beside::AuditOf).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
@@ -313,7 +313,9 @@ impl View {
         });
         let counts = tables::audit_counts(self.read(), self.partition())?;
         found.hold(counts == wanted, || format!("rows of the audit are counted as {counts:?}, there are {wanted:?}"));
-        let counted = tables::access_counts(self.read(), self.partition())?.rows;
+        let AccessCounts { rows: counted, tokens } = tables::access_counts(self.read(), self.partition())?;
+        let there_are = there(Beside::Token).count() as u64;
+        found.hold(tokens == there_are, || format!("{tokens} tokens are counted, there are {there_are}"));
         found.hold(counted == rows, || format!("{counted} rows of the audit are counted, there are {rows}"));
         Ok(())
     }
