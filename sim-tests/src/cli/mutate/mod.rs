@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::End;
 use super::child::Simulator;
@@ -51,6 +51,9 @@ pub struct Mutate {
     /// Only this many of them, the same ones each time
     #[arg(long, value_name = "COUNT")]
     sample: Option<usize>,
+    /// Which sample: one whose misses have been read and mended says little about the others
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "sample")]
+    draw: u64,
     /// Each mutant is tried with seeds 1 to this one, until one fails
     #[arg(long, value_name = "COUNT", default_value_t = 200)]
     seeds: u64,
@@ -165,7 +168,7 @@ impl Mutate {
         }
         // By name, so that a change of one file does not draw others in the next; and shuffled, so that a wave that is
         // interrupted has tried some of every file.
-        meant.sort_by_cached_key(|meant| xxh3_64(meant.key().to_string().as_bytes()));
+        meant.sort_by_cached_key(|meant| xxh3_64_with_seed(meant.key().to_string().as_bytes(), self.draw));
         meant.truncate(self.sample.map_or(usize::MAX, |sample| sample.saturating_mul(BUILT_FOR_SAMPLE)));
         Ok(meant)
     }
