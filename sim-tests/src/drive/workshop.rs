@@ -311,7 +311,8 @@ async fn finish(nodes: &mut Nodes, recorder: &Recorder) -> bool {
 async fn tell(nodes: &mut Nodes, clerk: &Clerk, dared: &[TaskId], recorder: &Recorder) -> Result<(), Error> {
     for task in [TICKING, MANY, FEW].into_iter().chain(errands::TASKS) {
         let mut succeeded = Vec::new();
-        for RunView { id: run, state, caused_by, finished_at: ended, .. } in runs_of(nodes, task).await? {
+        for RunView { id: run, state, caused_by, replaced_by, finished_at: ended, .. } in runs_of(nodes, task).await? {
+            replaced_by.into_iter().for_each(|to| recorder.record(Event::Work(Work::GaveWay { run, to })));
             let is_followed = errands::is_reported(task, state);
             recorder.record(Event::Work(Work::Left { run, state, is_followed, caused_by, ended }));
             succeeded.extend((state == RunState::Succeeded).then_some(run));

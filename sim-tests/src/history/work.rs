@@ -37,6 +37,8 @@ pub enum Work {
     Explained { run: RunId, queue: String, why: Why },
     /// A customer is about to cancel a run.
     Revoked { run: RunId },
+    /// A run says in the end that this one took its place.
+    GaveWay { run: RunId, to: RunId },
     /// Somebody is about to change who goes before a run, and whom it goes before.
     Prioritized { run: RunId },
     /// An operator was told, at `since`, that this worker is given nothing more, and is about to let it work again.

@@ -105,6 +105,8 @@ pub struct Tenures<'h> {
     pub ordered: BTreeMap<RunId, u64>,
     /// When a customer was about to cancel them.
     pub revoked: BTreeMap<RunId, u64>,
+    /// Runs that say that another one took their place, and which.
+    pub gave_way: BTreeMap<RunId, RunId>,
     pub prioritized: BTreeSet<RunId>,
     /// Workers that were paused, and when.
     pub pauses: Vec<(&'h str, Span)>,
@@ -182,6 +184,7 @@ impl<'h> Tenures<'h> {
             Work::Ordered { run } => drop(self.ordered.insert(*run, t)),
             Work::Paused { worker, since } => self.pauses.push((worker, Span { from: *since, to: t })),
             Work::Revoked { run } => drop(self.revoked.insert(*run, t)),
+            Work::GaveWay { run, to } => drop(self.gave_way.insert(*run, *to)),
             Work::Prioritized { run } => drop(self.prioritized.insert(*run)),
             Work::Claimed(claimed) => {
                 let tenure = self.runs.entry(claimed.run).or_default().entry(claimed.token).or_insert_with(|| Tenure {

@@ -125,9 +125,11 @@ fn in_the_end(facts: &Facts, tenures: &Tenures, closed: u64, report: &mut Report
         let is_idle = |it: &Tenure| it.beats.is_empty() && it.endings.is_empty() && it.first().it.part_of.is_none();
         let is_unbegun = has_failed && tenures.runs.get(run).is_some_and(|it| it.values().all(is_idle));
         report.hold(!is_unbegun, closed, || format!("run {run} is {}, and no worker had begun it", state.as_str()));
+        // Its order was not answered, and was given again when its idempotency key had ended: nobody knew what to revoke.
+        let is_replaced = !tenures.ordered.contains_key(run) && tenures.gave_way.get(run).is_some_and(|to| to > run);
         let is_right = match state {
             RunState::Succeeded => succeeded.iter().any(|ending| ending.may_count()),
-            RunState::Cancelled if !tenures.revoked.contains_key(run) => false,
+            RunState::Cancelled if !tenures.revoked.contains_key(run) && !is_replaced => false,
             _ => !succeeded.iter().any(|ending| ending.is_accepted()),
         };
         report
@@ -251,6 +253,11 @@ mod tests {
         accepts(NAME, left(begun().completed(9, 20, 1000, Decline, Taken::Accepted), RunState::Missed));
         refuses(NAME, left(given_back(begun()), RunState::Missed));
         accepts(NAME, left(claimed().work(Work::Revoked { run: run(9) }), RunState::Cancelled));
+        let replaced = |script: Script, by| script.work(Work::GaveWay { run: run(9), to: run(by) });
+        accepts(NAME, left(replaced(Script::new(), 10), RunState::Cancelled));
+        refuses(NAME, left(replaced(Script::new(), 8), RunState::Cancelled));
+        refuses(NAME, left(replaced(claimed(), 10), RunState::Cancelled));
+        refuses(NAME, left(Script::new(), RunState::Cancelled));
         refuses(NAME, claimed().work(Work::Closed));
         accepts(NAME, claimed().healed());
         refuses(NAME, claimed().healed().converged());
