@@ -282,5 +282,7 @@ named! {
         PartHasOwnTimeout, "part_has_own_timeout", "the parts of a run may take as long as they like, whatever its task says";
         EndedForAnyToken, "ended_for_any_token", "a worker that has lost a run is told that its attempt has ended as another one did";
         CancelOverlooked, "cancel_overlooked", "a run that is cancelled just as its lease ends goes on, or fails, as if it were not";
+        EasedUnheard, "eased_unheard", "a limit that is raised or taken away lets in nobody whose key is made of a payload";
+        TraceEnds, "trace_ends", "a run that follows another one does not belong to its trace";
     }
 }

@@ -349,6 +349,7 @@ impl Reign {
                         self.orphans.tick(&self.context);
                     }
                 }
+                Effect::LimitEased if planted!(EasedUnheard) => {}
                 Effect::LimitEased => self.orphans.look_again(),
                 Effect::QueueReady { queue, .. } if self.is_in_vain(queue) => self.orphans.look_again(),
                 Effect::ShardsMoved => self.placement.shards_moved(),

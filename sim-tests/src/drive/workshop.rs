@@ -6,6 +6,7 @@
 
 mod clerk;
 mod errands;
+mod gatekeeper;
 mod office;
 mod papers;
 mod watcher;
@@ -32,6 +33,7 @@ pub use self::clerk::{COUNTER, DESK, FRANKED_APART, GOOD_FOR, SCALES};
 pub use self::errands::{
     BARE, COMPLAINTS, EAST, FORGE, LETTERS_APART, LINED, PRESS, PRESSES_MS, TURNING, WING, has_mill, pressed_ago, wing,
 };
+use self::gatekeeper::Gatekeeper;
 pub use self::papers::RACK;
 use self::worker::Worker;
 use super::clients::connect;
@@ -128,12 +130,16 @@ pub async fn live(
     let workers: Vec<_> = workers.into_iter().map(|worker| tokio::spawn(worker.work())).collect();
     let watcher = tokio::spawn(watcher::watch(nodes.clone(), hours.clone(), recorder.clone()));
     let (mut ordered, mut draft, mut dared, mut clerk) = (None, None, Vec::new(), Clerk::default());
+    let mut gatekeeper = Gatekeeper::new(&mut rng);
     while hours.has_orders() {
         office::look_in(&mut nodes, &names, ordered, &mut rng, &recorder).await;
         ordered = order(&mut nodes, &hours, &mut rng, &recorder).await.or(ordered);
         errands::order(&mut nodes, &hours, &mut draft, &mut rng, &recorder).await;
         dared.extend(errands::dare(&mut nodes, &hours, &mut rng).await);
         clerk.look_in(&mut nodes, &hours, &recorder).await;
+        if cfg!(madsim) {
+            gatekeeper.look_in(&mut nodes, &recorder).await;
+        }
         tokio::time::sleep(Duration::from_millis(rng.random_range(1000..5000))).await;
     }
     let closed = tokio::time::Instant::now();
@@ -143,6 +149,7 @@ pub async fn live(
     for name in &names {
         office::let_work(&mut nodes, name).await;
     }
+    gatekeeper.leave(closed + CALM_AFTER, &mut nodes, &recorder).await;
     if finish(&mut nodes, &recorder).await && cfg!(madsim) {
         tokio::time::sleep(CALM_AFTER.saturating_sub(closed.elapsed())).await;
         order_in_calm(&mut nodes, &recorder).await;

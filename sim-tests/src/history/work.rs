@@ -35,6 +35,8 @@ pub enum Work {
     Ordered { run: RunId },
     /// Somebody was told why a run is where it is that has come into this queue.
     Explained { run: RunId, queue: String, why: Why },
+    /// Of so many runs that have come to a gate, so many were through when somebody asked. It is shut, or has been open since then.
+    Counted { gate: String, runs: u64, through: u64, open_since: Option<u64>, asked: u64 },
     /// A customer is about to cancel a run.
     Revoked { run: RunId },
     /// A run says in the end that this one took its place.

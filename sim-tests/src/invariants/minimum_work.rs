@@ -125,7 +125,7 @@ mod tests {
     use crate::invariants::{ALL, ORACLES};
 
     /// Checkers of what a closing round does not bring about.
-    const OF_FAULTS: [&str; 29] = [
+    const OF_FAULTS: [&str; 30] = [
         // Only once the cluster has come to its level.
         "postconditions",
         "caught_up_first",
@@ -146,6 +146,7 @@ mod tests {
         "fair_turns",
         "fair_lines",
         "paced_lines",
+        "eased_limits",
         "host_turns",
         "restored_tasks",
         "paused_workers",

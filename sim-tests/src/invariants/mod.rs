@@ -22,6 +22,7 @@ mod delivers_in_calm;
 mod delivery_complete;
 mod delivery_content;
 mod durability;
+mod eased_limits;
 mod election_safety;
 mod events_seen;
 mod exclusive_programs;
@@ -176,6 +177,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("fair_turns", fair_turns::check),
     ("fair_lines", fair_lines::check),
     ("paced_lines", paced_lines::check),
+    ("eased_limits", eased_limits::check),
     ("host_turns", host_turns::check),
     ("restored_tasks", restored_tasks::check),
     ("paused_workers", paused_workers::check),
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
 
     /// Checkers of what is not in a calm history as short as that.
-    const OF_OTHER_TIMES: [&str; 25] = [
+    const OF_OTHER_TIMES: [&str; 26] = [
         "postconditions",
         "access_kept",
         "caught_up_first",
@@ -244,6 +246,7 @@ mod tests {
         "fair_turns",
         "fair_lines",
         "paced_lines",
+        "eased_limits",
         "host_turns",
         "restored_tasks",
         "paused_workers",

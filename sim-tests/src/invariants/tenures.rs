@@ -269,7 +269,7 @@ impl<'h> Tenures<'h> {
             // See [`super::suited_workers`], [`super::shared_keys`], [`super::followed_once`] and [`super::work_counted`].
             Work::Stood { .. } | Work::Ticket { .. } | Work::Reserved { .. } | Work::Again { .. } => {}
             // See [`super::refusals`], [`super::parts_joined`] and [`super::reasons`].
-            Work::Refused { .. } | Work::Copied { .. } | Work::Explained { .. } => {}
+            Work::Refused { .. } | Work::Copied { .. } | Work::Explained { .. } | Work::Counted { .. } => {}
             Work::Reported { .. } | Work::ToStop { .. } => {}
             Work::Closed => self.closed = Some(t),
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Command, Decision, FireLine, Part, Reply, TaskId, TaskSpec, TaskState, TaskStatus};
+use campanile_model::{Command, Decision, FireLine, Part, Reply, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus};
 
 use super::Step;
 
@@ -25,9 +25,22 @@ pub(super) fn judge(step: &Step) {
             as_its_whole(step, part, spec);
         }
     }
+    settled(step);
     if let (Command::Fire { lines }, Reply::Lines { done }) = (step.command, step.reply) {
         step.hold(*done == moved, || format!("it answers that {done} lines took effect, and {moved} did"));
         lines.iter().for_each(|line| fired(step, line));
+    }
+}
+
+/// No change of a task overtakes an occurrence that is due.
+fn settled(step: &Step) {
+    use Command::{DeleteTask, PauseTask, PutTask, ResumeTask};
+    let (PutTask(_) | PauseTask(_) | ResumeTask(_) | DeleteTask(_), Reply::Task(reply)) = (step.command, step.reply)
+    else {
+        return;
+    };
+    if let Some(before) = step.before.tasks.get(&reply.id).filter(|_| reply.change != TaskChange::Unchanged) {
+        step.hold_all([("what was due is decided first", before.next.is_none_or(|next| next.due_at > step.time))]);
     }
 }
 

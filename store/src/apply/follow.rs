@@ -88,7 +88,7 @@ impl Apply<'_> {
         let Some(task) = tables::find_task(&self.read(), self.partition, name)? else { return Ok(None) };
         let (payload, caused_by) = (Some(outcome.clone()).filter(|_| !planted!(OutcomeUntold)), Some(run.id));
         let started = self.keys_of(&task, payload.as_ref()).and_then(|carried| {
-            let carried = Some(Carried { trace: self.trace_of(run), ..carried });
+            let carried = Some(Carried { trace: self.trace_of(run).filter(|_| !planted!(TraceEnds)), ..carried });
             let given = Given { payload, caused_by, carried, ..Given::default() };
             self.start_by_hand(task, &given)
         });

@@ -282,6 +282,8 @@ const MEANT: &[(&str, &[&str])] = &[
     ("part_has_own_timeout", &["postconditions"]),
     ("ended_for_any_token", &["postconditions"]),
     ("cancel_overlooked", &["postconditions"]),
+    ("eased_unheard", &["eased_limits"]),
+    ("trace_ends", &["postconditions"]),
 ];
 
 /// Whether what was broken includes a checker that is meant for the bug. Of a bug that only another build knows, any.

@@ -283,7 +283,9 @@ pub(super) async fn order(
     for task in IN_PARTS {
         let run = if rng.random_bool(0.2) { trigger(nodes, hours, task, None, rng, recorder).await } else { None };
         if let Some(run) = run.filter(|_| rng.random_bool(0.3)) {
-            tokio::time::sleep(Duration::from_millis(rng.random_range(0..2500))).await;
+            // In the first moment its parts are still being made.
+            let within_ms = if rng.random_bool(0.5) { 10 } else { 2500 };
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..within_ms))).await;
             super::revoke(nodes, run, Millis(rng.random_range(0..2) * GRACE.0), recorder).await;
         }
     }
@@ -461,9 +463,14 @@ async fn trigger(
     recorder: &Recorder,
 ) -> Option<RunId> {
     let (key, request) = (format!("{:016x}", rng.random::<u64>()), TriggerRequest { payload });
+    // What such a run brings about belongs to the same trace.
+    let trace = &rng.random_bool(0.5).then(|| format!("00-{key}{key}-{key}-01"));
     let run = super::until_answered(nodes, hours, |client| {
         let (key, request) = (key.clone(), request.clone());
-        async move { client.trigger_task_with(task, &request, Some(&key)).await }
+        async move {
+            let client = if let Some(trace) = trace { client.with_trace(trace)? } else { client };
+            client.trigger_task_with(task, &request, Some(&key)).await
+        }
     });
     let run = run.await?.run;
     recorder.record(Event::Work(Work::Ordered { run }));

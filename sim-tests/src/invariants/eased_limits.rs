@@ -1,0 +1,60 @@
+//! A limit holds until it is changed, also when the task's other limit is not there any more. And one that is raised or taken away
+//! holds for the runs that wait, too: in calm they have all gone a moment later, whatever their key is made of (docs/guide/flow.md).
+
+use super::index::Facts;
+use super::report::Report;
+use crate::history::{Event, Work};
+use crate::verdict::Finding;
+
+/// So long after a gate was opened, in microseconds, all are through in calm.
+const SOON: u64 = 500_000;
+/// Clocks that are wrong by so much, in microseconds, may let the next one through a gate that has a rate of one in an hour.
+const HALF_AN_HOUR: u64 = 1_800_000_000;
+
+pub fn check(facts: &Facts) -> Finding {
+    let mut report = Report::new("eased_limits");
+    for timed in &facts.history.events {
+        let Event::Work(Work::Counted { gate, runs, through, open_since, asked }) = &timed.event else { continue };
+        match open_since {
+            None if facts.clock_error() < HALF_AN_HOUR => {
+                report.hold(*through <= 1, timed.t, || format!("{through} runs are through {gate}, which lets one"));
+            }
+            Some(since) if since + SOON <= *asked && facts.is_calm(asked - SOON, timed.t) => {
+                report.hold(through >= runs, timed.t, || {
+                    format!("{through} of {runs} runs are through {gate}, which has been open since {since} µs")
+                });
+            }
+            _ => {}
+        }
+    }
+    report.finish_if_any("limits that are eased")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+    use crate::plan::Fault;
+
+    const NAME: &str = "eased_limits";
+
+    /// At second 10, of three runs.
+    fn counted(script: Script, through: u64, open_since: Option<u64>) -> Script {
+        script.at(10_000).work(Work::Counted { gate: "gate".into(), runs: 3, through, open_since, asked: 10_000_000 })
+    }
+
+    #[test]
+    fn a_gate_that_is_shut_lets_one_through() {
+        accepts(NAME, counted(Script::new(), 1, None));
+        refuses(NAME, counted(Script::new(), 2, None));
+        permits(NAME, counted(Script::new().clock_error(1_800_000), 2, None));
+    }
+
+    #[test]
+    fn in_calm_all_are_through_an_open_one() {
+        accepts(NAME, counted(Script::new(), 3, Some(9_500_000)));
+        refuses(NAME, counted(Script::new(), 2, Some(9_500_000)));
+        permits(NAME, counted(Script::new(), 2, Some(9_500_001)));
+        permits(NAME, counted(Script::new().begin(0, Fault::LeaderInMinority), 2, Some(0)));
+    }
+}
