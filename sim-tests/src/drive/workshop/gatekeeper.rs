@@ -63,7 +63,7 @@ impl Gatekeeper {
         }
     }
 
-    /// Sees the last gate through. Who is not through by then is a finding, and stays.
+    /// Sees the last gate through. Who is not through by then has been counted so, and goes with the gate.
     pub async fn leave(&mut self, until: Instant, nodes: &mut Nodes, recorder: &Recorder) {
         while self.gate.is_some() && Instant::now() < until {
             self.go_on(nodes, recorder).await;
