@@ -3,12 +3,14 @@
 mod common;
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use campanile_model::{Command, NodeId, TaskChange, TaskId};
-use campanile_raft::{Lane, Replica};
+use campanile_model::{Command, NodeId, Rejection, TaskChange, TaskId, Timestamp};
+use campanile_raft::{Lane, Prepare, Prepared, Replica};
+use campanile_store::View;
 use campanile_store::engine::{Disk, Engine, Family, Purpose, Space};
 use common::*;
 use futures::FutureExt;
@@ -201,6 +203,38 @@ async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
     until("it has written down that it has a log, too", || writers().len() > 1).await;
     assert!(!writers().contains(&thread::current().id()));
     replica.shutdown().await;
+}
+
+/// Takes its time to end, as a database does. Only the batcher has it.
+struct SlowToClose(Arc<AtomicBool>);
+
+impl Prepare for SlowToClose {
+    fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection> {
+        PrepareManual.prepare(view, time, commands)
+    }
+}
+
+impl Drop for SlowToClose {
+    #[allow(clippy::disallowed_methods)] // it is what takes long, and waits for nobody
+    fn drop(&mut self) {
+        thread::sleep(Duration::from_millis(300));
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+/// RocksDB aborts a process that exits while one of its threads closes a database.
+#[test]
+fn the_batcher_does_not_outlive_a_replica_that_is_dropped() {
+    let (runtime, is_closed) = (tokio::runtime::Runtime::new().unwrap(), Arc::new(AtomicBool::new(false)));
+    runtime.block_on(async {
+        let (host, prepare) = (host(1, &free_addresses(1)), Arc::new(SlowToClose(is_closed.clone())));
+        let started = Replica::start(host.config, host.disk.attach(), prepare, host.clock).await;
+        let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
+        wait_leadership(&replica, |now| now.ready).await;
+        put_on(&replica, "a").await;
+    });
+    drop(runtime);
+    assert!(is_closed.load(Ordering::Acquire));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,7 +25,7 @@ use campanile_model::{Code, Command, Rejection, Reply, Timestamp};
 use campanile_seam::{self as seam, Clock, Supervisor, planted, sometimes};
 use campanile_store::View;
 use futures::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::config::Limits;
 use crate::error::ProposeError;
@@ -86,6 +86,10 @@ struct Inner {
     levels: Levels,
     metrics: Arc<Metrics>,
     stopping: watch::Receiver<bool>,
+    /// Nothing is sent: its end ends the batcher of a node that is dropped. Before the thread, which is waited for.
+    _wanted: oneshot::Sender<()>,
+    /// The batcher's. It may be the last to hold the store, and must not close that while the process exits.
+    _thread: seam::Dedicated,
 }
 
 impl Inner {
@@ -105,6 +109,7 @@ impl Inner {
 }
 
 /// What a proposer is made of.
+#[derive(Clone)]
 pub struct Parts {
     pub raft: Raft,
     pub store: campanile_store::Store,
@@ -126,24 +131,31 @@ impl Proposer {
     pub fn start(parts: Parts, running: watch::Sender<()>) -> std::io::Result<Self> {
         let lanes = Arc::new(Lanes::new(&parts.limits));
         let outgoing = Arc::new(Lanes::new(&parts.limits));
-        let inner = Inner {
-            lanes: lanes.clone(),
-            outgoing: outgoing.clone(),
-            once: Mutex::default(),
-            leadership: parts.leadership.clone(),
-            clock: parts.clock.clone(),
-            silence: parts.silence.clone(),
-            levels: parts.levels.clone(),
-            metrics: parts.metrics.clone(),
-            stopping: parts.stopping.clone(),
-        };
-        forwarder::start(outgoing, &parts);
-        let supervisor = parts.supervisor.clone();
-        let batcher = supervisor.watch("the batcher", async move {
-            batcher::run(lanes, parts).await;
+        let Parts { leadership, clock, silence, levels, metrics, stopping, supervisor, .. } = parts.clone();
+        forwarder::start(outgoing.clone(), &parts);
+        let batcher = supervisor.watch("the batcher", batcher::run(lanes.clone(), parts));
+        let (wanted, unwanted) = oneshot::channel();
+        let thread = seam::spawn_dedicated("campanile-propose", async move {
+            tokio::select! {
+                biased;
+                _ = unwanted => {}
+                () = batcher => {}
+            }
             drop(running);
-        });
-        seam::spawn_dedicated("campanile-propose", batcher)?.detach();
+        })?;
+        let inner = Inner {
+            lanes,
+            outgoing,
+            once: Mutex::default(),
+            leadership,
+            clock,
+            silence,
+            levels,
+            metrics,
+            stopping,
+            _wanted: wanted,
+            _thread: thread,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
