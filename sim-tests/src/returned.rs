@@ -58,6 +58,7 @@ pub const ALL: &[Returned] = returned! {
     "drain_ignores_failure": 10,
     "drain_not_told": 10,
     "early_comparison_counts": 10,
+    "eased_unheard": 10,
     "ends_untold": 3,
     "events_skipped": 10,
     "fairness_forgotten": 10,
