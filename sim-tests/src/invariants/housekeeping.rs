@@ -15,7 +15,7 @@ use campanile_seam::sim::Bound;
 use super::index::{At, Facts, Shown, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
-use crate::history::{Event, NodeEvent, Rows, RunRow, TaskRow, TaskRows};
+use crate::history::{CATCH_UP_RATE, Event, NodeEvent, Rows, RunRow, TaskRow, TaskRows};
 use crate::verdict::Finding;
 
 /// What may go is gone within so long, if nothing disturbs: a new leader reads its tables first, and removes after all
@@ -26,6 +26,8 @@ const EVERY: Millis = Millis::from_secs(10);
 const TRIM_EVERY: u64 = 64;
 /// Of the leases that the simulator's workers ask for: what they get who ask for none.
 const LONGEST_LEASE: Millis = Millis::from_secs(30);
+/// A second of the time index costs a new leader as much as so many decisions: it reads the rows that are decided, too.
+const DECISIONS_A_SECOND: u64 = 10;
 /// So many lines may come while others are removed.
 const MEANWHILE: usize = 8;
 /// Between two snapshots, usually; and how long it takes at most to see that one is due, and that something may go.
@@ -125,7 +127,11 @@ impl<'f> Owed<'f> {
         }
         if let Some(first) = rows.first_timer {
             let is_held = rows.is_lease_first && self.may_hold_a_lease(t, every);
-            report.hold(!over(self.facts.since_start(first), every) || is_held, t, || {
+            // Nothing goes from it before the leader has read on, at its rate, to where the troubles ended.
+            let due = self.facts.since_start(first);
+            let behind_ms = quiet.map_or(0, |quiet| quiet.saturating_sub(due) / 1000);
+            let rate = self.facts.history.header.bound(Bound::CatchUpRate, CATCH_UP_RATE).max(1);
+            report.hold(!over(due, Millis(every.0 + behind_ms * DECISIONS_A_SECOND / rate)) || is_held, t, || {
                 format!("the time index begins at {first} at entry {}", rows.index)
             });
         }
@@ -302,6 +308,17 @@ mod tests {
     fn the_time_index_follows_the_time() {
         accepts(NAME, counted(14_000, |rows| rows.first_timer = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_timer = Some(second(5))));
+    }
+
+    #[test]
+    fn a_leader_reads_the_time_index_at_its_rate() {
+        let seen_at = |rate, at| {
+            let troubled = small(Script::new()).small(Bound::CatchUpRate, rate).begin(0, Fault::AddNode);
+            troubled.at(32_000).end(0).at(at).rows(3, |rows| rows.first_timer = Some(second(2)))
+        };
+        accepts(NAME, seen_at(30, 51_000));
+        refuses(NAME, seen_at(30, 53_000));
+        refuses(NAME, seen_at(2000, 43_000));
     }
 
     #[test]
