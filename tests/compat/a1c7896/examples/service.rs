@@ -1,0 +1,73 @@
+//! A service that keeps its own schedule: it embeds a node, asks it to remind people, and lets operators see the schedule under
+//! `/schedule`.
+//!
+//! ```sh
+//! cargo run -p campanile --example service
+//! curl -X POST 'http://127.0.0.1:8080/remind/ann?in=5s'
+//! curl http://127.0.0.1:8080/schedule/v1/namespaces/default/tasks
+//! ```
+//!
+//! Ctrl-C ends it.
+
+use std::error::Error;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use campanile::client::{Client, NamedTask};
+use campanile::model::{HandlerTarget, Json, Millis, Schedule, Target, TaskSpec};
+use campanile::{HandlerContext, HandlerError, Listen, Node};
+use serde::Deserialize;
+
+/// The node is a cluster of its own. To be one of several, it is given `peers` from its first start.
+pub async fn start_node(data: &std::path::Path) -> Result<Node, Box<dyn Error>> {
+    let at = Listen::Routes("127.0.0.1:8080".into());
+    Ok(Node::builder().data(data).listen(at).handler("remind", remind).start().await?)
+}
+
+/// What the schedule calls when it is time. After an error it comes again, later.
+async fn remind(context: HandlerContext, who: String) -> Result<String, HandlerError> {
+    println!("{who}, it is {}", context.scheduled_at);
+    Ok(format!("{who} was told"))
+}
+
+pub fn routes(node: &Node) -> Router {
+    let own = Router::new().route("/remind/{who}", post(remind_later)).with_state(node.client());
+    own.nest("/schedule", node.router())
+}
+
+#[derive(Deserialize)]
+struct When {
+    r#in: Millis,
+}
+
+async fn remind_later(
+    State(schedule): State<Client>,
+    Path(who): Path<String>,
+    Query(when): Query<When>,
+) -> Result<String, (StatusCode, String)> {
+    let target = Target::Handler(HandlerTarget::new("remind"));
+    let mut spec = TaskSpec::new(vec![Schedule::Delay(when.r#in)], target);
+    spec.payload = Some(Json::from_value(&who.into()));
+    let task = NamedTask { name: None, state: None, decided_until: None, spec };
+    match schedule.create_task(&task, None).await {
+        Ok(created) => Ok(format!("{}\n", created.id)),
+        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let node = start_node("service-example".as_ref()).await?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
+    println!("http://{}", listener.local_addr()?);
+    tokio::select! {
+        served = axum::serve(listener, routes(&node)) => served?,
+        error = node.failed() => return Err(error.into()),
+        pressed = tokio::signal::ctrl_c() => pressed?,
+    }
+    node.shutdown(Duration::from_secs(10)).await?;
+    Ok(())
+}

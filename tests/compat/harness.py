@@ -1,0 +1,296 @@
+"""Nodes, an HTTP client and a webhook receiver for the compatibility tests. All of it stays on loopback."""
+
+import http.client
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+import tomllib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, TypeAlias, TypeVar
+
+Json: TypeAlias = Any
+T = TypeVar("T")
+
+HOST = "127.0.0.1"
+DEFAULT = "/v1/namespaces/default"
+DEADLINE_SECONDS = 90.0
+"""Long enough for a debug build on a busy machine."""
+ENDED = ("succeeded", "failed", "timed_out", "cancelled", "missed")
+
+
+class Failure(Exception):
+    """The program did not do what was expected."""
+
+
+class Unavailable(Failure):
+    """A node gave no answer, or a retryable error."""
+
+
+def expect(condition: object, message: str) -> None:
+    if not condition:
+        raise Failure(message)
+
+
+def wait_for(what: str, probe: Callable[[], T | None]) -> T:
+    """Polls until `probe` returns a true value. An unavailable node counts as "not yet"."""
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while True:
+        detail = ""
+        try:
+            if value := probe():
+                return value
+        except Unavailable as error:
+            detail = f": {error}"
+        expect(time.monotonic() < deadline, f"timed out waiting for {what}{detail}")
+        time.sleep(0.1)
+
+
+def free_ports(count: int) -> list[int]:
+    """Ports below the ephemeral range, so that no outgoing connection takes one while its node is down."""
+    ports: list[int] = []
+    for port in random.sample(range(20000, 32000), 1000):
+        with socket.socket() as probe:
+            try:
+                probe.bind((HOST, port))
+            except OSError:
+                continue
+        ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise Failure("no free ports")
+
+
+def environment() -> dict[str, str]:
+    """This process's variables, without those that configure Campanile or a proxy."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("CAMPANILE_") and not name.upper().endswith("_PROXY")
+    }
+
+
+def run(
+    binary: Path, arguments: Sequence[str], stdin: str = "", cwd: Path | None = None
+) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [binary, *arguments],
+        input=stdin,
+        cwd=cwd,
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_SECONDS,
+        check=False,
+    )
+
+
+KEY_ARGUMENTS = ("--tokens", "tokens.toml", "--secret-keys", "secrets.toml")
+
+
+def create_keys(binary: Path, directory: Path) -> str:
+    """Writes the files that `KEY_ARGUMENTS` names into `directory`, and returns the admin's token."""
+    with tempfile.TemporaryDirectory() as scratch:
+        keys = Path(scratch, "keys")
+        result = run(binary, ["init", str(keys), "--cluster", f"1={HOST}:7801"])
+        expect(result.returncode == 0, f"init failed: {result.stderr}")
+        for name in ("tokens.toml", "secrets.toml"):
+            shutil.copy(keys / name, directory)
+        return (keys / "admin.token").read_text().strip()
+
+
+def highest_level(binary: Path) -> int:
+    """The highest feature level that a binary supports."""
+    result = run(binary, ["serve", "--print-config", "--node", "1", "--data", "data", "--cluster", f"1={HOST}:7801"])
+    expect(result.returncode == 0, f"--print-config failed: {result.stderr}")
+    return int(tomllib.loads(result.stdout)["max_level"])
+
+
+class Node:
+    """A `campanile serve` process and a client of its API. It keeps its ports across restarts."""
+
+    def __init__(self, directory: Path, arguments: Sequence[str], ports: Sequence[int], token: str, log: Path) -> None:
+        self.directory = directory
+        self.port, peer_port = ports
+        self.arguments = ["serve", *arguments, "--listen", f"{HOST}:{self.port}", "--peer", f"{HOST}:{peer_port}"]
+        self.token = token
+        self.log = log
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, binary: Path) -> None:
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                [binary, *self.arguments],
+                cwd=self.directory,
+                env=environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+
+    def wait_until_ready(self) -> None:
+        def is_ready() -> bool:
+            if self.process is None or self.process.poll() is not None:
+                raise Failure(f"the node is not running:\n{self.log.read_text()[-2000:]}")
+            return self.send("GET", "/readyz")[0] == 200
+
+        wait_for("/readyz", is_ready)
+
+    def stop(self) -> None:
+        """Stops the node cleanly."""
+        if self.process is not None:
+            self.process.send_signal(signal.SIGTERM)
+            status = self.process.wait(DEADLINE_SECONDS)
+            self.process = None
+            expect(status == 0, f"the node exited with status {status}:\n{self.log.read_text()[-2000:]}")
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+            self.process = None
+
+    def send(
+        self, method: str, path: str, body: Json = None, headers: Mapping[str, str] | None = None
+    ) -> tuple[int, Json]:
+        """Sends one request. Returns the status and the body, parsed if it is JSON."""
+        sent = {"authorization": f"Bearer {self.token}", "content-type": "application/json", **(headers or {})}
+        connection = http.client.HTTPConnection(HOST, self.port, timeout=DEADLINE_SECONDS)
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body), sent)
+            response = connection.getresponse()
+            text = response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            raise Unavailable(f"{method} {path}: {error}") from error
+        finally:
+            connection.close()
+        is_json = "json" in response.getheader("content-type", "")
+        return response.status, json.loads(text) if is_json else text
+
+    def call(self, method: str, path: str, body: Json = None, headers: Mapping[str, str] | None = None) -> Json:
+        """Returns the body of a 2xx answer. Repeats the request after retryable errors."""
+
+        def attempt() -> tuple[int, Json]:
+            status, answer = self.send(method, path, body, headers)
+            if status >= 400 and isinstance(answer, dict) and answer.get("retryable"):
+                raise Unavailable(str(answer))
+            return status, answer
+
+        status, answer = wait_for(f"{method} {path}", attempt)
+        expect(200 <= status < 300, f"{method} {path} answered {status}: {answer}")
+        return answer
+
+    def get(self, path: str) -> Json:
+        return self.call("GET", path)
+
+    def items(self, path: str) -> list[Json]:
+        """All items of a paged list."""
+        page = self.get(f"{path}?limit=1000")
+        items: list[Json] = page["items"]
+        while token := page.get("next_page_token"):
+            page = self.get(f"{path}?limit=1000&page_token={token}")
+            items += page["items"]
+        return items
+
+    def metric(self, name: str) -> float:
+        for line in self.get("/metrics").splitlines():
+            if line.startswith(f"{name} "):
+                return float(line.split()[1])
+        raise Failure(f"no metric {name}")
+
+    def trigger(self, namespace: str, task: str, payload: Json = None) -> str:
+        """Triggers a task once, and returns the run's id. `namespace` is a path such as `DEFAULT`."""
+        body = None if payload is None else {"payload": payload}
+        answer = self.call("POST", f"{namespace}/tasks/{task}/trigger", body, {"idempotency-key": unique()})
+        return str(answer["run"])
+
+    def wait_for_run(self, namespace: str, run_id: str, state: str) -> None:
+        def has_state() -> bool:
+            found = self.get(f"{namespace}/runs/{run_id}")
+            expect(found["state"] == state or found["state"] not in ENDED, f"expected a run that is {state}: {found}")
+            return bool(found["state"] == state)
+
+        wait_for(f"run {run_id} to be {state}", has_state)
+
+    def claim(self, namespace: str, queue: str, worker: str, most: int = 1) -> list[Json]:
+        """Claims runs and sends their first heartbeat. Returns `run` and `token` of those that the worker holds."""
+        claim = {"worker": worker, "claim_id": unique(), "queues": [queue], "max": most, "wait": "1s", "lease": "5m"}
+        claimed = self.call("POST", f"{namespace}/claims", claim)["runs"]
+        if not claimed:
+            return []
+        leases = [{"run": one["run"], "token": one["token"]} for one in claimed]
+        beats = [{**lease, "progress": 0.5, "checkpoint": {"step": 1}} for lease in leases]
+        answers = self.call("POST", f"{namespace}/beats", {"worker": worker, "runs": beats})["runs"]
+        return [lease for lease, answer in zip(leases, answers, strict=True) if answer["state"] == "ok"]
+
+    def complete(self, namespace: str, worker: str, leases: Sequence[Json], result: Mapping[str, Json]) -> None:
+        body = {"worker": worker, "runs": [{**lease, **result} for lease in leases]}
+        for answer in self.call("POST", f"{namespace}/completions", body)["runs"]:
+            expect(answer["status"] == 200, f"a completion was refused: {answer}")
+
+
+def unique() -> str:
+    return os.urandom(8).hex()
+
+
+@dataclass(frozen=True)
+class Delivery:
+    """One request that the receiver got."""
+
+    task: str
+    occurrence: str
+    run: str
+    attempt: int
+    authorization: str
+
+
+@dataclass(frozen=True)
+class Receiver:
+    """Answers a POST to `{url}/NNN` with the status NNN."""
+
+    url: str
+    deliveries: list[Delivery]
+
+
+@contextmanager
+def webhook_receiver() -> Iterator[Receiver]:
+    deliveries: list[Delivery] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers.get("content-length", 0)))
+            deliveries.append(
+                Delivery(
+                    task=self.headers.get("campanile-task", ""),
+                    occurrence=self.headers["webhook-id"],
+                    run=self.headers["campanile-run-id"],
+                    attempt=int(self.headers["campanile-attempt"]),
+                    authorization=self.headers.get("authorization", ""),
+                )
+            )
+            self.send_response(int(self.path.removeprefix("/")))
+            self.send_header("content-length", "0")
+            self.end_headers()
+
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
+    class Server(ThreadingHTTPServer):
+        request_queue_size = 128
+
+    with Server((HOST, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield Receiver(f"http://{HOST}:{server.server_port}", deliveries)
+        finally:
+            server.shutdown()
