@@ -127,7 +127,9 @@ class Cluster:
         self.lead(leader)
         node, source = self.nodes[number], self.nodes[leader]
         node.stop()
-        needed = source.metric("campanile_last_log_index")
+        # The node lacks this write. Its index comes from the API, since gauges are up to a second old.
+        source.call("PUT", f"{DEFAULT}/tasks/ballast", {"target": {"queue": {"name": "ballast"}}, "payload": unique()})
+        needed: int = source.get("/v1/cluster")["applied"]
 
         def is_purged() -> bool:
             ballast = {"target": {"queue": {"name": "ballast"}}, "payload": unique() * 15000}
