@@ -1,0 +1,57 @@
+#!/usr/bin/env bash
+# Provides one compiled RocksDB for every profile and checkout, in ${CAMPANILE_CACHE:-~/.cache/campanile}.
+#
+#   rocksdb.sh static     compiles the bundled RocksDB if that has not been done, and prints the library's directory
+#   rocksdb.sh configure  writes .cargo/local.toml for development: it links conda-forge's build of the same version if
+#                         micromamba can install that, and the static library otherwise
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+cache=${CAMPANILE_CACHE:-$HOME/.cache/campanile}
+# The crate's version is 0.19.0+11.8.1 or the like: the second part is RocksDB's.
+version=$(sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p}' Cargo.lock)
+prebuilt=$cache/rocksdb-$version
+static=$cache/rocksdb-$version-static
+mkdir -p "$cache"
+
+compile() {
+    [ ! -e "$static/librocksdb.a" ] || return 0
+    echo "setup: compiling RocksDB $version, once; this takes several minutes" >&2
+    local build=$static/build
+    mkdir -p "$build"
+    install -C scripts/c++-precompiled "$build/"
+    ROCKSDB_COMPILE=1 CXX=${CXX:-$build/c++-precompiled} \
+        cargo build --release --locked -p campanile-store --target-dir "$build" >&2
+    mv "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$static/"
+    rm -rf "$build"
+}
+
+install_prebuilt() {
+    [ ! -e "$prebuilt/lib/librocksdb.so" ] || return 0
+    [ "$(uname)" = Linux ] && command -v micromamba >/dev/null &&
+        micromamba create --quiet --yes --prefix "$prebuilt" --channel conda-forge "rocksdb=$version" >&2
+}
+
+case ${1:-} in
+    static)
+        compile
+        echo "$static"
+        ;;
+    configure)
+        if install_prebuilt; then
+            rpath="[\"-Clink-arg=-Wl,-rpath,$prebuilt/lib\"]"
+            settings="env.ROCKSDB_LIB_DIR = \"$prebuilt/lib\"
+target.'cfg(unix)'.rustflags = $rpath
+build.rustdocflags = $rpath"
+        else
+            compile
+            settings="env.ROCKSDB_LIB_DIR = \"$static\"
+env.ROCKSDB_STATIC = \"1\""
+        fi
+        echo "$settings" >.cargo/local.toml
+        ;;
+    *)
+        echo "usage: $0 static|configure" >&2
+        exit 2
+        ;;
+esac
