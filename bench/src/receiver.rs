@@ -287,8 +287,11 @@ fn read_head(headers: &HeaderMap, received_at: Micros) -> Result<Delivery> {
         answered: 0,
         task: read(headers, "campanile-task")?,
     };
-    let id: OccurrenceId = read(headers, "webhook-id")?;
-    anyhow::ensure!(id == occurrence, "webhook-id {id} is not the occurrence {occurrence}");
+    let id: String = read(headers, "webhook-id")?;
+    anyhow::ensure!(
+        id.split('_').next() == Some(&occurrence.to_string()),
+        "webhook-id {id} is not the occurrence {occurrence}"
+    );
     let scheduled_at = delivery.scheduled_at;
     anyhow::ensure!(
         scheduled_at == occurrence.scheduled_at,

@@ -168,6 +168,11 @@ pub struct Settings {
     #[arg(long, env = "CAMPANILE_REQUESTS_PER_CALLER", value_name = "COUNT")]
     pub requests_per_caller: Option<u32>,
 
+    /// Reverse proxies in front of the API, as addresses or networks. For their requests, the audit and the limits use the
+    /// client's address from X-Forwarded-For
+    #[arg(long, env = "CAMPANILE_TRUSTED_PROXIES", value_name = "NETWORK,...")]
+    pub trusted_proxies: Option<List>,
+
     /// Certificate of the API and its key (PEM): HTTPS instead of HTTP. Both are read again when they change
     #[arg(long, env = "CAMPANILE_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
@@ -244,6 +249,7 @@ impl Settings {
             webhook_allow: Some(List::default()),
             audit_retention: Some(limits::AUDIT_KEPT),
             requests_per_caller: Some(0),
+            trusted_proxies: Some(List::default()),
             snapshot_log_bytes: Some(ByteSize(128 << 20)),
             snapshot_interval: Some(Millis::from_mins(10)),
             heartbeat: Some(Millis(60)),
@@ -255,7 +261,7 @@ impl Settings {
 
     /// Reads a TOML file. An unknown key is an error that names it.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let text = crate::files::read_text(path)
             .map_err(|source| ConfigError::Unreadable { path: path.into(), reason: source.to_string() })?;
         let mut settings =
             Self::from_toml(&text).map_err(|reason| ConfigError::Unreadable { path: path.into(), reason })?;
@@ -329,6 +335,7 @@ impl Settings {
             receivers,
             audit_retention,
             requests_per_caller,
+            trusted_proxies,
             tls_cert,
             tls_key,
             client_ca,

@@ -3,7 +3,7 @@
 //! If a changed file is wrong, the node logs it and keeps the old content.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use campanile_seam::tls::{Tls, TlsError};
 use campanile_server::{Egress, FileTokens, Issuer, Issuers, ReceiverTls, Vault, VaultKeys};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::signal::unix::Signal;
 use wait_timeout::ChildExt;
 
 use crate::config::{OF_ENV, OF_PROGRAM, ServeConfig};
+use crate::files::{read_text, text_from};
 
 /// Between two looks at whether a file has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -30,6 +32,13 @@ pub enum KeyError {
     File { path: PathBuf, why: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
+}
+
+impl KeyError {
+    fn path(&self) -> &Path {
+        let (Self::File { path, .. } | Self::Tls(TlsError::File { path, .. } | TlsError::Unusable { path, .. })) = self;
+        path
+    }
 }
 
 pub struct Keys {
@@ -79,18 +88,25 @@ impl Keys {
         })
     }
 
-    /// Takes over what changes in the files. Never ends.
-    pub async fn watch(self) {
-        let (keys, mut told) = (Arc::new(self), String::new());
-        for round in 1.. {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let looking = keys.clone();
+    /// Applies changes of the files, every second and at each `hangup`, and reports the files that cannot be used. Never ends.
+    pub async fn watch(self, mut hangup: Signal, report_unusable: impl Fn(Vec<String>)) {
+        let (keys, mut told, mut of_program) = (Arc::new(self), String::new(), None);
+        for round in 1_u64.. {
+            let is_hangup = tokio::time::timeout(LOOK_EVERY, hangup.recv()).await.is_ok();
+            if is_hangup {
+                tracing::info!("SIGHUP: reading tokens, keys and certificates again");
+            }
+            let (looking, asks_program) = (keys.clone(), is_hangup || round.is_multiple_of(ASK_EVERY));
             // A program may take its time.
-            let looked = tokio::task::spawn_blocking(move || looking.look(round)).await;
+            let looked = tokio::task::spawn_blocking(move || looking.look(asks_program)).await;
             let looked = looked.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-            let failures: Vec<String> =
-                looked.iter().filter_map(|looked| Some(looked.as_ref().err()?.to_string())).collect();
-            let failure = failures.join("; ");
+            let errors = || looked.iter().filter_map(|looked| looked.as_ref().err());
+            let paths = || errors().map(|error| error.path().display().to_string());
+            if asks_program {
+                of_program = paths().find(|path| path.starts_with(OF_PROGRAM));
+            }
+            report_unusable(paths().chain(of_program.clone()).collect());
+            let failure = errors().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             if failure != told && !failure.is_empty() {
                 tracing::error!(failure, "a file cannot be used; what was read before holds");
             }
@@ -102,7 +118,7 @@ impl Keys {
     }
 
     /// Of each file whether it had changed, or why it cannot be used. That keeps no other from being read.
-    fn look(&self, round: u64) -> Vec<Result<bool, KeyError>> {
+    fn look(&self, asks_program: bool) -> Vec<Result<bool, KeyError>> {
         let tls = [&self.api, &self.peers].into_iter().flatten();
         let mut looked: Vec<_> = tls.map(|tls| tls.reload().map_err(KeyError::from)).collect();
         if let Some((path, tokens)) = &self.tokens {
@@ -114,7 +130,7 @@ impl Keys {
         if let Some(path) = &self.receivers {
             looked.push(read_receivers(path, &self.egress));
         }
-        let is_time = |path: &Path| round.is_multiple_of(ASK_EVERY) || !path.to_string_lossy().starts_with(OF_PROGRAM);
+        let is_time = |path: &Path| asks_program || !path.to_string_lossy().starts_with(OF_PROGRAM);
         if let Some((path, vault)) = self.vault.as_ref().filter(|(path, _)| is_time(path)) {
             let replace = |keys| vault.replace(keys).map_err(|error| unusable(path, &error));
             looked.push(read_secret_keys(path).and_then(replace));
@@ -138,7 +154,7 @@ fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
     let changed = issuers.replace(all);
     let learn = |(name, source): (String, String)| {
         let keys = path.parent().unwrap_or(Path::new("")).join(&source);
-        let text = std::fs::read_to_string(&keys).map_err(|error| unusable(&keys, &error))?;
+        let text = read_text(&keys).map_err(|error| unusable(&keys, &error))?;
         issuers.learn(&name, &source, &text).map_err(|error| unusable(&keys, &error))
     };
     std::iter::once(Ok(changed)).chain(in_files.into_iter().map(learn)).collect()
@@ -171,7 +187,7 @@ fn read_secret_keys(source: &Path) -> Result<VaultKeys, KeyError> {
     } else if let Some(program) = text.strip_prefix(OF_PROGRAM) {
         ask(program).map_err(|error| unusable(source, &error))?
     } else {
-        std::fs::read_to_string(source).map_err(|error| unusable(source, &error))?
+        read_text(source).map_err(|error| unusable(source, &error))?
     };
     // Not the error itself: it shows the line.
     toml::from_str(&printed)
@@ -189,13 +205,11 @@ fn ask(program: &str) -> io::Result<String> {
     if !status.success() {
         return Err(io::Error::other(status.to_string()));
     }
-    let mut printed = String::new();
-    asked.stdout.take().map_or(Ok(0), |mut output| output.read_to_string(&mut printed))?;
-    Ok(printed)
+    asked.stdout.take().map_or(Ok(String::new()), text_from)
 }
 
 fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, KeyError> {
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(path, &error))?;
+    let text = read_text(path).map_err(|error| unusable(path, &error))?;
     toml::from_str(&text).map_err(|error| unusable(path, &error))
 }
 
@@ -222,7 +236,7 @@ mod tests {
             receivers: Some(receivers),
             egress: Egress::default(),
         };
-        let looked = keys.look(1);
+        let looked = keys.look(false);
         assert!(matches!(&looked[..], [Err(_), Ok(true), Err(_)]), "{looked:?}");
     }
 

@@ -20,6 +20,12 @@ use crate::config::LogFormat;
 const LINES: u64 = 20;
 const EVERY: Duration = Duration::from_secs(60);
 
+/// The Raft library warns of every heartbeat and every batch that a lost node misses, several times a second. That would
+/// bury the line that names the lost node.
+fn lines_allowed(place: &Metadata<'_>) -> u64 {
+    if *place.level() == Level::WARN && place.target().starts_with("openraft") { 1 } else { LINES }
+}
+
 /// What each place in the code has said since it was last looked at. Clones are the same.
 #[derive(Clone, Default)]
 pub struct Repeats {
@@ -36,13 +42,14 @@ impl Repeats {
         let mut said = self.said();
         let (_, lines) = said.entry(metadata.callsite()).or_insert((metadata, 0));
         *lines += 1;
-        *lines <= LINES
+        *lines <= lines_allowed(metadata)
     }
 
     /// Places that said more than was written, and how many lines were left out. All begin anew.
     fn left_out(&self) -> Vec<(&'static Metadata<'static>, u64)> {
         let said = std::mem::take(&mut *self.said());
-        said.into_values().filter(|(_, lines)| *lines > LINES).map(|(place, lines)| (place, lines - LINES)).collect()
+        let left_out = said.into_values().map(|(place, lines)| (place, lines.saturating_sub(lines_allowed(place))));
+        left_out.filter(|(_, lines)| *lines > 0).collect()
     }
 
     /// Sums up every minute, for as long as the process runs.

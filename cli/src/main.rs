@@ -3,6 +3,7 @@
 mod allocator;
 mod commands;
 mod config;
+mod files;
 mod keys;
 mod log;
 mod process;

@@ -22,6 +22,8 @@ pub enum ServeError {
     Signals(std::io::Error),
     #[error("the path of this program, which runs commands: {0}")]
     Program(std::io::Error),
+    #[error("{0}")]
+    Proxy(String),
     #[error(transparent)]
     Keys(#[from] KeyError),
     #[error(transparent)]
@@ -33,17 +35,21 @@ pub enum ServeError {
 const FILES: u64 = 65_536;
 
 /// Runs a node until SIGTERM or SIGINT, then drains it. A second signal ends it at once, and so does anything fatal.
+/// SIGHUP reloads its files.
 pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     allow_files();
     let mut terminate = signal(SignalKind::terminate()).map_err(ServeError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ServeError::Signals)?;
+    let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
+    let proxies =
+        config.webhook_proxy.as_deref().map_or_else(Proxies::try_from_env, Proxies::all).map_err(ServeError::Proxy)?;
     let disk = FsDisk::open(&config.data)
         .map_err(|source| ServeError::Data { path: config.data.display().to_string(), source })?;
     keep_others_out(&config.data);
     let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());
     let commands = commands(&config)?;
     let keys = Keys::load(&config)?;
-    let node_config = node_config(config, commands, &keys);
+    let node_config = node_config(config, commands, &keys, proxies);
     let start = Node::start(node_config, Arc::new(disk), Clock::system());
     let node = tokio::select! {
         node = start => node?,
@@ -52,7 +58,7 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         _ = interrupt.recv() => return Ok(()),
     };
     // Without it a revoked token of the file would hold for ever.
-    node.replica().supervisor().start("the keys", keys.watch());
+    node.replica().supervisor().start("the keys", keys.watch(hangup, node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
     tokio::select! {
         error = node.failed() => return Err(error.into()),
@@ -109,11 +115,9 @@ fn commands(config: &ServeConfig) -> Result<Option<CommandsConfig>, ServeError> 
     }))
 }
 
-fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Keys) -> NodeConfig {
-    // It was looked at when the configuration was checked.
-    let proxies = config.webhook_proxy.as_deref().and_then(|proxy| Proxies::all(proxy).ok());
-    let proxies = proxies.unwrap_or_else(Proxies::from_env);
+fn node_config(config: ServeConfig, commands: Option<CommandsConfig>, keys: &Keys, proxies: Proxies) -> NodeConfig {
     NodeConfig {
+        trusted_proxies: config.trusted_proxies,
         listen: Some(config.listen),
         tls: keys.api.clone(),
         access: keys.tokens.as_ref().map(|(_, tokens)| tokens.clone()),

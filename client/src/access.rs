@@ -2,7 +2,8 @@
 
 use campanile_model::Timestamp;
 use campanile_model::api::{
-    AuditPage, CreateToken, Page, PutRole, PutSecret, RoleView, SecretView, TokenCreated, TokenView, Whoami,
+    AuditPage, CreateToken, Page, PutRole, PutSecret, RoleBody, RoleView, SecretBody, SecretView, TokenCreated,
+    TokenView, Whoami,
 };
 use http::Method;
 
@@ -53,6 +54,20 @@ impl Client {
         self.send(Call::new(Method::DELETE, target, Effect::Once)).await.map(drop)
     }
 
+    /// Revokes the tokens that a caller made, such as `token:ci`, and the tokens that those made. Returns them.
+    pub async fn revoke_tokens_made_by(&self, maker: &str) -> Result<Vec<TokenView>> {
+        let target = Target::new("/v1/tokens").query("made_by", Some(maker)).finish();
+        let page: Page<TokenView> = self.send(Call::new(Method::DELETE, target, Effect::Idempotent)).await?.json()?;
+        Ok(page.items)
+    }
+
+    /// Gives a token of the nodes' files a new secret, and retires the old secret on every node. The new secret is only in
+    /// the answer.
+    pub async fn replace_file_token(&self, name: &str) -> Result<TokenCreated> {
+        let target = Target::new("/v1/tokens").segment(name).then("/replace").finish();
+        self.send(Call::new(Method::POST, target, Effect::Once)).await?.json()
+    }
+
     /// All roles: those of every cluster, and those that somebody has made.
     pub async fn list_roles(&self) -> Result<Vec<RoleView>> {
         let page: Page<RoleView> = self.send(Call::get("/v1/roles".into())).await?.json()?;
@@ -60,6 +75,11 @@ impl Client {
     }
 
     pub async fn put_role(&self, name: &str, put: &PutRole) -> Result<RoleView> {
+        self.put_role_with(name, &put.clone().into()).await
+    }
+
+    /// Like [`Client::put_role`], with all settings of a role.
+    pub async fn put_role_with(&self, name: &str, put: &RoleBody) -> Result<RoleView> {
         let target = Target::new("/v1/roles").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Effect::Idempotent).json(put)?).await?.json()
     }
@@ -91,6 +111,11 @@ impl Client {
 
     /// Gives a secret a value. Tasks name it as `{{ secrets.NAME }}`.
     pub async fn put_secret(&self, name: &str, put: &PutSecret) -> Result<SecretView> {
+        self.put_secret_with(name, &put.clone().into()).await
+    }
+
+    /// Like [`Client::put_secret`], with all settings of a secret.
+    pub async fn put_secret_with(&self, name: &str, put: &SecretBody) -> Result<SecretView> {
         let target = self.target().then("/secrets").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Effect::Idempotent).json(put)?).await?.json()
     }

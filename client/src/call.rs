@@ -167,7 +167,9 @@ pub(crate) fn judge(
     };
     let proves = match problem.code.as_str() {
         // A node that was restarted remembers fewer events than others, and each counts by itself who asks too fast.
-        "no_leader" | "not_ready" | "clock_skew" | "shutting_down" | "events_gone" | "rate_limited" => Proof::NotHere,
+        "no_leader" | "not_ready" | "clock_skew" | "shutting_down" | "events_gone" | "rate_limited" | "disk_full" => {
+            Proof::NotHere
+        }
         "overloaded" | "catching_up" => Proof::Busy,
         "outcome_unknown" | "internal" => Proof::Nothing,
         _ => Proof::Final,
@@ -199,7 +201,7 @@ mod tests {
             (503, "outcome_unknown", Proof::Nothing),
             (500, "internal", Proof::Nothing),
             (412, "version_mismatch", Proof::Final),
-            (503, "disk_full", Proof::Final),
+            (503, "disk_full", Proof::NotHere),
             (429, "quota_exceeded", Proof::Final),
         ] {
             let status = StatusCode::from_u16(status).unwrap();

@@ -43,6 +43,8 @@ mod worker;
 
 /// The vocabulary: tasks, schedules, ids, and the JSON of the API.
 pub use campanile_model as model;
+/// What [`Client::digest`] returns.
+pub use campanile_model::api::DigestView as Digest;
 
 pub use access::AuditQuery;
 pub use client::Client;

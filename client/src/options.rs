@@ -1,7 +1,11 @@
 //! How a client behaves, with defaults that survive a change of leader.
 
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use campanile_model::text::without_bom;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 
 use crate::error::{Error, ErrorKind, Result};
@@ -20,6 +24,34 @@ pub(crate) struct Options {
     pub headers: HeaderMap,
     /// Certificates in PEM form, instead of those that the web trusts.
     pub ca: Option<String>,
+    pub token_source: Option<TokenSource>,
+}
+
+type TokenFuture = Pin<Box<dyn Future<Output = std::result::Result<String, String>> + Send>>;
+
+/// See [`ClientBuilder::token_source`].
+#[derive(Clone)]
+pub(crate) struct TokenSource(Arc<dyn Fn() -> TokenFuture + Send + Sync>);
+
+impl TokenSource {
+    pub async fn authorization(&self) -> Result<HeaderValue> {
+        let token = self.0().await;
+        bearer(&token.map_err(|why| Error::new(ErrorKind::Unreachable, format!("the token source failed: {why}")))?)
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource")
+    }
+}
+
+fn bearer(token: &str) -> Result<HeaderValue> {
+    // The error does not repeat the token: it may be a secret with a typo.
+    let invalid = |_| Error::new(ErrorKind::InvalidRequest, "the token has characters that no token has");
+    let mut value = HeaderValue::from_str(&format!("Bearer {}", without_bom(token).trim())).map_err(invalid)?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 impl Default for Options {
@@ -35,6 +67,7 @@ impl Default for Options {
             idle_connections: 256,
             headers: HeaderMap::new(),
             ca: None,
+            token_source: None,
         }
     }
 }
@@ -114,12 +147,30 @@ impl ClientBuilder {
 
     /// The token by which the cluster knows who asks: `cmp_…`.
     pub fn token(self, token: &str) -> Result<Self> {
-        let mut value = HeaderValue::from_str(&format!("Bearer {}", token.trim())).map_err(|_| {
-            // Not what it was: it may be a secret with a slip in it.
-            Error::new(ErrorKind::InvalidRequest, "the token has characters that no token has")
-        })?;
-        value.set_sensitive(true);
-        Ok(self.header(AUTHORIZATION, value))
+        Ok(self.header(AUTHORIZATION, bearer(token)?))
+    }
+
+    /// Asks `source` for the token before every request, so that a token that expires can be refreshed. The source should
+    /// cache a token that is expensive to get. If it fails, the request is not sent, and is retried like any other.
+    ///
+    /// ```
+    /// # fn main() -> Result<(), campanile_client::Error> {
+    /// let client = campanile_client::Client::builder(["127.0.0.1:7701"])
+    ///     .token_source(|| async { std::fs::read_to_string("/var/run/secrets/tokens/campanile") })
+    ///     .build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn token_source<F, E>(mut self, source: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = std::result::Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.options.token_source = Some(TokenSource(Arc::new(move || {
+            let token = source();
+            Box::pin(async { token.await.map_err(|error| error.to_string()) })
+        })));
+        self
     }
 
     /// Why it asks, for the cluster's audit.

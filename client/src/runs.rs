@@ -54,10 +54,16 @@ impl Client {
         self.send(Call::get(target.finish()).waits(wait.to_std())).await?.json()
     }
 
-    /// What a command has printed from a line on. If there is nothing more yet, the answer waits so long for it.
+    /// What the latest attempt of a command has printed from a line on. If there is nothing more yet, the answer waits so
+    /// long for it.
     pub async fn run_logs(&self, run: RunId, from: u64, wait: Millis) -> Result<RunLog> {
+        self.attempt_logs(run, None, from, wait).await
+    }
+
+    /// The same of one attempt, counted from 1; by default of the latest.
+    pub async fn attempt_logs(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Millis) -> Result<RunLog> {
         let target = self.target().then("/runs").segment(&run.to_string()).then("/logs");
-        let target = target.query("from", Some(from)).query("wait", Some(wait));
+        let target = target.query("attempt", attempt).query("from", Some(from)).query("wait", Some(wait));
         self.send(Call::get(target.finish()).waits(wait.to_std())).await?.json()
     }
 

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, USER_AGENT};
 use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderValue, Request, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use tokio::time::Instant;
 
@@ -87,8 +87,16 @@ impl Sender {
 
     /// Asks one endpoint once.
     async fn attempt(&self, at: usize, call: &Call, deadline: Instant) -> std::result::Result<Answer, Failure> {
-        let request = build_request(&self.endpoints[at], &self.options.headers, call)
+        let mut request = build_request(&self.endpoints[at], &self.options.headers, call)
             .map_err(|error| Failure::new(Proof::Final, Error::new(ErrorKind::InvalidRequest, error.to_string())))?;
+        if let Some(source) = &self.options.token_source {
+            let no_token = |error| Failure::new(Proof::NotHere, error);
+            let asked =
+                tokio::time::timeout(deadline.saturating_duration_since(Instant::now()), source.authorization()).await;
+            let asked = asked
+                .unwrap_or_else(|_| Err(Error::new(ErrorKind::Unreachable, "the token source did not answer in time")));
+            request.headers_mut().insert(AUTHORIZATION, asked.map_err(no_token)?);
+        }
         let endpoint = &self.endpoints[at].authority;
         let attempt = if call.waits.is_zero() {
             self.options.attempt_timeout.max(call.patience)
@@ -198,6 +206,10 @@ fn build_request(endpoint: &Endpoint, headers: &HeaderMap, call: &Call) -> http:
     request.headers_mut().extend(headers.clone());
     request.headers_mut().extend(call.headers.clone());
     request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+    if matches!(call.method, Method::POST | Method::PUT) {
+        // hyper leaves it out for an empty body, and many proxies then answer 411.
+        request.headers_mut().insert(CONTENT_LENGTH, call.body.len().into());
+    }
     Ok(request)
 }
 

@@ -188,6 +188,14 @@ impl Client {
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
+    /// Resumes a task. A one-shot that came due during the pause is recorded as paused instead of firing.
+    pub async fn resume_task_skipping(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
+        let target = self.task(name).then("/resume").query("skip", Some(true)).finish();
+        // The task may have finished with the first call, and a second call would be refused for that.
+        let call = Call::new(Method::POST, target, Effect::Once);
+        self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
+    }
+
     /// Fires a task now, beside its schedules. With an idempotency key a lost answer is safe to ask for again.
     pub async fn trigger_task(&self, name: &str, idempotency_key: Option<&str>) -> Result<Triggered> {
         let target = self.task(name).then("/trigger").finish();

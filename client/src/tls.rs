@@ -35,29 +35,32 @@ impl Tls {
 impl Tls {
     /// Those whom the web trusts, or those whose certificates are in this PEM text.
     pub fn new(ca: Option<&str>) -> Result<Self> {
+        use campanile_seam::tls::{server_verifier, without_boms};
         use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
         use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
         use crate::error::{Error, ErrorKind};
         let invalid = |why: String| Error::new(ErrorKind::InvalidRequest, format!("the certificates given: {why}"));
-        let roots = match ca {
-            None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
+        let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
+        match ca {
+            None => roots.roots = webpki_roots::TLS_SERVER_ROOTS.to_vec(),
             Some(pem) => {
-                let mut roots = RootCertStore::empty();
-                for cert in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-                    let added = cert.map_err(|error| invalid(error.to_string())).map(|cert| roots.add(cert))?;
-                    added.map_err(|error| invalid(error.to_string()))?;
+                for cert in CertificateDer::pem_slice_iter(&without_boms(pem.as_bytes())) {
+                    let cert = cert.map_err(|error| invalid(error.to_string()))?;
+                    roots.add(cert.clone()).map_err(|error| invalid(error.to_string()))?;
+                    listed.push(cert);
                 }
-                if roots.is_empty() {
-                    return Err(invalid("there are none".into()));
-                }
-                roots
             }
-        };
+        }
+        if roots.is_empty() {
+            return Err(invalid("there are none".into()));
+        }
+        let verifier = server_verifier(roots, listed, "the client's CA file (--ca)").map_err(invalid)?;
         let config = ClientConfig::builder_with_provider(std::sync::Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| invalid(error.to_string()))?
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
         Ok(Self { config: std::sync::Arc::new(config) })
     }
@@ -74,7 +77,7 @@ impl Tls {
                 Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                     io::Error::other("it does not speak TLS; if it speaks HTTP, say http:// in the place of https://")
                 }
-                _ => error,
+                _ => campanile_seam::tls::in_plain_words(error),
             }
         })?;
         Ok(Socket::Secure(Box::new(secure)))

@@ -5,12 +5,15 @@
 
 use std::fmt;
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use strum::VariantArray;
 
-use crate::codec::Versioned;
+use crate::codec::{Grown, Versioned, decode_grown, encode_grown};
 use crate::{Code, Command, Started, Target, Timestamp};
 
 /// Something that one may be allowed to do. Every route asks for one.
@@ -94,10 +97,27 @@ pub fn known_role(name: &str) -> Option<&'static [Right]> {
 }
 
 /// A role that somebody has made.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     pub rights: Vec<Right>,
+    /// A token made by a caller with this role must expire no later than the caller. From [`crate::Level::V16`] on.
+    pub tokens_expire_with_maker: bool,
 }
+
+impl Encode for Role {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        encode_grown(encoder, &self.rights, self.tokens_expire_with_maker.then_some(&true))
+    }
+}
+
+impl<Context> Decode<Context> for Role {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (rights, more) = decode_grown(decoder)?;
+        Ok(Self { rights, tokens_expire_with_maker: more.unwrap_or_default() })
+    }
+}
+
+bincode::impl_borrow_decode!(Role);
 
 impl Versioned for Role {
     const NAME: &'static str = "role";
@@ -130,7 +150,7 @@ fn some_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>
 pub type SecretHash = [u8; 32];
 
 /// A token, by its name.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessToken {
     pub hash: SecretHash,
     pub grants: Vec<Grant>,
@@ -140,6 +160,37 @@ pub struct AccessToken {
     pub expires_at: Option<Timestamp>,
     /// To within some minutes.
     pub used_at: Option<Timestamp>,
+    /// If a token made this token: the callers in the chain that led to it, the direct maker last. At most
+    /// [`crate::limits::TOKEN_MAKERS`], from [`crate::Level::V16`] on.
+    pub makers: Vec<String>,
+}
+
+impl Encode for AccessToken {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { hash, grants, created_at, created_by, expires_at, used_at, makers } = self;
+        let made = Grown(created_by, (!makers.is_empty()).then_some(makers));
+        (hash, grants, created_at, made, expires_at, used_at).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for AccessToken {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (hash, grants, created_at, Grown(created_by, makers), expires_at, used_at) = Decode::decode(decoder)?;
+        Ok(Self { hash, grants, created_at, created_by, expires_at, used_at, makers: makers.unwrap_or_default() })
+    }
+}
+
+bincode::impl_borrow_decode!(AccessToken);
+
+/// The secret that replaced the secrets of a token in the nodes' files. It applies on every node, whatever its file says.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Replacement {
+    pub retired: Vec<SecretHash>,
+    pub current: SecretHash,
+}
+
+impl Versioned for Replacement {
+    const NAME: &'static str = "token replacement";
 }
 
 impl Versioned for AccessToken {
@@ -147,6 +198,11 @@ impl Versioned for AccessToken {
 }
 
 impl AccessToken {
+    /// Whether a caller made it, directly or through other tokens.
+    pub fn descends_from(&self, maker: &str) -> bool {
+        self.created_by == maker || self.makers.iter().any(|name| name == maker)
+    }
+
     /// Who answers for what is done with it. Nobody does for tokens of those who are trusted with the whole cluster, because they
     /// stand in the nodes' own files.
     pub fn maker(&self) -> Option<&str> {
@@ -305,7 +361,9 @@ impl Command {
         let (did, right, namespace, to) = match self {
             Self::PutTask(put) => ("put_task", Write, &put.task.namespace, put.task.name.clone()),
             Self::PauseTask(pause) => ("pause_task", Write, &pause.task.namespace, pause.task.name.clone()),
-            Self::ResumeTask(resume) => ("resume_task", Write, &resume.task.namespace, resume.task.name.clone()),
+            Self::ResumeTask(resume) | Self::ResumeSkipping(resume) => {
+                ("resume_task", Write, &resume.task.namespace, resume.task.name.clone())
+            }
             Self::DeleteTask(delete) => ("delete_task", Write, &delete.task.namespace, delete.task.name.clone()),
             Self::TriggerTask(trigger) => ("trigger_task", Run, &trigger.task.namespace, trigger.task.name.clone()),
             Self::StartRun(start) => match &start.what {
@@ -337,6 +395,7 @@ impl Command {
             Self::SetNetworks { namespace, .. } => ("set_networks", Namespaces, namespace, String::new()),
             Self::CreateToken { name, .. } => return Some(Deed::of_cluster("create_token", Access, name)),
             Self::RevokeToken { name } => return Some(Deed::of_cluster("revoke_token", Access, name)),
+            Self::ReplaceFileToken { name, .. } => return Some(Deed::of_cluster("replace_token", Access, name)),
             Self::PutRole { name, .. } => return Some(Deed::of_cluster("put_role", Access, name)),
             Self::DeleteRole { name } => return Some(Deed::of_cluster("delete_role", Access, name)),
             Self::By(acting) => return acting.command.deed(),
@@ -366,13 +425,44 @@ impl Deed<'_> {
 }
 
 /// A secret of a namespace, sealed. Tasks name it; nobody reads it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secret {
     pub value: String,
     /// What it was before, and until when webhooks are signed with that, too.
     pub before: Option<(String, Timestamp)>,
     pub changed_at: Timestamp,
+    /// The only hosts that it may go to; see [`Secret::may_go_to`]. From [`crate::Level::V16`] on.
+    pub hosts: Vec<String>,
 }
+
+impl Secret {
+    /// Whether the secret may be sent to a host, given in lower case, and port. Without a host it is for a command, which
+    /// could send it anywhere.
+    pub fn may_go_to(&self, destination: Option<(&str, u16)>) -> bool {
+        let allows = |allowed: &String| {
+            let Some((host, port)) = destination else { return false };
+            let pattern = allowed.strip_suffix(&format!(":{port}")).unwrap_or(allowed);
+            pattern.strip_prefix('*').map_or(pattern == host, |ending| host.ends_with(ending))
+        };
+        self.hosts.is_empty() || self.hosts.iter().any(allows)
+    }
+}
+
+impl Encode for Secret {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { value, before, changed_at, hosts } = self;
+        encode_grown(encoder, &(value, before, changed_at), (!hosts.is_empty()).then_some(hosts))
+    }
+}
+
+impl<Context> Decode<Context> for Secret {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let ((value, before, changed_at), hosts) = decode_grown(decoder)?;
+        Ok(Self { value, before, changed_at, hosts: hosts.unwrap_or_default() })
+    }
+}
+
+bincode::impl_borrow_decode!(Secret);
 
 impl Versioned for Secret {
     const NAME: &'static str = "secret";
@@ -485,7 +575,10 @@ mod tests {
         assert!(takes(Target::Http(webhook(false)), Some(webhook(false))).is_empty());
         assert_eq!(takes(Target::Http(webhook(true)), None), [Right::Reach]);
         assert_eq!(takes(exec(), Some(webhook(true))), [Right::Exec, Right::Reach]);
-        let put = Command::PutRole { name: "inward".into(), role: Role { rights: vec![Right::Reach] } };
+        let put = Command::PutRole {
+            name: "inward".into(),
+            role: Role { tokens_expire_with_maker: false, rights: vec![Right::Reach] },
+        };
         assert_eq!(put.since(), Level::ROOM, "older builds cannot read it");
     }
 

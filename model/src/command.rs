@@ -243,6 +243,14 @@ pub enum Command {
         namespace: String,
         run: RunId,
     },
+    /// Resumes a task. A one-shot that came due during the pause is recorded as paused instead of firing.
+    ResumeSkipping(ResumeTask),
+    /// Retires the secret that a token has in the nodes' files, and gives the token another secret.
+    ReplaceFileToken {
+        name: String,
+        retired: Box<crate::SecretHash>,
+        current: Box<crate::SecretHash>,
+    },
 }
 
 impl Command {
@@ -263,6 +271,10 @@ impl Command {
             Self::CreateNamespace { .. } | Self::DeleteNamespace { .. } | Self::FinishNamespace { .. } => {
                 Level::NAMESPACES
             }
+            Self::ResumeSkipping(_) | Self::ReplaceFileToken { .. } => Level::V16,
+            Self::PutRole { role, .. } if role.tokens_expire_with_maker => Level::V16,
+            Self::PutSecret { secret, .. } if !secret.hosts.is_empty() => Level::V16,
+            Self::CreateToken { token, .. } if !token.makers.is_empty() => Level::V16,
             Self::PutTask(put) if put.mode == PutMode::Update => Level::ROOM,
             Self::PutTask(put) => put.spec.since(),
             Self::SetQuota { quota, .. } => quota.since(),

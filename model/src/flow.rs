@@ -6,7 +6,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Later, Versioned, decode_grown, encode_grown};
+use crate::codec::{Grown, Later, Versioned, decode_grown, encode_grown};
 use crate::{Fan, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
 /// Runs of one key are under way at one time, at most so many, whatever tasks they are of.
@@ -57,7 +57,7 @@ pub enum DedupMode {
 }
 
 /// What goes with a definition, or with a run that is started by hand, and is not shown: the leader fills it in.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Carried {
     /// What the templates come to: see [`Concurrency::key`], [`RateLimit::key`], [`Dedup::key`] and
     /// [`crate::QueueTarget::fair_key`].
@@ -65,8 +65,34 @@ pub struct Carried {
     pub rate: Option<String>,
     pub dedup: Option<String>,
     pub fair: Option<String>,
-    /// The `traceparent` that its client sent (W3C Trace Context).
+    /// The `traceparent` that its client sent (W3C Trace Context). From [`crate::Level::V16`] on, a space and the
+    /// `tracestate` may follow.
     pub trace: Option<String>,
+    pub inherited: Option<Box<Inherited>>,
+}
+
+impl Encode for Carried {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { concurrency, rate, dedup, fair, trace, inherited } = self;
+        (concurrency, rate, dedup, fair, Grown(trace, inherited.as_ref())).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Carried {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (concurrency, rate, dedup, fair, Grown(trace, inherited)) = Decode::decode(decoder)?;
+        Ok(Self { concurrency, rate, dedup, fair, trace, inherited })
+    }
+}
+
+bincode::impl_borrow_decode!(Carried);
+
+/// What a part or a replay takes over from the run that it works for. Its target sees these values instead of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Inherited {
+    /// The name of that run's task.
+    pub task: String,
+    pub scheduled_at: Timestamp,
 }
 
 /// What `apply` needs of a definition to start and to end its runs. Keys are what their templates came to.
@@ -84,12 +110,14 @@ pub struct Flow {
     pub is_followed: bool,
     pub trace: Option<String>,
     pub fan: Option<Fan>,
+    pub inherited: Option<Box<Inherited>>,
 }
 
 impl Encode for Flow {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan } = self;
-        let first = (concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace);
+        let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited } = self;
+        let first =
+            (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Grown(trace, inherited.as_ref()));
         encode_grown(encoder, &first, fan.as_ref())
     }
 }
@@ -97,8 +125,8 @@ impl Encode for Flow {
 impl<Context> Decode<Context> for Flow {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (first, fan) = decode_grown(decoder)?;
-        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace) = first;
-        Ok(Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan })
+        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Grown(trace, inherited)) = first;
+        Ok(Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited })
     }
 }
 
@@ -136,12 +164,13 @@ impl Flow {
             dedup: self.dedup.as_ref().map(|it| it.key.clone()),
             fair: None,
             trace: self.trace.clone(),
+            inherited: self.inherited.clone(),
         }
     }
 
     /// Takes over the keys of a run that has a payload of its own, and its trace.
     pub fn carry(&mut self, carried: &Carried) {
-        let Carried { concurrency, rate, dedup, trace, .. } = carried.clone();
+        let Carried { concurrency, rate, dedup, trace, inherited, .. } = carried.clone();
         let keys = [
             (self.concurrency.as_mut().map(|it| &mut it.key), concurrency),
             (self.rate.as_mut().map(|it| &mut it.key), rate),
@@ -153,6 +182,7 @@ impl Flow {
             }
         }
         self.trace = trace.or(self.trace.take());
+        self.inherited = inherited.or(self.inherited.take());
     }
 }
 

@@ -58,8 +58,10 @@ impl Level {
     pub const ACCOUNTS: Self = Self(14);
     /// A run that was cancelled ends with its worker's lease, whatever the leader had decided before the cancel came.
     pub const GRACE: Self = Self(15);
+    /// Everything that changed since the release of level 15. The changelog lists it.
+    pub const V16: Self = Self(16);
     /// The highest that this build knows.
-    pub const NEWEST: Self = Self::GRACE;
+    pub const NEWEST: Self = Self::V16;
 
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))

@@ -27,6 +27,7 @@ mod state;
 mod target;
 mod task;
 pub mod templates;
+pub mod text;
 mod time;
 mod work;
 

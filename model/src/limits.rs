@@ -59,6 +59,9 @@ pub const HEAD_BYTES: usize = 16 << 10;
 pub const DEFINITIONS_BYTES: usize = 32 << 20;
 /// How long a client may take to send a request's head, and again its body.
 pub const REQUEST_READ: Millis = Millis::from_secs(30);
+/// Requests a second that a node answers at least, whatever the quotas say: of heartbeats and completions, and as many
+/// of the requests that pause, cancel, delete or change settings.
+pub const RESERVED_REQUESTS: u32 = 100;
 /// Items on one page of a list.
 pub const PAGE_ITEMS: usize = 1000;
 /// Definitions on one page of tasks, and outputs on one of the parts of a run; it ends with the one that reaches it.
@@ -86,8 +89,20 @@ pub const BUFFERED_RUNS: usize = 1000;
 pub const TRACKED_RUNS: usize = 1000;
 /// Attempts kept in a run's history; older ones are dropped from the row, their count is not.
 pub const ATTEMPT_HISTORY: usize = 10;
-/// Bytes of an attempt's error message.
-pub const ERROR_BYTES: usize = 256;
+/// Bytes of an attempt's error message. A longer message keeps its head and its tail.
+pub const ERROR_BYTES: usize = 4096;
+/// Bytes of a refusal's message, which may quote the refused value. A longer message keeps its head and its tail.
+pub const DETAIL_BYTES: usize = 2048;
+/// Exit codes in `success`, and in `retry`, of a command.
+pub const EXIT_CODES: usize = 256;
+/// Hosts that a secret may be restricted to.
+pub const SECRET_HOSTS: usize = 32;
+/// Callers that a token remembers of the chain of tokens that made it: the latest.
+pub const TOKEN_MAKERS: usize = 16;
+/// Retired secrets of a token in the nodes' files.
+pub const RETIRED_SECRETS: usize = 1000;
+/// Bytes of a `tracestate` header that is passed on.
+pub const TRACESTATE_BYTES: usize = 512;
 /// Ledger lines kept of one task, whatever its retention says.
 pub const LEDGER_LINES: u32 = 10_000;
 /// Clients that follow events on one node, or wait for some; three quarters of them, where one caller has them all.
@@ -151,6 +166,8 @@ pub const LEASE_MIN: Millis = Millis::from_secs(1);
 pub const LEASE_MAX: Millis = Millis::from_hours(1);
 /// How long a claimed run waits for its first beat before it goes back.
 pub const CONFIRM_WITHIN: Millis = Millis::from_secs(5);
+/// Longest delay before a run that keeps going back without a heartbeat can be claimed again.
+pub const RETURN_DELAY_MAX: Millis = Millis::from_mins(5);
 /// A worker that was not heard for so long has lost its leases, however long they are, unless its queue says otherwise.
 pub const WORKER_LOST_AFTER: Millis = Millis::from_mins(1);
 /// A worker that was not heard for so long is forgotten.
@@ -165,6 +182,8 @@ pub const DEAD_KEPT_MAX: Millis = Millis::from_days(366);
 pub const DEAD_KEPT: u32 = 100;
 /// How long a command or a handler may take to end when it was asked to.
 pub const STOP_WITHIN: Millis = Millis::from_secs(10);
+/// How long the processes that a command leaves running when it exits may take to end, before they are killed.
+pub const BACKGROUND_GRACE: Millis = Millis::from_secs(2);
 /// Arguments and variables of a command, in bytes, all together.
 pub const EXEC_BYTES: usize = 64 << 10;
 /// What is kept of what a command prints: the first bytes, and the last.

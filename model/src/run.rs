@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, Later, Versioned};
 use crate::{
-    Fan, Followed, Gate, Lack, Lease, Level, Millis, NodeId, OccurrenceId, Origin, Part, Parts, RunFlow, RunId, Stage,
-    TaskId, Timestamp, Token, Work, read_node_worker,
+    Fan, Followed, Gate, Inherited, Lack, Lease, Level, Millis, NodeId, OccurrenceId, Origin, Part, Parts, RunFlow,
+    RunId, Stage, TaskId, Timestamp, Token, Work, read_node_worker,
 };
 
 /// A run's row, in `live` while it can still change and in `runs` once it is finished.
@@ -30,7 +30,8 @@ pub struct Run {
     /// The node that delivers the current attempt, and the epoch of the shard when it was handed out.
     pub owner: NodeId,
     pub epoch: u64,
-    /// When the next attempt is due: while `Retrying`, and while `Pending` if a rate holds it back.
+    /// When the next attempt is due: while `Retrying`, and while `Pending` if a rate holds it back or it
+    /// was returned too often (see [`Work::return_delay`]).
     pub retry_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first, at most [`crate::limits::ATTEMPT_HISTORY`].
@@ -65,6 +66,37 @@ impl Versioned for Run {
 impl Run {
     pub fn occurrence(&self) -> OccurrenceId {
         OccurrenceId { task: self.task, scheduled_at: self.scheduled_at, origin: self.origin }
+    }
+
+    /// See [`Inherited`].
+    pub fn inherited(&self) -> Option<&Inherited> {
+        self.flow.as_ref()?.flow.inherited.as_deref()
+    }
+
+    /// The scheduled time that the run's target is given.
+    pub fn scheduled_for(&self) -> Timestamp {
+        self.inherited().map_or(self.scheduled_at, |inherited| inherited.scheduled_at)
+    }
+
+    /// The task name that the run's target is given. `own` is the name of the run's own task.
+    pub fn task_name<'a>(&'a self, own: &'a str) -> &'a str {
+        self.inherited().map_or(own, |inherited| &inherited.task)
+    }
+
+    /// The `traceparent` of the request that caused the run, and its `tracestate`.
+    pub fn trace(&self) -> Option<(&str, Option<&str>)> {
+        let trace = self.flow.as_ref()?.flow.trace.as_deref()?;
+        Some(trace.split_once(' ').map_or((trace, None), |(parent, state)| (parent, Some(state))))
+    }
+
+    /// See [`Work::returns`].
+    pub fn returns(&self) -> u32 {
+        self.work.as_ref().map_or(0, |work| work.returns)
+    }
+
+    /// Whether the run has ended without any attempt having reached its target.
+    pub fn never_began(&self) -> bool {
+        self.state == RunState::Missed || (self.state.is_finished() && !self.has_begun())
     }
 
     /// The lease of the worker that has it.

@@ -9,9 +9,28 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::Level;
+
 /// What the names of headers end in that say who asks, or prove it.
 const CREDENTIALS: [&str; 10] =
     ["authorization", "cookie", "token", "secret", "signature", "password", "credential", "auth", "apikey", "-key"];
+/// More such endings, from [`Level::V16`] on.
+const MORE_CREDENTIALS: [&str; 14] = [
+    "credentials",
+    "jwt",
+    "tokens",
+    "secrets",
+    "passwd",
+    "pwd",
+    "passphrase",
+    "authentication",
+    "assertion",
+    "bearer",
+    "session",
+    "session-id",
+    "sessionid",
+    "accesskey",
+];
 /// And in one that only says which request it is.
 const NO_CREDENTIAL: &str = "idempotency-key";
 
@@ -28,9 +47,10 @@ pub fn is_secret_variable(name: &str) -> bool {
 }
 
 /// Whether a header has a secret in it, as its name tells.
-pub fn is_secret_header(name: &str) -> bool {
+pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    CREDENTIALS.iter().any(|end| name.ends_with(end)) && !name.ends_with(NO_CREDENTIAL)
+    let more = MORE_CREDENTIALS.iter().filter(|_| level >= Level::V16);
+    CREDENTIALS.iter().chain(more).any(|end| name.ends_with(end)) && !name.ends_with(NO_CREDENTIAL)
 }
 
 /// The name in `{{ secrets.NAME }}`.
@@ -193,12 +213,12 @@ mod tests {
     #[test]
     fn names_tell_what_is_no_secret() {
         for name in ["Authorization", "proxy-authorization", "Cookie", "X_API_KEY", "X-Auth-Key", "X-Vault-Token"] {
-            assert!(is_secret_header(name), "{name}");
+            assert!(is_secret_header(name, Level::ROOM), "{name}");
         }
         assert!(is_secret_variable("KEY") && is_secret_variable("DATABASE_URL") && is_secret_variable("path"));
         assert!(!is_secret_variable("PATH") && !is_secret_variable("LC_ALL"));
         for name in ["Idempotency-Key", "X-Team", "Content-Type", "Token-Kind", ""] {
-            assert!(!is_secret_header(name), "{name}");
+            assert!(!is_secret_header(name, Level::NEWEST), "{name}");
         }
     }
 

@@ -96,6 +96,16 @@ impl TaskState {
         tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
     }
 
+    /// Whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is resumed.
+    pub fn is_held(&self, level: Level) -> bool {
+        self.one_shot && self.status == TaskStatus::Paused && level >= Level::V16
+    }
+
+    /// The held occurrence, if it is overdue at `now`.
+    pub fn overdue_held(&self, level: Level, now: Timestamp) -> Option<Next> {
+        self.next.filter(|next| self.is_held(level) && next.due_at <= now)
+    }
+
     /// The name clients use.
     pub fn display_name(&self) -> String {
         if self.name.is_empty() { self.id.to_string() } else { self.name.clone() }
@@ -332,7 +342,7 @@ pub struct ShardOwner {
 /// A remembered `Idempotency-Key`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct IdempotencyRow {
-    /// Hash of the request that used it first.
+    /// Hash of the request that used it first. For a `dedup` key: how many milliseconds late its run was fired.
     pub fingerprint: u128,
     pub expires_at: Timestamp,
     pub reply: crate::Reply,

@@ -1,6 +1,6 @@
 //! A task's definition: what the user wrote, with every default filled in, so that equal definitions are equal values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -318,10 +318,26 @@ impl TaskSpec {
         for (place, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
             let Some(http) = http else { continue };
             found.extend(http.signing_secret.as_mut().map(|text| (format!("{place}.signing_secret"), text)));
-            let headers = http.headers.iter_mut().filter(|(name, _)| are_all && secrets::is_secret_header(name));
+            let headers = http.headers.iter_mut().filter(|(name, _)| are_all && secrets::is_secret_header(name, level));
             found.extend(headers.map(|(name, text)| (format!("{place}.headers.{name}"), text)));
         }
         found
+    }
+
+    /// The names of the namespace's secrets that it uses.
+    pub fn named_secrets(&self) -> BTreeSet<&str> {
+        let (http, variables) = match &self.target {
+            Target::Http(http) => (Some(http), None),
+            Target::Exec(exec) => (None, Some(exec.env.values())),
+            Target::Queue(_) | Target::Handler(_) => (None, None),
+        };
+        let receivers = [http, self.callback.as_ref()].into_iter().flatten();
+        let texts = receivers.flat_map(|http| http.headers.values().chain(&http.signing_secret));
+        texts
+            .chain(variables.into_iter().flatten())
+            .flat_map(|text| secrets::parts(text))
+            .filter_map(|(_, name)| name)
+            .collect()
     }
 
     /// See [`crate::TaskState::tracks_runs`].
@@ -338,6 +354,17 @@ impl TaskSpec {
     /// Has at most one scheduled occurrence, whose ledger line is then kept in the task's own row.
     pub fn is_one_shot(&self) -> bool {
         self.schedules.len() == 1 && self.schedules[0].is_once()
+    }
+
+    /// Whether another definition has the same occurrences.
+    pub fn has_same_times(&self, other: &Self) -> bool {
+        self.schedules == other.schedules && self.start_at == other.start_at && self.end_at == other.end_at
+    }
+
+    /// The tasks that are triggered when a run ends, each with the field that names it.
+    pub fn successors(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let fields = [("on_success", &self.on_success), ("on_failure", &self.on_failure), ("on_end", &self.on_end)];
+        fields.into_iter().filter_map(|(field, name)| Some((field, name.as_ref()?)))
     }
 
     /// Whether all of its schedules have come when it has no next occurrence. Of several, `remaining` may have left some out.

@@ -34,7 +34,7 @@ pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Lev
         }
     }
     let [concurrency, rate, dedup, fair] = found;
-    Ok(Carried { concurrency, rate, dedup, fair, trace: None })
+    Ok(Carried { concurrency, rate, dedup, fair, ..Carried::default() })
 }
 
 /// Refuses places that no run can fill, whatever payload it brings: labels that the task does not have, and the like.

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::de::Decoder;
+use bincode::de::read::Reader;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
@@ -176,20 +177,45 @@ pub struct Work {
     pub released: Option<Token>,
     /// A worker has begun with the run, and given it back.
     pub begun: bool,
+    /// How often the run went back to its queue because a worker claimed it and sent no heartbeat. These are not attempts.
+    pub returns: u32,
 }
+
+impl Work {
+    /// For a run that is not in its queue yet.
+    pub fn new(route: Route) -> Self {
+        Self { route, stage: Stage::Outside, checkpoint: false, released: None, begun: false, returns: 0 }
+    }
+
+    /// How long the run stays out of its queue after its latest return. The answer to a claim can get lost once, so the
+    /// first return costs nothing.
+    pub fn return_delay(&self) -> Millis {
+        let Some(doublings) = self.returns.checked_sub(2) else { return Millis(0) };
+        Millis(limits::CONFIRM_WITHIN.0 << doublings.min(16)).min(limits::RETURN_DELAY_MAX)
+    }
+}
+
+/// Written before [`Work::returns`], where the encoding otherwise has a boolean or the mark of a grown value.
+const HAS_RETURNS: u8 = 2;
 
 impl Encode for Work {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { route, stage, checkpoint, released, begun } = self;
-        (route, Grown(stage, released.as_ref()), Grown(checkpoint, begun.then_some(()))).encode(encoder)
+        let Self { route, stage, checkpoint, released, begun, returns } = self;
+        (route, Grown(stage, released.as_ref())).encode(encoder)?;
+        if *returns > 0 {
+            (HAS_RETURNS, returns).encode(encoder)?;
+        }
+        Grown(checkpoint, begun.then_some(())).encode(encoder)
     }
 }
 
 impl<Context> Decode<Context> for Work {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let fields: (Route, Grown<Stage, Token>, Grown<bool, ()>) = Decode::decode(decoder)?;
-        let (route, Grown(stage, released), Grown(checkpoint, begun)) = fields;
-        Ok(Self { route, stage, checkpoint, released, begun: begun.is_some() })
+        let (route, Grown(stage, released)) = Decode::decode(decoder)?;
+        let has_returns = decoder.reader().peek_read(1) == Some(&[HAS_RETURNS]);
+        let (_, returns): (u8, u32) = if has_returns { Decode::decode(decoder)? } else { (0, 0) };
+        let Grown(checkpoint, begun): Grown<bool, ()> = Decode::decode(decoder)?;
+        Ok(Self { route, stage, checkpoint, released, begun: begun.is_some(), returns })
     }
 }
 
@@ -292,7 +318,7 @@ mod tests {
     #[test]
     fn what_was_given_back_is_written_if_there_is_any() {
         let route = Route::of("a", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
-        let mut work = Work { route, stage: Stage::Outside, checkpoint: true, released: None, begun: false };
+        let mut work = Work { checkpoint: true, ..Work::new(route) };
         let mut written = || {
             let mut bytes = Vec::new();
             encode_body(&work, &mut bytes);

@@ -19,6 +19,8 @@
 //!    the voters it hears, itself included, it stops stamping and hands over. How old a measurement is the leader sees
 //!    from its own monotonic clock, whose time its answers carry and beats repeat. What a node measured as a follower
 //!    counts until it has been judged as a leader.
+//! 7. A node that sends beats but does not receive the log cannot learn what it is to deliver. It gets no lease and counts
+//!    as silent, so it loses its shards.
 
 mod joining;
 mod leading;
@@ -263,6 +265,13 @@ impl Beats {
         self.inner.state().presence.heard.clone()
     }
 
+    /// Leader: whether a member sends heartbeats, but does not receive the log.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        let inner = &self.inner;
+        let is_leader = inner.leadership.borrow().is_leader;
+        is_leader && inner.state().presence.is_stalled(node, inner.lost_after(), inner.clock.instant())
+    }
+
     /// The leader, if it has answered this node lately, or is this node. What openraft calls the leader may be one of
     /// long ago that nobody has voted out.
     pub fn answering_leader(&self) -> Option<NodeId> {
@@ -320,15 +329,20 @@ impl Beats {
             Some((measured.ahead_us, if old || late { now } else { at }))
         });
         let (ahead_us, measured_at) = (measured.map(|(ahead_us, _)| ahead_us), measured.map_or(now, |(_, at)| at));
-        let heard =
+        let (matched, last) = inner.replicated_to(node);
+        let mut heard =
             Heard { at: now, incarnation, number, ahead_us, measured_at, is_member: true, drains, offer, knows };
         // Heard and granted in one step: who takes a node off the list and then finds it not heard knows that it was
         // granted nothing since.
         let (holds, holders_at) = {
             let mut state = inner.state();
+            let receives_log = state.presence.note_progress(node, matched, last, now);
+            if !receives_log {
+                heard.at = state.presence.heard.get(&node).map_or(now, |before| before.at);
+            }
             let Some(is_member) = state.presence.take(node, heard) else { return BeatAnswer::NotLeader };
             let (holds, holders_at) = state.leases.of(node, incarnation);
-            (is_member && holds, holders_at)
+            (is_member && receives_log && holds, holders_at)
         };
         let until = if holds { inner.confirmed_until(inner.timing.lease, now) } else { now };
         let grant = until.saturating_duration_since(now);
@@ -388,7 +402,7 @@ impl Inner {
         if state.term != leadership.term || state.leading_since.is_none() {
             state.term = leadership.term;
             state.leading_since = Some(now);
-            state.presence.heard.clear();
+            state.presence.clear();
             state.leases.lead();
         }
         state.presence.see(&members, self.lost_after(), now);
@@ -399,6 +413,14 @@ impl Inner {
             return self.timing.lease - LOST_MARGIN;
         }
         self.timing.lease + LOST_MARGIN
+    }
+
+    /// The last log index that a follower has acknowledged, and the leader's own last index.
+    fn replicated_to(&self, node: NodeId) -> (Option<u64>, Option<u64>) {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&node.0).copied().flatten());
+        (matched.map(|id| id.index), metrics.last_log.map(|id| id.index))
     }
 
     /// The other voters, by what this node has applied.

@@ -235,7 +235,9 @@ impl Inner {
     }
 
     async fn initialise(&self, greetings: Vec<(NodeId, Option<HelloAnswer>)>) {
-        let cluster = self.identity.cluster().unwrap_or_else(ClusterId::draw);
+        let levels = greetings.iter().filter_map(|(_, hello)| Some(hello.as_ref()?.knows));
+        let level = levels.fold(self.identity.levels().newest(), Ord::min);
+        let cluster = self.identity.cluster().unwrap_or_else(|| ClusterId::draw(level));
         if let Err(error) = self.belong_to(cluster).await {
             self.supervisor.raise(format!("identity file: {error}"));
             return;

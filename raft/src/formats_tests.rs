@@ -97,7 +97,11 @@ fn whatever_was_ever_said_between_nodes_is_understood() {
     all.add(&FoundAnswer::Refused("why".into()));
     all.add(&StandingMessage { node: NodeId(2) });
     all.add(&StandingAnswer { term: 4, acknowledged: Some(300), removed: false, nobody_stays: true });
-    for asked in [Asked::Printed { from: 3, wait: Millis(200) }, Asked::HeldBy] {
+    for asked in [
+        Asked::Printed { from: 3, wait: Millis(200) },
+        Asked::HeldBy,
+        Asked::PrintedBy { attempt: 2, from: 3, wait: Millis(200) },
+    ] {
         all.add(&AboutRunMessage { run: RunId(7), asked });
     }
     let items = vec![LogLine { number: 3, error: true, text: "oh\n".into() }];

@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use campanile_model::{NodeId, Partition};
+use campanile_model::{Level, NodeId, OccurrenceId, Partition};
 use campanile_store::engine::Disk;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -22,9 +22,21 @@ const FILE: &str = "node.json";
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u128);
 
+/// The last bits of the id of a cluster whose `webhook-id`s have a tag. The id holds this choice, because it is made
+/// once, at formation, and every node has it before its first delivery.
+const TAGGED: u32 = 0x7a66_ed16;
+
 impl ClusterId {
-    pub fn draw() -> Self {
-        Self(seam::rng().random())
+    /// A new id. `level` is the highest feature level that all founders know: older builds send no tag.
+    pub fn draw(level: Level) -> Self {
+        let random: u128 = seam::rng().random();
+        Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
+    }
+
+    /// The `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell clusters
+    /// apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
+    pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
+        if self.0 as u32 == TAGGED { format!("{occurrence}_{:08x}", self.0 >> 96) } else { occurrence.to_string() }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use campanile_model::{Command, NodeId};
 use campanile_seam::{self as seam, clock, planted, sometimes};
 use campanile_store::Store;
+use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
@@ -290,6 +291,9 @@ impl Inner {
         if self.is_voter(node) && membership.voter_ids().count() == 1 {
             return Err(MembershipError::LastVoter(node));
         }
+        if self.is_voter(node) {
+            self.check_quorum_without(node).await?;
+        }
         if !self.is_remembered(node)? {
             // First, so that it is remembered whatever happens to this leader in between.
             self.remember(node).await?;
@@ -306,6 +310,31 @@ impl Inner {
         let left: BTreeMap<u64, PeerNode> = crate::types::members(self.membership().membership());
         self.peers.keep_only(|member| left.contains_key(&member.0));
         Ok(())
+    }
+
+    /// Refuses to remove a voter unless a majority of the remaining voters works. The change could never be committed,
+    /// and nothing else after it.
+    async fn check_quorum_without(&self, removed: NodeId) -> Result<(), MembershipError> {
+        let remaining: Vec<NodeId> = self.membership().voter_ids().map(NodeId).filter(|id| *id != removed).collect();
+        let works = join_all(remaining.iter().map(|node| self.is_working(*node))).await;
+        let broken = remaining.iter().zip(works).filter(|(_, works)| !works);
+        let broken: Vec<String> = broken.map(|(node, _)| node.to_string()).collect();
+        if remaining.len() - broken.len() > remaining.len() / 2 {
+            return Ok(());
+        }
+        Err(MembershipError::Refused(format!(
+            "without node {removed} the cluster would have no majority: of the {} remaining voters, these do not answer \
+                 or do not receive the log: {}. Repair or remove those first",
+            remaining.len(),
+            broken.join(", ")
+        )))
+    }
+
+    /// Whether a member answers, has its data, and receives the log.
+    async fn is_working(&self, node: NodeId) -> bool {
+        let ours = self.identity.cluster().map(|cluster| cluster.0);
+        let has_data = |hello: HelloAnswer| hello.cluster == ours && !hello.empty;
+        node == self.identity.node() || (self.reach(node).await.is_ok_and(has_data) && !self.beats.is_stalled(node))
     }
 
     async fn transfer(&self, to: NodeId) -> Result<(), MembershipError> {
@@ -349,12 +378,12 @@ impl Inner {
         }
     }
 
-    /// Whether a member answers.
-    async fn reach(&self, node: NodeId) -> Result<(), CallError> {
+    /// Greets a member.
+    async fn reach(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
         let address = address_of(&self.raft, node);
         let address = address.ok_or_else(|| CallError::Unreachable("it is no member any more".into()))?;
         let channel = self.peers.channel(node, &address, Traffic::Control);
-        channel.ask::<HelloAnswer>(wire::HELLO, HELLO).await.map(drop)
+        channel.ask(wire::HELLO, HELLO).await
     }
 }
 

@@ -11,7 +11,7 @@ use crate::network::wire::{Measured, Offer};
 /// What the leader knows of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heard {
-    /// When its last beat arrived, on the leader's monotonic clock; if none has, when the leader became leader or saw it
+    /// When its last beat arrived while it was receiving the log, on the leader's monotonic clock; if none has, when the leader became leader or saw it
     /// become a member.
     pub at: Instant,
     /// Zero until its first beat.
@@ -39,11 +39,32 @@ impl Heard {
     }
 }
 
+/// A follower that lacks entries and has acknowledged none for this long is not receiving the log.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// How a follower receives the log, as of its last heartbeat.
+#[derive(Clone, Copy)]
+struct Progress {
+    heartbeat_at: Instant,
+    /// The last index that it has acknowledged.
+    matched: Option<u64>,
+    /// When it last had the whole log, or acknowledged more of it.
+    advanced_at: Instant,
+}
+
+impl Progress {
+    fn is_stalled(&self) -> bool {
+        self.heartbeat_at.saturating_duration_since(self.advanced_at) > STALLED_AFTER
+    }
+}
+
 /// What a node knows of others, and of its own clock.
 #[derive(Default)]
 pub struct Presence {
     /// Leader: the other members, and each that was one until so lately that it may have a lease.
     pub heard: BTreeMap<NodeId, Heard>,
+    /// Leader: of the members that have sent a heartbeat in this term.
+    progress: BTreeMap<NodeId, Progress>,
     /// The leader that answered last, and when.
     pub answered: Option<(NodeId, Instant)>,
     /// This node's clock against its leader's.
@@ -53,12 +74,35 @@ pub struct Presence {
 }
 
 impl Presence {
+    /// Forgets what was heard in an earlier term.
+    pub fn clear(&mut self) {
+        self.heard.clear();
+        self.progress.clear();
+    }
+
+    /// Notes how far a member that has just sent a heartbeat has acknowledged the log, whose last index is `last`. Returns
+    /// whether it is receiving the log.
+    pub fn note_progress(&mut self, node: NodeId, matched: Option<u64>, last: Option<u64>, now: Instant) -> bool {
+        let before = self.progress.get(&node).filter(|before| matched < last && matched <= before.matched);
+        let progress =
+            Progress { heartbeat_at: now, matched, advanced_at: before.map_or(now, |before| before.advanced_at) };
+        self.progress.insert(node, progress);
+        !progress.is_stalled()
+    }
+
+    /// Whether a member has sent a heartbeat within a span, and does not receive the log.
+    pub fn is_stalled(&self, node: NodeId, within: Duration, now: Instant) -> bool {
+        let is_recent = |progress: &Progress| now.saturating_duration_since(progress.heartbeat_at) <= within;
+        self.progress.get(&node).is_some_and(|progress| is_recent(progress) && progress.is_stalled())
+    }
+
     /// Brings the table up to date with the members. Nobody is silent before it was looked for.
     pub fn see(&mut self, members: &[NodeId], lost_after: Duration, now: Instant) {
         self.heard.retain(|node, heard| {
             heard.is_member = members.contains(node);
             heard.is_member || now.saturating_duration_since(heard.at) <= lost_after
         });
+        self.progress.retain(|node, _| members.contains(node));
         for node in members {
             self.heard.entry(*node).or_insert(Heard {
                 at: now,
@@ -93,6 +137,7 @@ impl Presence {
     pub fn count_heard(&self, nodes: &[NodeId], within: Duration, now: Instant) -> usize {
         let is_heard = |node: &&NodeId| {
             self.heard.get(*node).is_some_and(|heard| now.saturating_duration_since(heard.at) <= within)
+                || self.is_stalled(**node, within, now)
         };
         nodes.iter().filter(is_heard).count()
     }

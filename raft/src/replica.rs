@@ -352,7 +352,7 @@ impl Replica {
         let address = leadership::address_of(&self.node.raft, node).ok_or("it is no member")?;
         let channel = self.node.peers.channel(node, &address, Traffic::Output);
         let waits = match asked {
-            Asked::Printed { wait, .. } => wait.to_std(),
+            Asked::Printed { wait, .. } | Asked::PrintedBy { wait, .. } => wait.to_std(),
             Asked::HeldBy => Duration::ZERO,
         };
         let answer = channel.call(wire::ABOUT_RUN, &AboutRunMessage { run, asked }, waits + TOLD_WITHIN).await;

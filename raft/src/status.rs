@@ -49,6 +49,8 @@ pub struct NodeStatus {
     pub api: String,
     /// Entries the leader has that this node has not acknowledged. Leader only.
     pub lag: Option<u64>,
+    /// It sends heartbeats, but acknowledges no entries. Leader only.
+    pub stalled: bool,
     /// How long ago the leader heard it. Leader only.
     pub last_heard: Option<Duration>,
     /// How far its wall clock is ahead of the leader's. Leader only, and each node of itself.
@@ -111,6 +113,7 @@ impl Running {
                     Some(matched) => Some(last_log.saturating_sub(index(*matched))),
                     None => (leader == Some(id) && us.0 == id).then_some(0),
                 },
+                stalled: self.beats.is_stalled(NodeId(id)),
                 last_heard: heard.map(|heard| now.saturating_duration_since(heard.at)),
                 clock_skew_ms: match heard {
                     Some(heard) => heard.ahead_us.map(|ahead| ahead as f64 / 1000.0),

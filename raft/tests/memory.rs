@@ -2,6 +2,7 @@
 //! process. RocksDB allocates for itself and is not counted.
 #![cfg(not(madsim))]
 
+#[path = "replica/common.rs"]
 mod common;
 
 use std::alloc::{GlobalAlloc, Layout, System};

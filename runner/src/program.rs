@@ -78,6 +78,8 @@ pub enum End {
     /// It was not started, the system ended it for what it used, or nobody knows how it ended; another time, or on another node, it
     /// may be different.
     Failed(String),
+    /// It exited with this code, and left processes that did not end in time. They were killed; the text names them.
+    ExitedLeaving(i32, String),
 }
 
 /// Where a program wrote.

@@ -1,4 +1,5 @@
-//! Programs under the simulator: each is `sleep`, and takes as many seconds as its argument says. What a real runner would do
+//! Programs under the simulator: each is `sleep`, and takes as many seconds as its first argument says, and exits with its second.
+//! What a real runner would do
 //! is done here by arithmetic, also while the node that started them stands still. What [`Rules`] name is what a machine has.
 
 use std::path::PathBuf;
@@ -90,9 +91,10 @@ impl Running {
     /// When it ends if nothing changes, and how.
     fn end(&self) -> (Instant, End) {
         let seconds = self.program.exec.argv.get(1).and_then(|text| text.parse().ok()).unwrap_or_default();
+        let code = self.program.exec.argv.get(2).and_then(|text| text.parse().ok()).unwrap_or_default();
         let Times { until, stopped } = *self.times();
         let ends = [
-            (self.began + Duration::from_secs(seconds), End::Exited(0)),
+            (self.began + Duration::from_secs(seconds), End::Exited(code)),
             (self.began + self.program.timeout.to_std(), End::TimedOut),
             (until, End::Abandoned),
         ];

@@ -5,6 +5,8 @@
 
 use std::path::PathBuf;
 
+use campanile_model::Timestamp;
+
 /// Files in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -30,8 +32,24 @@ pub fn node_name(node: u64) -> String {
     format!("node-{node}.campanile")
 }
 
+/// How long a certificate chain is valid: as long as all of its certificates are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    pub expires_at: Timestamp,
+    /// When a certificate of the chain enters the last fifth of its life, or its last 30 days if that is later.
+    pub renew_at: Timestamp,
+}
+
+/// A PEM text without byte order marks. Files that were concatenated may each have brought their own.
+pub fn without_boms(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
+}
+
 #[cfg(not(madsim))]
 mod named;
+
+#[cfg(not(madsim))]
+pub use named::{in_plain_words, server_verifier};
 
 #[cfg(madsim)]
 pub use simulated::{Papers, Shown, Tls};
@@ -108,7 +126,7 @@ mod simulated {
             stream.flush().await
         }
 
-        pub fn expires_at(&self) -> Option<Timestamp> {
+        pub fn validity(&self) -> Option<super::Validity> {
             None
         }
     }
@@ -155,7 +173,7 @@ mod with_rustls {
     use std::path::Path;
     use std::sync::{Arc, PoisonError, RwLock};
 
-    use campanile_model::Timestamp;
+    use campanile_model::{Millis, Timestamp};
     use tokio::io::AsyncBufReadExt;
     use tokio::net::TcpStream;
     use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -164,17 +182,15 @@ mod with_rustls {
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
     use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
     use tokio_rustls::rustls::version::TLS13;
-    use tokio_rustls::rustls::{
-        ALL_VERSIONS, CertificateError, ClientConfig, Error, OtherError, RootCertStore, ServerConfig,
-    };
+    use tokio_rustls::rustls::{ALL_VERSIONS, ClientConfig, Error, RootCertStore, ServerConfig};
     use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, client};
     use x509_cert::Certificate;
     use x509_cert::der::Decode;
     use x509_cert::ext::pkix::SubjectAltName;
     use x509_cert::ext::pkix::name::GeneralName;
 
-    use super::named::{Named, describe, moment};
-    use super::{TlsError, TlsFiles};
+    use super::named::{Named, PEER_CA, describe, in_plain_words, moment};
+    use super::{TlsError, TlsFiles, Validity, without_boms};
     use crate::Stream;
 
     /// One end of connections, or both. Clones are the same.
@@ -217,9 +233,20 @@ mod with_rustls {
             Ok(true)
         }
 
-        /// Until when what it shows holds.
-        pub fn expires_at(&self) -> Option<Timestamp> {
-            self.shows().as_ref().map(end_of)
+        /// The validity of its certificate, the intermediates and the CA that issued them.
+        pub fn validity(&self) -> Option<Validity> {
+            let current = self.0.current.read().unwrap_or_else(PoisonError::into_inner);
+            let parse = |pem: &Vec<u8>| -> Vec<Certificate> {
+                CertificateDer::pem_slice_iter(pem).filter_map(|der| Certificate::from_der(&der.ok()?).ok()).collect()
+            };
+            let chain = parse(&current.read[0]);
+            let issuer = &chain.last()?.tbs_certificate.issuer;
+            // While a CA is replaced, the file has two of one name.
+            let authorities = current.read.get(2).map(parse).unwrap_or_default();
+            let authority =
+                authorities.iter().filter(|ca| ca.tbs_certificate.subject == *issuer).max_by_key(|ca| end_of(ca));
+            let all = || chain.iter().chain(authority);
+            Some(Validity { expires_at: all().map(end_of).min()?, renew_at: all().map(renew_at).min()? })
         }
 
         fn shows(&self) -> Option<Certificate> {
@@ -231,17 +258,13 @@ mod with_rustls {
         /// The other side says no more than that it refuses. What this one has shown it, this one knows.
         fn explain(&self, error: io::Error) -> io::Error {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-            if let Some(Error::InvalidCertificate(CertificateError::Other(OtherError(told)))) = inner {
-                // It is in words already, and would be shown as a value of the program.
-                return io::Error::new(error.kind(), told.to_string());
-            }
             let is_refused = matches!(inner, Some(Error::AlertReceived(_)));
             match self.shows().filter(|_| is_refused) {
                 Some(cert) => {
                     let why = format!("{error}: the other side refuses this one, which shows {}", describe(&cert));
                     io::Error::new(error.kind(), why)
                 }
-                None => error,
+                None => in_plain_words(error),
             }
         }
 
@@ -281,7 +304,9 @@ mod with_rustls {
 
     fn contents(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|error| TlsError::File { path: path.to_owned(), why: error.to_string() })
+            std::fs::read(path)
+                .map(|pem| without_boms(&pem))
+                .map_err(|error| TlsError::File { path: path.to_owned(), why: error.to_string() })
         };
         [Some(&files.cert), Some(&files.key), files.ca.as_ref()].into_iter().flatten().map(|path| read(path)).collect()
     }
@@ -321,13 +346,13 @@ mod with_rustls {
                 let verifier = if files.are_mutual { verifier } else { verifier.allow_unauthenticated() };
                 verifier.build().map_err(|error| unusable(&error))
             });
+            let setting = if files.are_mutual { PEER_CA } else { "--client-ca" };
             let versions: &[_] = if files.are_mutual { &[&TLS13] } else { ALL_VERSIONS };
             let server = server.with_protocol_versions(versions).map_err(|error| unusable(&error))?;
             let server = match verifier.transpose()? {
-                Some(verifier) if files.are_mutual => {
-                    server.with_client_cert_verifier(Arc::new(Named::new(verifier, &authorities)))
+                Some(verifier) => {
+                    server.with_client_cert_verifier(Arc::new(Named::new(verifier, authorities.clone(), setting)))
                 }
-                Some(verifier) => server.with_client_cert_verifier(verifier),
                 None => server.with_no_client_auth(),
             };
             let server = server.with_single_cert(chain.clone(), key.clone_key());
@@ -337,13 +362,18 @@ mod with_rustls {
                 return Ok(Self { read, server: Arc::new(server), client: None });
             };
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
-            let verifier = Arc::new(Named::new(verifier.map_err(|error| unusable(&error))?, &authorities));
+            let verifier = Arc::new(Named::new(verifier.map_err(|error| unusable(&error))?, authorities, setting));
             let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
             let client = client.map_err(|error| unusable(&error))?.dangerous();
             let client = client.with_custom_certificate_verifier(verifier);
             let client = client.with_client_auth_cert(chain, key).map_err(|error| unusable(&error))?;
             Ok(Self { read, server: Arc::new(server), client: Some(Arc::new(client)) })
         }
+    }
+
+    fn renew_at(cert: &Certificate) -> Timestamp {
+        let life = end_of(cert).since(moment(cert.tbs_certificate.validity.not_before));
+        end_of(cert).saturating_sub(Millis(life.0 / 5).min(Millis::from_days(30)))
     }
 
     fn end_of(cert: &Certificate) -> Timestamp {

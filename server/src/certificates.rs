@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use campanile_model::Millis;
-use campanile_seam::{Clock, tls::Tls};
+use campanile_seam::Clock;
+use campanile_seam::tls::{Tls, Validity};
 
 use crate::metrics::Metrics;
 
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
-const WARN_BEFORE: Millis = Millis::from_secs(30 * 24 * 60 * 60);
 
 /// Those that are in use, by what they are for: they are replaced while the node runs.
 #[derive(Clone)]
@@ -24,8 +23,8 @@ impl Certificates {
     /// For who reads the metrics just now: somebody may have replaced one a moment ago, and want to see it.
     pub fn show(&self, metrics: &Metrics) {
         for (certificate, tls) in &self.0 {
-            if let Some(expires_at) = tls.expires_at() {
-                metrics.show_certificate(certificate, expires_at);
+            if let Some(validity) = tls.validity() {
+                metrics.show_certificate(certificate, validity);
             }
         }
     }
@@ -37,10 +36,10 @@ impl Certificates {
             let (now, instant) = (clock.now(), clock.instant());
             let is_time = warned_at.is_none_or(|at| instant.saturating_duration_since(at) >= WARN_EVERY);
             for (certificate, tls) in self.0.iter().filter(|_| is_time) {
-                let Some(expires_at) = tls.expires_at() else { continue };
-                if expires_at.saturating_sub(WARN_BEFORE) <= now {
+                let Some(Validity { expires_at, renew_at }) = tls.validity() else { continue };
+                if renew_at <= now {
                     warned_at = Some(instant);
-                    tracing::warn!(certificate, %expires_at, "a certificate holds no longer than this");
+                    tracing::warn!(certificate, %expires_at, "a certificate, its intermediate or its CA expires soon");
                 }
             }
             clock.sleep(LOOK_EVERY).await;

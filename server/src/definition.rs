@@ -60,6 +60,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     for field in READ_ONLY_FIELDS {
         fields.remove(field);
     }
+    let schedules = fields.get("schedules").copied();
     let mut spec = parse(fields)?;
     check_limits(&spec)?;
     if let Some((field, _)) = spec.secrets_mut(Level::NEWEST).into_iter().find(|(_, text)| is_sealed(text)) {
@@ -68,7 +69,8 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     }
     // Whether an occurrence has to be left of it, the leader knows: of a task that has finished, none has.
     Plan::of_known(&spec, Anchors::new(now, 0))?;
-    let warnings = warnings(&spec);
+    let mut warnings = warnings(&spec);
+    warnings.extend(warnings::overridden_zones(&spec, schedules));
     Ok(Definition { name, id, spec, begins, decided_until, warnings })
 }
 
@@ -252,6 +254,10 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
         return Err(invalid("target.exec.success", "a command that can never succeed would always fail"));
     }
     for (field, codes) in [("success", Some(&exec.success)), ("retry", exec.retry.as_ref())] {
+        if let Some(codes) = codes.filter(|codes| codes.len() > limits::EXIT_CODES) {
+            let message = format!("there are {} exit codes, the limit is {}", codes.len(), limits::EXIT_CODES);
+            return Err(Rejection::new(Code::LimitExceeded, message).with_field(format!("target.exec.{field}")));
+        }
         if let Some(code) = codes.into_iter().flatten().find(|code| !(0..=255).contains(*code)) {
             return Err(invalid(format!("target.exec.{field}"), format!("{code} is no exit code: they are 0 to 255")));
         }

@@ -59,12 +59,13 @@ pub async fn watch(
             Ok(space) => {
                 metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));
                 let full = space.free_bytes < min_free_bytes;
+                metrics.disk_full.set(i64::from(full));
                 if disk_full.swap(full, Ordering::Relaxed) != full {
                     if full {
                         tracing::error!(
                             free_bytes = space.free_bytes,
                             min_free_bytes,
-                            "disk nearly full: writes are refused"
+                            "disk nearly full: new tasks and triggers are refused"
                         );
                     } else {
                         tracing::info!(free_bytes = space.free_bytes, "disk has room again: writes are taken");

@@ -188,10 +188,12 @@ impl Logs {
         drop(self.0.closed.subscribe().wait_for(|closed| *closed).await);
     }
 
-    /// What a command has printed that ran here last. Waits for something new, if `from` is all that there is.
-    pub async fn read(&self, run: RunId, from: u64, wait: Duration) -> Option<Log> {
+    /// What an attempt has printed; by default the last that ran here. Waits for something new, if `from` is all that
+    /// there is.
+    pub async fn read(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Duration) -> Option<Log> {
         let growing = lock(&self.0.growing).get(&run).cloned();
-        if let Some(growing) = growing {
+        if let Some(growing) = growing.filter(|growing| attempt.is_none_or(|attempt| attempt == growing.log().attempt))
+        {
             let mut grown = growing.grown.subscribe();
             grown.borrow_and_update();
             let log = growing.read();
@@ -208,7 +210,7 @@ impl Logs {
             return Some(growing.read());
         }
         let kept = self.0.kept.clone()?;
-        seam::run_blocking(move || kept.read(run)).await.ok()?
+        seam::run_blocking(move || kept.read(run, attempt)).await.ok()?
     }
 }
 
@@ -263,7 +265,7 @@ mod tests {
     async fn who_waits_for_more_does_not_hold_up_a_node_that_ends() {
         let logs = Logs::default();
         let _growing = logs.begin(RunId(7), 1);
-        let read = || seam::timeout(Duration::from_secs(20), logs.read(RunId(7), 0, Duration::from_secs(3600)));
+        let read = || seam::timeout(Duration::from_secs(20), logs.read(RunId(7), None, 0, Duration::from_secs(3600)));
         let (log, ()) = tokio::join!(read(), async { logs.close() });
         assert_eq!(log.flatten().map(|log| log.ended), Some(false));
         assert!(read().await.is_some(), "nor does who comes later");
@@ -277,14 +279,14 @@ mod tests {
         let logs = open();
         let growing = logs.begin(RunId(7), 2);
         growing.add(Stream::Error, b"oh");
-        let log = logs.read(RunId(7), 0, Duration::ZERO).await.unwrap();
+        let log = logs.read(RunId(7), None, 0, Duration::ZERO).await.unwrap();
         assert_eq!((log.next(), log.ended), (1, false));
         logs.end(RunId(7), &growing).await;
-        let log = open().read(RunId(7), 0, Duration::ZERO).await.unwrap();
+        let log = open().read(RunId(7), None, 0, Duration::ZERO).await.unwrap();
         assert_eq!((log.attempt, log.ended, log.from(0).next().unwrap().bytes.as_slice()), (2, true, &b"oh"[..]));
-        assert!(open().read(RunId(8), 0, Duration::ZERO).await.is_none());
+        assert!(open().read(RunId(8), None, 0, Duration::ZERO).await.is_none());
         // The next attempt prints nothing.
         logs.end(RunId(7), &logs.begin(RunId(7), 3)).await;
-        assert!(logs.read(RunId(7), 0, Duration::ZERO).await.is_none());
+        assert!(logs.read(RunId(7), None, 0, Duration::ZERO).await.is_none());
     }
 }

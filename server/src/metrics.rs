@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 
-use campanile_model::{Counts, NodeId, Outcome, Queue, Timestamp, read_own_queue};
+use campanile_model::{Counts, NodeId, Outcome, Queue, read_own_queue};
 use campanile_raft::Status;
 use campanile_runner::Means;
+use campanile_seam::tls::Validity;
 use campanile_store::engine::Statistic;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -46,24 +47,30 @@ struct CertificateLabels {
     certificate: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct KeyLabels {
-    key: String,
+/// A label value that may contain any character. The library writes values without escaping them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Text(String);
+
+impl EncodeLabelValue for Text {
+    fn encode(&self, encoder: &mut LabelValueEncoder) -> std::fmt::Result {
+        encoder.write_str(&self.0.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+    }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RoleLabels {
-    role: String,
+/// Gauges that differ in a single label with any text.
+struct TextGauges {
+    label: &'static str,
+    family: Family<[(&'static str, Text); 1], Gauge>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LimitedLabels {
-    limited: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct GuardedLabels {
-    how: String,
+impl TextGauges {
+    /// Shows these label values with `value`, and no others.
+    fn show(&self, texts: impl IntoIterator<Item = String>, value: bool) {
+        self.family.clear();
+        for text in texts {
+            self.family.get_or_create(&[(self.label, Text(text))]).set(value.into());
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -110,12 +117,16 @@ pub struct Metrics {
     namespace_tasks: Family<NamespaceLabels, Gauge>,
     namespace_live_runs: Family<NamespaceLabels, Gauge>,
     certificate_expiry: Family<CertificateLabels, Gauge>,
-    secrets_sealed: Family<KeyLabels, Gauge>,
-    keys_missing: Family<KeyLabels, Gauge>,
-    roles_missing: Family<RoleLabels, Gauge>,
-    commands_in_cgroups: Family<LimitedLabels, Gauge>,
-    guarded: Family<GuardedLabels, Gauge>,
+    certificate_renewal: Family<CertificateLabels, Gauge>,
+    secrets_sealed: TextGauges,
+    keys_missing: TextGauges,
+    roles_missing: TextGauges,
+    file_unusable: TextGauges,
+    issuer_keys_missing: TextGauges,
+    commands_in_cgroups: TextGauges,
+    guarded: TextGauges,
     pub disk_free_bytes: Gauge,
+    pub disk_full: Gauge,
     pub insecure: Gauge,
 }
 
@@ -182,38 +193,50 @@ impl Default for Metrics {
             namespace_live_runs.clone(),
         );
         let disk_free_bytes = make.gauge("disk_free_bytes", "Bytes free where this node keeps its data");
+        let disk_full = make.gauge("disk_full", "1 while this node refuses new work because its disk is nearly full");
         let certificate_expiry = Family::default();
         make.registry.register(
             "certificate_expiry_timestamp_seconds",
-            "Until when a certificate of this node holds",
+            "When the first certificate of a chain of this node expires",
             certificate_expiry.clone(),
         );
-        let secrets_sealed = Family::default();
+        let certificate_renewal = Family::default();
         make.registry.register(
+            "certificate_renewal_timestamp_seconds",
+            "When a certificate of a chain of this node is due for renewal",
+            certificate_renewal.clone(),
+        );
+        let secrets_sealed = make.text_gauges(
             "secrets_sealed",
+            "key",
             "1 on a leader that has found all secrets sealed with this key: others can go",
-            secrets_sealed.clone(),
         );
-        let keys_missing = Family::default();
-        make.registry.register("keys_missing", "1 for a key of secrets that this node lacks", keys_missing.clone());
-        let roles_missing = Family::default();
-        make.registry.register(
+        let keys_missing = make.text_gauges("keys_missing", "key", "1 for a key of secrets that this node lacks");
+        let roles_missing = make.text_gauges(
             "roles_missing",
+            "role",
             "1 for a role that this node's files name, and that is not there",
-            roles_missing.clone(),
         );
-        let commands_in_cgroups = Family::default();
-        make.registry.register(
+        let file_unusable = make.text_gauges(
+            "file_unusable",
+            "file",
+            "1 for a file of tokens, keys or certificates that cannot be used: the next start would fail",
+        );
+        let issuer_keys_missing =
+            make.text_gauges("issuer_keys_missing", "issuer", "1 for an issuer whose keys this node has never read");
+        let commands_in_cgroups = make.text_gauges(
             "commands_in_cgroups",
+            "limited",
             "1 where cgroups limit the commands of this node, 0 where setrlimit(2) alone does",
-            commands_in_cgroups.clone(),
         );
-        let guarded = Family::default();
-        make.registry.register("guarded", "0 where webhooks get at the credentials of machines", guarded.clone());
+        let guarded = make.text_gauges("guarded", "how", "0 where webhooks get at the credentials of machines");
         let insecure = make.gauge("insecure", "1 while anyone who reaches this node may do everything (--insecure)");
         Self {
             registry,
             certificate_expiry,
+            certificate_renewal,
+            file_unusable,
+            issuer_keys_missing,
             secrets_sealed,
             keys_missing,
             roles_missing,
@@ -256,6 +279,7 @@ impl Default for Metrics {
             namespace_tasks,
             namespace_live_runs,
             disk_free_bytes,
+            disk_full,
         }
     }
 }
@@ -317,37 +341,37 @@ impl Metrics {
         }
     }
 
-    pub fn show_certificate(&self, certificate: &'static str, expires_at: Timestamp) {
-        let seconds = expires_at.as_millis() / 1000;
-        self.certificate_expiry.get_or_create(&CertificateLabels { certificate }).set(seconds);
+    pub fn show_certificate(&self, certificate: &'static str, validity: Validity) {
+        let labels = CertificateLabels { certificate };
+        self.certificate_expiry.get_or_create(&labels).set(validity.expires_at.as_millis() / 1000);
+        self.certificate_renewal.get_or_create(&labels).set(validity.renew_at.as_millis() / 1000);
     }
 
     pub fn show_sealing_keys(&self, sealed_with: Option<String>, missing: BTreeSet<String>) {
-        for (shown, keys) in [(&self.secrets_sealed, BTreeSet::from_iter(sealed_with)), (&self.keys_missing, missing)] {
-            shown.clear();
-            for key in keys {
-                shown.get_or_create(&KeyLabels { key }).set(1);
-            }
-        }
+        self.secrets_sealed.show(sealed_with, true);
+        self.keys_missing.show(missing, true);
     }
 
     pub fn show_missing_roles(&self, missing: &BTreeSet<String>) {
-        self.roles_missing.clear();
-        for role in missing {
-            self.roles_missing.get_or_create(&RoleLabels { role: role.clone() }).set(1);
-        }
+        self.roles_missing.show(missing.iter().cloned(), true);
+    }
+
+    pub fn show_unusable_files(&self, files: Vec<String>) {
+        self.file_unusable.show(files, true);
+    }
+
+    pub fn show_issuers_without_keys(&self, issuers: Vec<String>) {
+        self.issuer_keys_missing.show(issuers, true);
     }
 
     /// What this node asks for and lets through, and whether webhooks are kept from the credentials of machines.
     pub fn show_guard(&self, how: String, is_guarded: bool) {
-        self.guarded.get_or_create(&GuardedLabels { how }).set(is_guarded.into());
+        self.guarded.show([how], is_guarded);
     }
 
     /// By what this node's commands are limited.
     pub fn show_limits(&self, means: &Means) {
-        self.commands_in_cgroups.clear();
-        let labels = LimitedLabels { limited: means.to_string() };
-        self.commands_in_cgroups.get_or_create(&labels).set(means.limits.into());
+        self.commands_in_cgroups.show([means.to_string()], means.limits);
     }
 
     /// Queues come and go; those that are not among `queues` are not shown.
@@ -395,6 +419,12 @@ impl Maker<'_> {
         let gauge = Gauge::default();
         self.registry.register(name, help, gauge.clone());
         gauge
+    }
+
+    fn text_gauges(&mut self, name: &str, label: &'static str, help: &str) -> TextGauges {
+        let family = Family::default();
+        self.registry.register(name, help, family.clone());
+        TextGauges { label, family }
     }
 
     fn counter(&mut self, name: &str, help: &str) -> Counter {
@@ -460,6 +490,7 @@ mod tests {
     #[test]
     fn a_leader_shows_how_far_the_others_are_behind() {
         let node = |id, lag| NodeStatus {
+            stalled: false,
             id: NodeId(id),
             role: Role::Follower,
             peer: String::new(),

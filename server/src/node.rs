@@ -84,6 +84,8 @@ pub struct NodeConfig {
     pub audit_kept: Millis,
     /// Requests of one caller that it answers in a second: all, where nothing is said.
     pub requests_per_caller: Option<u32>,
+    /// The reverse proxies whose `X-Forwarded-For` is believed.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// What it is, for tasks that are done by every node with some label. Which one it is, it says by itself.
     pub labels: Labels,
     /// Programs that it runs for tasks. None, by default.
@@ -125,6 +127,7 @@ impl NodeConfig {
             egress: Egress::default(),
             audit_kept: limits::AUDIT_KEPT,
             requests_per_caller: None,
+            trusted_proxies: Vec::new(),
             labels: Labels::new(),
             commands: None,
             handlers: Handlers::default(),
@@ -155,6 +158,7 @@ pub struct Node {
     replica: Replica,
     api: Option<SocketAddr>,
     access: Access,
+    metrics: Arc<Metrics>,
     door: Door,
     /// Of the dispatcher, and then of the API.
     drain_dispatcher: Drainer,
@@ -188,7 +192,7 @@ impl Node {
         };
         let address = listening.as_ref().map(|(_, address)| *address);
         if let Some(address) = address.filter(|_| config.replica.api_advertise.is_empty()) {
-            config.replica.api_advertise = reached_at(address, &config.replica);
+            config.replica.api_advertise = reached_at(address, &config);
         }
         config.replica.asks_callers = config.access.is_some();
         let node = config.replica.node;
@@ -221,14 +225,16 @@ impl Node {
         replica.tell_of_runs(move |run, asked| {
             let (logs, delivering, answering) = (its_logs.clone(), its_deliveries.clone(), answering.clone());
             let told = async move {
-                match asked {
-                    Asked::HeldBy => Ok(AboutRun { log: None, held_by: delivering.held_by(run).await }),
-                    Asked::Printed { from, wait } => tokio::select! {
-                        biased;
-                        // Nobody waits here any more: who follows it would ask again and again.
-                        () = logs.closed() => Err("it is shutting down".to_owned()),
-                        log = printed(node, &logs, run, from, wait) => Ok(AboutRun { log, held_by: None }),
-                    },
+                let (attempt, from, wait) = match asked {
+                    Asked::HeldBy => return Ok(AboutRun { log: None, held_by: delivering.held_by(run).await }),
+                    Asked::Printed { from, wait } => (None, from, wait),
+                    Asked::PrintedBy { attempt, from, wait } => (Some(attempt), from, wait),
+                };
+                tokio::select! {
+                    biased;
+                    // Nobody waits here any more: who follows it would ask again and again.
+                    () = logs.closed() => Err("it is shutting down".to_owned()),
+                    log = printed(node, &logs, run, attempt, from, wait) => Ok(AboutRun { log, held_by: None }),
                 }
             };
             // It may be much: consensus is not to wait until it is put together.
@@ -348,13 +354,14 @@ impl Node {
             bodies: api::Bodies::default(),
             followers: api::Followers::default(),
             paces: api::Paces::new(config.requests_per_caller),
+            trusted_proxies: config.trusted_proxies.clone(),
             names,
             draining: draining.clone(),
         };
         let router = api::router(state);
         let door = Door::to(router.clone());
         let server_ended = listening.map(|(listener, _)| {
-            let server = http::serve(connections.api, (listener, config.tls), router, metrics, api_drain);
+            let server = http::serve(connections.api, (listener, config.tls), router, metrics.clone(), api_drain);
             start(&Threads::current(), supervisor, "the API", async move {
                 server.await;
                 Ok(())
@@ -364,6 +371,7 @@ impl Node {
             replica,
             api: address,
             access,
+            metrics,
             door,
             drain_dispatcher,
             drain_executor,
@@ -377,6 +385,12 @@ impl Node {
             server_ended,
             _threads: [reading, deliveries, consensus],
         })
+    }
+
+    /// Returns a function that tells the node which of its files cannot be used, for its metrics.
+    pub fn unusable_files_reporter(&self) -> impl Fn(Vec<String>) + Send + use<> {
+        let metrics = self.metrics.clone();
+        move |files| metrics.show_unusable_files(files)
     }
 
     /// The address the API listens on, if it does, with the port the system chose.
@@ -495,9 +509,12 @@ async fn listen(address: &str) -> Result<(seam::Listener, SocketAddr), NodeError
 }
 
 /// Where others reach an API that listens there. One on all addresses is on the host by which the other nodes know this one.
-fn reached_at(address: SocketAddr, config: &ReplicaConfig) -> String {
-    let peer = config.cluster.get(&config.node).unwrap_or(&config.peer_listen);
-    match peer.rsplit_once(':').filter(|_| address.ip().is_unspecified()) {
+fn reached_at(address: SocketAddr, config: &NodeConfig) -> String {
+    let replica = &config.replica;
+    let peer = replica.cluster.get(&replica.node).unwrap_or(&replica.peer_listen);
+    // A certificate names the host as it was given, not the address that the name resolved to.
+    let given = if address.ip().is_unspecified() { Some(peer) } else { config.listen.as_ref() };
+    match given.and_then(|given| given.rsplit_once(':')) {
         Some((host, _)) => format!("{host}:{}", address.port()),
         None => address.to_string(),
     }

@@ -96,7 +96,11 @@ impl Preparer {
             return Ok(());
         }
         work.settle(&planned, &current)?;
-        let decided_until = current.decided_until.max(decided_until(&current, &work.lines));
+        // `apply` records a held occurrence as paused if the update does not keep it.
+        let keeps_held = planned.spec.has_same_times(&put.spec) && put.spec.remaining != Some(0);
+        let skipped = current.overdue_held(level, time).filter(|_| !keeps_held);
+        let decided_until =
+            skipped.map_or(current.decided_until, |held| held.scheduled_at).max(decided_until(&current, &work.lines));
         let spent = is_spent(&current, &work.lines);
         let held = held_back(&current, &planned, &put.spec, decided_until).filter(|held| *held <= time && !spent);
         let begun = delays_since(&current, &planned, &put.spec, decided_until).filter(|_| !spent);
@@ -116,7 +120,9 @@ impl Preparer {
         match command {
             Command::PutTask(put) => self.put(work, put),
             Command::PauseTask(pause) => self.settle_named(work, &pause.task, false),
-            Command::ResumeTask(resume) => self.settle_named(work, &resume.task, false),
+            Command::ResumeTask(resume) | Command::ResumeSkipping(resume) => {
+                self.settle_named(work, &resume.task, false)
+            }
             Command::DeleteTask(delete) => {
                 if delete.cancel_runs {
                     check_ledger(work, &delete.task)?;
@@ -317,23 +323,18 @@ fn held_back(task: &TaskState, old: &Planned, new: &TaskSpec, decided_until: Tim
 /// task that was finished although more was to come, all begins anew.
 fn delays_since(task: &TaskState, old: &Planned, new: &TaskSpec, decided_until: Timestamp) -> Option<Timestamp> {
     let has_delay = new.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_)));
-    if !has_delay || !keeps_times(&old.spec, new) || planted!(DelayBeginsAnew) {
+    if !has_delay || !old.spec.has_same_times(new) || planted!(DelayBeginsAnew) {
         return None;
     }
     let goes_on = task.next.is_some() || old.plan.next_after(decided_until).is_none();
     goes_on.then_some(task.since)
 }
 
-/// Whether an update leaves it alone when a task is due.
-fn keeps_times(old: &TaskSpec, new: &TaskSpec) -> bool {
-    old.schedules == new.schedules && old.start_at == new.start_at && old.end_at == new.end_at
-}
-
 /// Whether all has come that a task was due by once, and an update leaves it at that.
 fn stays_over(task: &TaskState, old: &TaskSpec, new: &TaskSpec, decided: &[FireLine]) -> bool {
     // It may have come just now.
     let last = decided.iter().rfind(|line| line.task == task.id);
-    keeps_times(old, new) && old.comes_once() && last.map_or(task.next, |line| line.next).is_none()
+    old.has_same_times(new) && old.comes_once() && last.map_or(task.next, |line| line.next).is_none()
 }
 
 /// One proposal being prepared.
@@ -346,7 +347,9 @@ struct Work<'a> {
 
 impl Work<'_> {
     fn is_due(&self, task: &TaskState) -> bool {
-        task.next.is_some_and(|next| next.due_at <= self.time) && !planted!(ChangeOvertakes)
+        task.next.is_some_and(|next| next.due_at <= self.time)
+            && !planted!(ChangeOvertakes)
+            && !task.is_held(self.view.level())
     }
 
     fn settle(&mut self, planned: &Planned, task: &TaskState) -> Result<(), Rejection> {

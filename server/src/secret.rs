@@ -73,10 +73,15 @@ fn keepers(spec: &TaskSpec) -> [Option<String>; 2] {
 
 /// Scheme, host and port, however the URL is written: earlier builds kept it as it came.
 fn origin(url: &str) -> Option<String> {
+    let (host, port) = host_and_port(url)?;
+    Some(format!("{}://{host}:{port}", url.parse::<Uri>().ok()?.scheme_str()?))
+}
+
+/// The host of a URL in lower case, and its port.
+pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     let uri: Uri = url.parse().ok()?;
-    let (scheme, host) = (uri.scheme_str()?, uri.host()?.to_ascii_lowercase());
-    let port = uri.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
-    Some(format!("{scheme}://{host}:{port}"))
+    let port = uri.port_u16().unwrap_or(if uri.scheme_str()? == "https" { 443 } else { 80 });
+    Some((uri.host()?.to_ascii_lowercase(), port))
 }
 
 /// The key bytes of a secret: Standard Webhooks asks for 24 to 64 of them, base64 behind `whsec_`.

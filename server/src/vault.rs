@@ -14,14 +14,14 @@ use aes_gcm_siv::aead::{Aead, KeyInit};
 use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use campanile_model::secrets::{names_secrets, parts, reference};
+use campanile_model::secrets::{is_secret_header, is_secret_variable, names_secrets, parts, reference};
 use campanile_model::{Command, HttpTarget, Level, Secret, TaskSpec, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::planted;
 use campanile_store::View;
 use serde::{Deserialize, Serialize};
 
-use crate::secret::REDACTED;
+use crate::secret::{REDACTED, host_and_port};
 
 /// What a sealed text begins with; the key's id, a `:` and base64 follow.
 const SEALED: &str = "sealed:";
@@ -255,11 +255,29 @@ impl Secrets {
         Self { vault, replica }
     }
 
-    /// Texts as they are to be sent: opened where they are secrets themselves, as their names tell, and with the secrets that they name
-    /// (`{{ secrets.NAME }}`) in their places.
-    pub fn fill_in<'t>(
+    /// The headers of a webhook, as they are to be sent.
+    pub fn fill_in_headers<'t>(
         &self,
         namespace: &str,
+        http: &'t HttpTarget,
+    ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
+        self.fill_in((namespace, Some(&http.url)), &http.headers, |name| is_secret_header(name, Level::NEWEST))
+    }
+
+    /// The variables of a command, as it is to get them.
+    pub fn fill_in_variables<'t>(
+        &self,
+        namespace: &str,
+        variables: &'t BTreeMap<String, String>,
+    ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
+        self.fill_in((namespace, None), variables, is_secret_variable)
+    }
+
+    /// Opens the texts that are secrets themselves, as their names tell, and puts in the secrets that they name
+    /// (`{{ secrets.NAME }}`).
+    fn fill_in<'t>(
+        &self,
+        (namespace, url): (&str, Option<&str>),
         texts: &'t BTreeMap<String, String>,
         is_secret: fn(&str) -> bool,
     ) -> Result<Cow<'t, BTreeMap<String, String>>, String> {
@@ -269,7 +287,7 @@ impl Secrets {
         let view = self.replica.store().view();
         let fill = |name: &str, text: &str| {
             let text = if is_secret(name) { self.vault.open(text)? } else { text.to_owned() };
-            self.fill((&view, namespace), &text, |secret| secret)
+            self.fill((&view, namespace, url), &text, |secret| secret)
         };
         let filled = texts.iter().map(|(name, text)| Ok((name.clone(), fill(name, text)?)));
         filled.collect::<Result<_, String>>().map(Cow::Owned)
@@ -303,17 +321,18 @@ impl Secrets {
 
     /// A URL with the secrets that it names in their places, written as they can stand there.
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
-        self.fill((&self.replica.store().view(), namespace), url, |secret| encode(&secret))
+        let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
+        self.fill((&self.replica.store().view(), namespace, Some(&bare)), url, |secret| encode(&secret))
     }
 
     fn fill(
         &self,
-        (view, namespace): (&View, &str),
+        (view, namespace, url): (&View, &str, Option<&str>),
         text: &str,
         write: impl Fn(String) -> String,
     ) -> Result<String, String> {
         let filled = parts(text).into_iter().map(|(part, name)| match name {
-            Some(name) => Ok(write(self.vault.open(&named(view, namespace, name)?.value)?)),
+            Some(name) => Ok(write(self.vault.open(&named_for(view, namespace, name, url)?.value)?)),
             None => Ok(part.to_owned()),
         });
         filled.collect()
@@ -323,7 +342,7 @@ impl Secrets {
     pub fn signing(&self, namespace: &str, http: &HttpTarget, now: Timestamp) -> Result<Vec<String>, String> {
         let Some(text) = &http.signing_secret else { return Ok(Vec::new()) };
         let Some(name) = reference(text) else { return Ok(vec![self.vault.open(text)?]) };
-        let Secret { value, before, .. } = named(&self.replica.store().view(), namespace, name)?;
+        let Secret { value, before, .. } = named_for(&self.replica.store().view(), namespace, name, Some(&http.url))?;
         // One whose key has gone signs nothing, and holds up nothing.
         let before = before.filter(|(_, until)| *until > now).and_then(|(value, _)| self.vault.open(&value).ok());
         Ok([self.vault.open(&value)?].into_iter().chain(before).collect())
@@ -333,6 +352,17 @@ impl Secrets {
 fn named(view: &View, namespace: &str, name: &str) -> Result<Secret, String> {
     let known = view.secret(namespace, name).map_err(|error| error.to_string())?;
     known.ok_or_else(|| format!("there is no secret {name:?} in namespace {namespace:?}"))
+}
+
+/// A secret that is about to go to `url`, or without a URL to a command.
+fn named_for(view: &View, namespace: &str, name: &str, url: Option<&str>) -> Result<Secret, String> {
+    let secret = named(view, namespace, name)?;
+    let destination = url.and_then(host_and_port);
+    if secret.may_go_to(destination.as_ref().map(|(host, port)| (host.as_str(), *port))) {
+        return Ok(secret);
+    }
+    let to = destination.map_or("a command".to_owned(), |(host, port)| format!("{host}:{port}"));
+    Err(format!("secret {name:?} may only go to {}, not to {to}", secret.hosts.join(", ")))
 }
 
 /// Whether it is a short word or a number, such as `debug` or `8080`. Those stand in all that is printed.
@@ -430,8 +460,12 @@ mod tests {
     fn a_secret_is_sealed_with_the_key_that_seals_now() {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let until = Timestamp::from_millis(9);
-        let mut secret =
-            Secret { value: vault.seal("new"), before: Some((vault.seal("old"), until)), changed_at: until };
+        let mut secret = Secret {
+            hosts: Vec::new(),
+            value: vault.seal("new"),
+            before: Some((vault.seal("old"), until)),
+            changed_at: until,
+        };
         vault.replace(keys("b", &[("a", 1), ("b", 2)])).unwrap();
         vault.renew_secret(&mut secret);
         assert_eq!(
@@ -447,7 +481,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_password_beside_the_name_of_a_secret_is_sealed_with_it() {
         let (node, vault) = (OneNode::start().await, Vault::new(keys("a", &[("a", 1)])).unwrap());
-        let secret = Box::new(Secret { value: vault.seal("db"), before: None, changed_at: Timestamp::MIN });
+        let secret =
+            Box::new(Secret { hosts: Vec::new(), value: vault.seal("db"), before: None, changed_at: Timestamp::MIN });
         let (namespace, name) = ("default".into(), "host".into());
         let put = Command::PutSecret { namespace, name, secret, instead_of: None };
         assert_eq!(node.write(put).await, Reply::Done);
@@ -458,7 +493,7 @@ mod tests {
         let Target::Exec(exec) = &spec.target else { unreachable!("it is a command") };
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());
-        assert_eq!(secrets.fill_in("default", &exec.env, is_secret_variable).unwrap()["DB"], "pg://app:hush@db/");
+        assert_eq!(secrets.fill_in_variables("default", &exec.env).unwrap()["DB"], "pg://app:hush@db/");
         let hidden = |env: &BTreeMap<String, String>| secrets.hidden_in("default", env, is_secret_variable);
         assert_eq!(hidden(&exec.env), ["pg://app:hush@", "db", "/"]);
         let plain = [("A", "debug"), ("B", "8080"), ("C", "Bearer {{ secrets.host }}"), ("PATH", "/usr/bin")];

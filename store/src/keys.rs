@@ -197,13 +197,16 @@ pub enum Beside {
     /// The rows of the audit by whose they are: see [`campanile_model::Actor::share`].
     AuditOf = 12,
     AuditCount = 13,
+    /// See [`campanile_model::Replacement`].
+    Replacement = 14,
 }
 
 impl Beside {
     /// What a key of `names` is, if it is not the name of a task.
     pub fn of(key: &[u8]) -> Option<Self> {
         let of_work = [Self::Queue, Self::Waiting, Self::Worker, Self::Claim, Self::Dead, Self::Line, Self::InLine];
-        let of_access = [Self::Token, Self::Role, Self::Audit, Self::Secret, Self::AuditOf, Self::AuditCount];
+        let of_access =
+            [Self::Token, Self::Role, Self::Audit, Self::Secret, Self::AuditOf, Self::AuditCount, Self::Replacement];
         of_work.into_iter().chain(of_access).find(|kind| key.get(1) == Some(&(*kind as u8)))
     }
 }

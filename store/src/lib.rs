@@ -16,6 +16,7 @@ pub mod engine;
 pub mod error;
 pub mod keys;
 mod letters;
+mod lookups;
 mod overlay;
 #[cfg(test)]
 mod readers_tests;

@@ -30,9 +30,9 @@ use crate::digest::{self, Digest};
 use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::keys::{self, Beside, Left, TimerKey};
-use crate::repeated;
 use crate::tables::{self, Globals, TimerRow};
 use crate::watched::Watched;
+use crate::{lookups, repeated};
 
 /// A task, and which of its versions.
 type Version = (TaskId, u32);
@@ -161,10 +161,24 @@ impl View {
 
     /// The run, live or finished.
     pub fn run(&self, id: RunId) -> StoreResult<Option<Run>> {
-        match tables::live_run(self.read(), id)? {
-            Some(run) => Ok(Some(run)),
-            None => tables::finished_run(self.read(), id),
-        }
+        lookups::run(self.read(), id)
+    }
+
+    /// The newest `max` live runs of a task, in log order.
+    pub fn live_runs_of(&self, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
+        lookups::live_runs_of(self.read(), task, max)
+    }
+
+    /// The task whose limits hold for a run, and the version that the run was fired under, if the task has been updated
+    /// since.
+    pub fn updated_task_of(&self, run: &Run) -> StoreResult<Option<(TaskState, u32)>> {
+        let (id, version) = lookups::definition_of(self.read(), run, self.level())?;
+        Ok(self.task(id)?.filter(|task| task.version != version).map(|task| (task, version)))
+    }
+
+    /// The payload that a run of this definition passes on to its successors.
+    pub fn original_payload(&self, run: &Run, spec: &TaskSpec) -> StoreResult<Option<Json>> {
+        lookups::original_payload(self.read(), run, spec, self.level())
     }
 
     /// Those of these runs that are live.
@@ -363,6 +377,11 @@ impl View {
     /// One that somebody has made.
     pub fn role(&self, name: &str) -> StoreResult<Option<Role>> {
         tables::role(self.read(), &keys::beside_named(self.partition(), Beside::Role, "", name))
+    }
+
+    /// What replaced the secret of a token in the nodes' files.
+    pub fn replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
+        tables::replacement(self.read(), &keys::beside_named(self.partition(), Beside::Replacement, "", name))
     }
 
     pub fn worker(&self, worker: &WorkerName) -> StoreResult<Option<WorkerState>> {

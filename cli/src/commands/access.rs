@@ -1,13 +1,17 @@
 //! `token`, `role`, `audit` and `whoami`: who may do what, and who did.
 
+use std::path::PathBuf;
+
 use campanile_client::{AuditQuery, Client};
-use campanile_model::api::{AuditPage, AuditView, CreateToken, PutRole, RoleView, TokenCreated, TokenView, Whoami};
+use campanile_model::api::{
+    AuditPage, AuditView, CreateToken, PutRole, RoleBody, RoleView, TokenCreated, TokenView, Whoami,
+};
 use campanile_model::{Grant, Millis, Right, Timestamp};
 use clap::{Args, Subcommand};
 
-use super::definition;
 use super::failure::Failure;
 use super::output::{Output, or_dash, sheet, table};
+use super::{definition, init};
 
 #[derive(Debug, Subcommand)]
 pub enum Token {
@@ -39,8 +43,20 @@ pub enum Token {
     },
     /// Refuse one from now on, by its name or its secret
     Revoke {
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", required_unless_present = "made_by")]
+        name: Option<String>,
+        /// Revoke all tokens that this caller made, directly or through other tokens: token:ci, file:admin, jwt:corp:anna
+        #[arg(long, value_name = "CALLER", conflicts_with = "name")]
+        made_by: Option<String>,
+    },
+    /// Give a token of the nodes' files a new secret, and print it. The old secret is retired on every node
+    Replace {
+        /// Its name in the file of --tokens
+        #[arg(value_name = "NAME", default_value = init::ADMIN)]
         name: String,
+        /// The directory that `init` made. The new secret of the first token is stored there instead of printed
+        #[arg(long, value_name = "DIR")]
+        keys: Option<PathBuf>,
     },
 }
 
@@ -65,7 +81,29 @@ impl Token {
                 let create = CreateToken { name, grants: grants.collect(), expires_in };
                 output.print(&client.create_token(&create).await?, created)
             }
-            Self::Revoke { name } => {
+            Self::Replace { name, keys: None } => output.print(&client.replace_file_token(&name).await?, created),
+            Self::Replace { name, keys: Some(directory) } => {
+                if name != init::ADMIN || !directory.join("tokens.toml").exists() {
+                    return Err(Failure::usage("--keys is for the token admin, and a directory that `init` made"));
+                }
+                let new = client.replace_file_token(&name).await?;
+                if let Err(failure) = init::store_first_token(&directory, &new.secret) {
+                    // The old secret is retired already.
+                    output.print(&new, created)?;
+                    return Err(failure);
+                }
+                output.note(&format!(
+                    "the old secret is retired; the new secret is in {}",
+                    directory.join("admin.token").display()
+                ));
+                Ok(())
+            }
+            Self::Revoke { name: None, made_by } => {
+                let revoked = client.revoke_tokens_made_by(&made_by.unwrap_or_default()).await?;
+                output.note(&format!("tokens revoked: {}", revoked.len()));
+                output.print(&revoked, |all| tokens(all))
+            }
+            Self::Revoke { name: Some(name), .. } => {
                 client.revoke_token(&name).await?;
                 output.note(&format!("token {} is gone", campanile_server::hide_tokens(&name)));
                 Ok(())
@@ -112,6 +150,9 @@ pub enum Role {
         /// read, write, run, exec, reach, work, operate, observe, namespaces, cluster, access or audit
         #[arg(value_name = "RIGHT", required = true, value_parser = right)]
         rights: Vec<Right>,
+        /// Whether a token made by a caller with this role must expire no later than the caller. Unchanged by default
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        tokens_expire_with_maker: Option<bool>,
     },
     /// Delete one that no token has
     Delete {
@@ -130,9 +171,11 @@ impl Role {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::List => output.print(&client.list_roles().await?, |all| roles(all)),
-            Self::Set { name, rights } => {
+            Self::Set { name, rights, tokens_expire_with_maker } => {
+                let mut put = RoleBody::from(PutRole { rights });
+                put.tokens_expire_with_maker = tokens_expire_with_maker;
                 let known = client.list_roles().await?.into_iter().find(|role| role.name == name);
-                let role = client.put_role(&name, &PutRole { rights }).await?;
+                let role = client.put_role_with(&name, &put).await?;
                 output.notes(&known.map(|known| definition::changes(&known, &role)).unwrap_or_default());
                 output.print(&role, |one| roles(std::slice::from_ref(one)))
             }
@@ -148,7 +191,8 @@ impl Role {
 fn roles(roles: &[RoleView]) -> String {
     let rows = roles.iter().map(|role| {
         let rights: Vec<&str> = role.rights.iter().map(|right| right.as_str()).collect();
-        vec![role.name.clone(), rights.join(", ")]
+        let limit = if role.tokens_expire_with_maker { " (tokens expire with their maker)" } else { "" };
+        vec![role.name.clone(), rights.join(", ") + limit]
     });
     table(&["NAME", "RIGHTS"], rows)
 }

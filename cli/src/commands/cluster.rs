@@ -14,6 +14,9 @@ use super::output::{Output, or_dash, sheet, table, word};
 const LISTENS_WITHIN: Duration = Duration::from_secs(15);
 const AGAIN: Duration = Duration::from_millis(500);
 
+pub const MEMBERSHIP_PENDING: &str =
+    "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
+
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Show the cluster as the answering node sees it
@@ -81,6 +84,7 @@ fn is_unreachable(error: &campanile_client::Error) -> bool {
 /// Without a leader nobody knows who is up. The node that was asked knows who answers it.
 fn state(node: &NodeView, is_led: bool) -> &'static str {
     match (node.answers, node.up) {
+        _ if node.stalled => "stalled",
         (_, true) => "up",
         (Some(true), _) => "answers",
         (Some(false), _) => "silent",
@@ -117,7 +121,8 @@ fn describe(cluster: &ClusterView) -> String {
         ("version", format!("{} (level {}, tzdb {})", cluster.version, cluster.level, cluster.tzdb)),
     ];
     let open = cluster.insecure.then(|| ("insecure", "anyone who reaches this node may do everything".to_owned()));
-    let mut text = sheet(removed.into_iter().chain(rows).chain(stands).chain(open).collect());
+    let pending = cluster.membership_pending.then(|| ("members", MEMBERSHIP_PENDING.to_owned()));
+    let mut text = sheet(removed.into_iter().chain(rows).chain(pending).chain(stands).chain(open).collect());
     let rows = cluster.nodes.iter().map(|node| {
         vec![
             node.id.to_string(),

@@ -76,7 +76,7 @@ impl Connection {
             builder = builder.token(token)?;
         }
         if let Some(path) = self.ca.as_ref().filter(|path| !path.as_os_str().is_empty()) {
-            let pem = std::fs::read_to_string(path);
+            let pem = crate::files::read_text(path);
             builder = builder.ca(pem.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?);
         }
         if let Some(reason) = self.reason.as_deref().filter(|reason| !reason.is_empty()) {

@@ -173,7 +173,10 @@ impl Flags {
         for part in &self.remove {
             remove(part, &mut spec)?;
         }
-        let cron = |expression| Schedule::Cron { expression, time_zone: "UTC".into(), dst: Dst::default() };
+        let cron = |expression: String| {
+            let time_zone = zone_in(&expression).unwrap_or("UTC").to_owned();
+            Schedule::Cron { expression, time_zone, dst: Dst::default() }
+        };
         replace(&mut spec.schedules, "cron", self.cron.into_iter().map(cron).collect());
         replace(&mut spec.schedules, "at", self.at.into_iter().map(Schedule::At).collect());
         replace(&mut spec.schedules, "delay", self.delay.into_iter().map(Schedule::Delay).collect());

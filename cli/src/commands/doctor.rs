@@ -7,7 +7,7 @@ use campanile_seam::Clock;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::cluster::open_nodes;
+use super::cluster::{MEMBERSHIP_PENDING, open_nodes};
 use super::connection::Connection;
 use super::failure::Failure;
 use super::output::{Output, table, word};
@@ -19,6 +19,7 @@ const SKEW_MS: f64 = 250.0;
 /// API connections. A few hundred workers that wait for runs, and dashboards, need as many.
 const CONNECTIONS: f64 = 1000.0;
 const DISK_FREE: f64 = (1_u64 << 30) as f64;
+/// For a node that does not report when its certificates are due for renewal.
 const EXPIRES_SOON: Millis = Millis::from_days(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -88,6 +89,7 @@ async fn look_at(asked: Client, id: NodeId, address: String) -> Vec<Finding> {
         // Only who calls another node knows it.
         found.extend(distrust(&cluster));
         found.extend(asks_nobody(&cluster));
+        found.extend(stalled(&cluster));
     }
     found
 }
@@ -99,6 +101,9 @@ fn of_cluster(cluster: &ClusterView) -> Vec<Finding> {
         found.push(problem(Some(cluster.node), "was removed from the cluster: stop it, and delete its data"));
     } else if cluster.leader.is_none() {
         found.push(problem(None, "nobody leads, so that nothing fires and nothing is written"));
+    }
+    if cluster.membership_pending {
+        found.push(problem(None, MEMBERSHIP_PENDING));
     }
     if let Some(until) = cluster.stands_until {
         found.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
@@ -122,6 +127,14 @@ fn of_cluster(cluster: &ClusterView) -> Vec<Finding> {
     found
 }
 
+/// The nodes that the leader hears but cannot send the log to.
+fn stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
+    cluster.nodes.iter().filter(|node| node.stalled).map(|node| {
+let what = format!("sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader can reach it there", node.peer);
+problem(Some(node.id), what)
+})
+}
+
 /// Whom a node does not believe to be one of the cluster, or who does not believe it.
 fn distrust(cluster: &ClusterView) -> Vec<Finding> {
     let told = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
@@ -143,26 +156,46 @@ fn of_node(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
         let Some((name, value)) = line.rsplit_once(' ') else { continue };
         let (Some(name), Ok(value)) = (name.strip_prefix("campanile_"), value.parse::<f64>()) else { continue };
         match name.split_once('{').unwrap_or((name, "")) {
+            ("file_unusable", labels) => {
+                let what = "the node uses what it read before, and its next start will fail. Its log has the cause";
+                found.push(problem(id, format!("cannot use the file {:?}: {what}", label(labels))));
+            }
+            ("issuer_keys_missing", labels) => {
+                let what = "it refuses that issuer's tokens. Its log has the cause";
+                found.push(problem(id, format!("has never read the keys of issuer {:?}: {what}", label(labels))));
+            }
             ("certificate_expiry_timestamp_seconds", labels) => {
-                let which = labels.split('"').nth(1).unwrap_or_default();
+                let which = label(labels);
                 let at = Timestamp::from_millis((value * 1000.0) as i64);
+                let renewal = format!("campanile_certificate_renewal_timestamp_seconds{{{labels} ");
+                let renew_at = metrics.lines().find_map(|line| line.strip_prefix(&renewal)?.parse::<i64>().ok());
+                let renew_at =
+                    renew_at.map_or(at.saturating_sub(EXPIRES_SOON), |seconds| Timestamp::from_millis(seconds * 1000));
                 if at <= now {
                     found.push(problem(id, format!("its certificate ({which}) has expired at {at}")));
-                } else if at.since(now) < EXPIRES_SOON {
-                    found.push(warning(id, format!("its certificate ({which}) expires at {at}")));
+                } else if renew_at <= now {
+                    found.push(warning(
+                        id,
+                        format!("its certificate ({which}) expires at {at}, or an intermediate or its CA does"),
+                    ));
                 } else {
                     found.push(note(id, format!("its certificate ({which}) holds until {at}")));
                 }
             }
             ("keys_missing", labels) if value > 0.0 => {
-                let key = labels.split('"').nth(1).unwrap_or_default();
+                let key = label(labels);
                 let what = "give it that key (--secret-keys). If it is lost, set those secrets anew";
                 found.push(problem(id, format!("lacks key {key:?}, with which secrets are sealed: {what}")));
             }
             ("roles_missing", labels) if value > 0.0 => {
-                let role = labels.split('"').nth(1).unwrap_or_default();
+                let role = label(labels);
                 let what = "who has it there has no rights by it. Make it (`role set`), or name another one";
                 found.push(warning(id, format!("its files name a role that is not there, {role:?}: {what}")));
+            }
+            ("disk_full", _) if value > 0.0 => {
+                let what = "its disk is nearly full (--min-free-disk): it refuses new tasks and triggers, while schedules go on \
+                            adding runs. Free space, or pause and delete tasks";
+                found.push(problem(id, what));
             }
             ("disk_free_bytes", _) if value < DISK_FREE => {
                 found.push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))));
@@ -175,7 +208,7 @@ fn of_node(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
                 found.push(warning(id, "lets anyone who reaches it do everything, or read everything (--insecure)"));
             }
             ("guarded", labels) => {
-                let how = labels.split('"').nth(1).unwrap_or_default();
+                let how = label(labels);
                 found.push(if value > 0.0 {
                     note(id, how)
                 } else {
@@ -183,13 +216,19 @@ fn of_node(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
                 });
             }
             ("commands_in_cgroups", labels) => {
-                let limited = labels.split('"').nth(1).unwrap_or_default();
+                let limited = label(labels);
                 found.push(note(id, format!("its commands are limited {limited}")));
             }
             _ => {}
         }
     }
     found
+}
+
+/// The value of a metric's only label, from `name="value"}`. It is escaped as a JSON string is.
+fn label(labels: &str) -> String {
+    let quoted = labels.split_once('=').map_or(labels, |(_, value)| value).trim_end_matches('}');
+    serde_json::from_str(quoted).unwrap_or_else(|_| quoted.trim_matches('"').to_owned())
 }
 
 fn describe(findings: &[Finding], nodes: usize) -> String {

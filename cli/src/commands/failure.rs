@@ -6,6 +6,8 @@ use campanile_client::ErrorKind;
 use campanile_model::{Code, Rejection};
 use serde::Serialize;
 
+use super::terminal::shown;
+
 /// Exit statuses; part of the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -108,12 +110,12 @@ impl Failure {
     fn text(&self) -> String {
         let mut text = format!("error: {}: {}\n", self.code, self.detail);
         if let Some(field) = &self.field {
-            text.push_str(&format!("  field: {field}\n"));
+            text.push_str(&format!("  field: {}\n", shown(field, false)));
         }
         if let Some(hint) = &self.hint {
             text.push_str(&format!("  hint: {hint}\n"));
         }
-        text
+        shown(&text, true)
     }
 }
 
@@ -132,7 +134,8 @@ impl From<campanile_client::Error> for Failure {
             _ => error.code().unwrap_or("invalid_answer"),
         };
         let detail = match error.problem() {
-            Some(problem) => problem.detail.clone(),
+            // It may quote what another user wrote, which is not to pass for lines of this program.
+            Some(problem) => shown(&problem.detail, false),
             None => error.message().to_owned(),
         };
         let is_strange = detail.contains("invalid peer certificate");
@@ -175,7 +178,10 @@ fn hint(code: &str) -> Option<&'static str> {
         "unauthenticated" => "CAMPANILE_TOKEN has your token; `campanile init` writes the first one to admin.token",
         "forbidden" => "`campanile whoami` shows what you may do",
         "quota_exceeded" => "`campanile namespace show` says what the namespace may have",
-        "overloaded" | "disk_full" => "a bound was met; docs/reference/limits.md lists them",
+        "disk_full" => {
+            "free space on the nodes, or pause and delete tasks; `campanile doctor` shows which disks are full"
+        }
+        "overloaded" => "a bound was met; docs/reference/limits.md lists them",
         _ => return None,
     })
 }

@@ -40,9 +40,9 @@ impl Import {
 pub struct Crontab {
     /// The crontab, or - for standard input
     file: String,
-    /// Time zone of the lines before the first CRON_TZ=
-    #[arg(long, value_name = "ZONE", default_value = "UTC")]
-    tz: String,
+    /// Time zone of the lines before the first CRON_TZ=; cron uses that of its machine [default: UTC, with a warning]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
     /// What happens to times that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
@@ -248,14 +248,15 @@ impl Crontab {
 
     /// All lines, or the faults of all that have one: a crontab is taken whole or not at all.
     fn entries(&self, source: &str, now: Timestamp) -> Result<Vec<Entry>, Failure> {
-        campanile_timer::zone::find(&self.tz)?;
+        let tz = self.tz.as_deref().unwrap_or("UTC");
+        campanile_timer::zone::find(tz)?;
         let text = read_text(&self.file)?;
         let mut entries = Vec::new();
         let mut faults = Vec::new();
         let lines = match &self.user {
-            Some(user) => crontab::parse_of(user, &text, &self.tz, self.dst),
-            None if self.system => crontab::parse_system(&text, &self.tz, self.dst),
-            None => crontab::parse(&text, &self.tz, self.dst, self.exec),
+            Some(user) => crontab::parse_of(user, &text, tz, self.dst),
+            None if self.system => crontab::parse_system(&text, tz, self.dst),
+            None => crontab::parse(&text, tz, self.dst, self.exec),
         };
         for read in lines {
             match read {
@@ -267,6 +268,12 @@ impl Crontab {
             }
         }
         self.refuse(Code::InvalidSchedule, &faults)?;
+        if self.tz.is_none()
+            && let Some(first) = entries.iter_mut().find(|entry| !entry.has_own_zone)
+        {
+            let warning = "lines without CRON_TZ= above them are read as UTC, but cron uses its machine's zone: name it with --tz";
+            first.warnings.push(warning.into());
+        }
         Ok(entries)
     }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use campanile_model::{Grant, NodeId};
+use campanile_model::{Grant, NodeId, SecretHash};
 use campanile_seam::tls::node_name;
 use campanile_server::{FileToken, VaultKeys, new_token, read_token};
 use clap::Args;
@@ -26,13 +26,14 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::output::{Output, sheet};
 use crate::config::Cluster;
+use crate::files::read_text;
 
 /// The API's port, where no address is given.
 const API_PORT: u16 = 7701;
 /// Years that certificates hold: of the CA, and of nodes.
 const CA_YEARS: i16 = 10;
 const NODE_YEARS: i16 = 2;
-const ADMIN: &str = "admin";
+pub const ADMIN: &str = "admin";
 
 #[derive(Debug, Args)]
 pub struct Init {
@@ -45,7 +46,7 @@ pub struct Init {
     /// Where their APIs listen, if that is not port 7701 of the same hosts
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     listen: Option<Cluster>,
-    /// Where each node keeps its data
+    /// Where each node keeps its data. Nodes that share a machine each get a directory node-ID inside it
     #[arg(long, value_name = "DIR", default_value = "/var/lib/campanile")]
     data: PathBuf,
 }
@@ -83,6 +84,8 @@ impl Init {
             }
             fs::create_dir_all(&place).map_err(|error| unwritable(&place, &error))?;
             let is_new = !place.join("campanile.toml").exists();
+            let is_alone = cluster.0.values().filter(|other| machine(other) == machine(peer)).count() == 1;
+            let data = if is_alone { data.clone() } else { data.join(format!("node-{id}")) };
             let settings = settings(*id, &listen[id], peer, (&members, join), &data)?;
             for (name, text, mode) in [
                 ("ca.pem", &ca.pem, 0o644),
@@ -126,6 +129,7 @@ fn describe(made: &Made) -> String {
         ("directory", directory.display().to_string()),
         ("new", new),
         ("renewed", names(renewed, "/node.pem")),
+        ("copy", if renewed.is_empty() { "" } else { "both node.pem and node.key to each renewed node" }.into()),
         ("each node", "campanile serve --config node-ID/campanile.toml, wherever its directory is copied to".into()),
         ("you", format!("export CAMPANILE_ENDPOINT={endpoints}")),
         ("", format!("export CAMPANILE_CA={} CAMPANILE_TOKEN=\"$(cat {})\"", ca.display(), token.display())),
@@ -161,6 +165,12 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
+/// The machine of an address, as far as its text tells: all loopback addresses are one.
+fn machine(address: &str) -> String {
+    let host = host(address).trim_matches(['[', ']']).to_ascii_lowercase();
+    if host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback()) { "localhost".into() } else { host }
+}
+
 /// Where clients reach an API. One that listens on all addresses is on the host by which the other nodes know it.
 fn endpoint(listen: &str, peer: &str) -> String {
     match listen.strip_prefix("0.0.0.0:").or_else(|| listen.strip_prefix("[::]:")) {
@@ -172,10 +182,10 @@ fn endpoint(listen: &str, peer: &str) -> String {
 /// The token of the first operator, as the nodes' files have it. It is made once.
 fn tokens(directory: &Path) -> Result<String, Failure> {
     let (secret, kept) = (directory.join("admin.token"), directory.join("tokens.toml"));
-    if let Ok(known) = fs::read_to_string(&kept) {
+    if let Ok(known) = read_text(&kept) {
         return Ok(known);
     }
-    let text = match fs::read_to_string(&secret) {
+    let text = match read_text(&secret) {
         Ok(known) => known,
         Err(_) => {
             let new = new_token(ADMIN).0 + "\n";
@@ -193,10 +203,34 @@ fn tokens(directory: &Path) -> Result<String, Failure> {
     Ok(tokens)
 }
 
+/// Puts a new secret of the first token into a directory that `init` made, so that nodes made later get it too.
+pub fn store_first_token(directory: &Path, secret: &str) -> Result<(), Failure> {
+    let replace = |path: PathBuf, text: &str| {
+        let draft = path.with_extension("new");
+        let _ = fs::remove_file(&draft);
+        write(&draft, text, 0o600)?;
+        fs::rename(&draft, &path).map_err(|error| unwritable(&path, &error))
+    };
+    replace(directory.join("admin.token"), &format!("{secret}\n"))?;
+    let entries = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
+    let nodes = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
+    let hex = |hash: SecretHash| hash.map(|byte| format!("{byte:02x}")).concat();
+    for path in nodes.map(|node| node.path()).chain([directory.to_owned()]).map(|place| place.join("tokens.toml")) {
+        let Ok(text) = read_text(&path) else { continue };
+        let tokens: BTreeMap<String, FileToken> =
+            toml::from_str(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
+        if let (Some(old), Some((_, new))) = (tokens.get(ADMIN).and_then(|token| token.hash), read_token(secret)) {
+            // As text, so that comments stay.
+            replace(path, &text.replace(&hex(old), &hex(new)))?;
+        }
+    }
+    Ok(())
+}
+
 /// The key by which all nodes seal secrets. It is made once.
 fn secret_keys(directory: &Path) -> Result<String, Failure> {
     let kept = directory.join("secrets.toml");
-    if let Ok(known) = fs::read_to_string(&kept) {
+    if let Ok(known) = read_text(&kept) {
         return Ok(known);
     }
     let mut key = [0; 32];
@@ -218,7 +252,7 @@ fn members(cluster: &BTreeMap<NodeId, String>) -> toml::Value {
 fn is_to_join(directory: &Path, members: &toml::Value) -> Result<bool, Failure> {
     let there = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
     let nodes = there.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
-    let settings = nodes.filter_map(|node| fs::read_to_string(node.path().join("campanile.toml")).ok());
+    let settings = nodes.filter_map(|node| read_text(node.path().join("campanile.toml")).ok());
     let known: Vec<toml::Table> = settings.map(|text| toml::from_str(&text).unwrap_or_default()).collect();
     let forms_it = |known: &toml::Table| !known.contains_key("join") && known.get("cluster") == Some(members);
     Ok(!known.is_empty() && !known.iter().any(forms_it))
@@ -264,8 +298,8 @@ impl Authority {
     fn find_or_make(directory: &Path) -> Result<Self, Failure> {
         let (cert, key) = (directory.join("ca.pem"), directory.join("ca.key"));
         let params = Self::params()?;
-        if let Ok(pem) = fs::read_to_string(&cert) {
-            let known = fs::read_to_string(&key).map_err(|error| {
+        if let Ok(pem) = read_text(&cert) {
+            let known = read_text(&key).map_err(|error| {
                 let why = "it made the nodes that there are, and makes any more";
                 Failure::failed(format!("{}: {error}; {why}", key.display()))
             })?;
@@ -305,7 +339,7 @@ impl Authority {
 
 /// The key of a node, or of the CA. It is made once.
 fn find_or_make_key(file: &Path) -> Result<KeyPair, Failure> {
-    if let Ok(known) = fs::read_to_string(file) {
+    if let Ok(known) = read_text(file) {
         return KeyPair::from_pem(&known).map_err(|error| refused(&error));
     }
     let new = KeyPair::generate().map_err(|error| refused(&error))?;

@@ -25,6 +25,7 @@ mod run;
 mod secret;
 mod serve;
 mod task;
+mod terminal;
 mod words;
 mod worker;
 

@@ -16,9 +16,9 @@ pub struct Next {
     #[arg(value_name = "EXPR")]
     expression: String,
 
-    /// Time zone of a cron expression
-    #[arg(long, value_name = "ZONE", default_value = "UTC")]
-    tz: String,
+    /// Time zone of a cron expression [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
 
     /// How many occurrences to show
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -44,7 +44,10 @@ struct Occurrence {
 impl Next {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let after = self.after.unwrap_or_else(|| Timestamp::from_jiff(jiff::Timestamp::now()));
-        let schedule = parse_expression(&self.expression, &self.tz, self.dst)?;
+        let schedule = parse_expression(&self.expression, self.tz.as_deref().unwrap_or("UTC"), self.dst)?;
+        if let Some(warning) = self.tz.and_then(|zone| campanile_timer::overridden_zone(&self.expression, &zone)) {
+            output.note(&format!("warning: {warning}"));
+        }
         let occurrences = upcoming(&schedule, after, usize::from(self.count))?;
         surprises(&self.expression).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         output.print(&occurrences, |occurrences| {

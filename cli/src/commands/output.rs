@@ -2,13 +2,14 @@
 //! quietly.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Stdout, Write};
+use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
 use campanile_model::api::LogLine;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::terminal::shown;
 
 pub struct Output {
     writer: BufWriter<Stdout>,
@@ -29,7 +30,7 @@ impl Output {
         let mut text = if self.json {
             serde_json::to_string_pretty(document).map_err(|error| Failure::failed(error.to_string()))?
         } else {
-            people(document)
+            shown(&people(document), true)
         };
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
@@ -63,12 +64,15 @@ impl Output {
         if self.json {
             return self.line(line, |_| String::new());
         }
+        // A file or a pipe gets the bytes as they were printed.
+        let is_terminal = if line.error { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
+        let text = if is_terminal { shown(&line.text, true) } else { line.text.clone() };
         if line.error {
             self.flush()?;
-            eprint!("{}", line.text);
+            eprint!("{text}");
             return Ok(());
         }
-        self.bytes(line.text.as_bytes())?;
+        self.bytes(text.as_bytes())?;
         self.flush()
     }
 
@@ -95,7 +99,7 @@ impl Output {
     pub fn note(&mut self, text: &str) {
         if !self.json {
             // A remark is not worth failing for.
-            let _ = writeln!(io::stderr(), "{text}");
+            let _ = writeln!(io::stderr(), "{}", shown(text, false));
         }
     }
 
@@ -111,19 +115,6 @@ fn ended_quietly(result: io::Result<()>) -> Result<(), Failure> {
         Err(error) => Err(Failure::unreadable("standard output", &error)),
         Ok(()) => Ok(()),
     }
-}
-
-/// A text that others have written, without what a terminal obeys: it could hide the lines around it.
-fn shown(text: &str, keeps_lines: bool) -> String {
-    // They change the direction of writing: a terminal shows the columns behind them in another order.
-    let turns = ['\u{61c}'..='\u{61c}', '\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
-    let shown = |letter: char| match letter {
-        '\n' if keeps_lines => letter,
-        _ if !letter.is_control() && !turns.iter().any(|range| range.contains(&letter)) => letter,
-        _ if letter.is_whitespace() => ' ',
-        _ => char::REPLACEMENT_CHARACTER,
-    };
-    text.chars().map(shown).collect()
 }
 
 /// A table without frames, so that it can be read and cut.
@@ -143,7 +134,7 @@ pub fn sheet(pairs: Vec<(&str, String)>) -> String {
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     for (name, value) in pairs {
         if !value.is_empty() {
-            table.add_row([name.to_owned(), shown(&value, true)]);
+            table.add_row([name.to_owned(), shown(&value, true).replace('\t', " ")]);
         }
     }
     trimmed(&table)

@@ -174,7 +174,15 @@ impl Queue {
             Self::Replay { dead, payload } => {
                 let payload = payload.as_deref().map(definition::payload).transpose()?;
                 let request = DeadRequest { payload, ..dead.request() };
-                return print_settled(output, &client.replay_dead(&dead.name, &request).await?);
+                let replayed = client.replay_dead(&dead.name, &request).await?;
+                print_settled(output, &replayed)?;
+                output.flush()?;
+                let is_refused = |run: &&DeadRun| run.code.is_some() && run.replayed_as.is_none() && !request.dry_run;
+                return match replayed.runs.iter().filter(is_refused).count() {
+0 => Ok(()),
+refused => Err(Failure::failed(format!("{refused} of these {} were not replayed", replayed.runs.len()))
+.with_hint("a dead letter that is refused stays in its queue; `run_live` and `deduplicated` mean that it can be replayed once the live run has ended")),
+};
             }
             Self::Purge(dead) => {
                 return print_settled(output, &client.purge_dead(&dead.name, &dead.request()).await?);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use campanile_client::{Client, EventQuery};
-use campanile_model::api::{EventId, Page, PartsView, RetryRequest, RunView, WhyView};
-use campanile_model::{Millis, RunId, RunState};
+use campanile_model::api::{EventId, Page, PartsView, RetryRequest, RunLog, RunView, WhyView};
+use campanile_model::{EXEC_QUEUE, Millis, RunId, RunState};
 use clap::Subcommand;
 
 use super::definition;
@@ -38,13 +38,16 @@ pub enum Run {
         /// The run's id, such as r81923
         id: RunId,
     },
-    /// Print what a command prints
+    /// Print the output of a command's latest attempt
     Logs {
         /// The run's id, such as r81923
         id: RunId,
-        /// Go on until the run has ended, over all its attempts
+        /// Print all attempts, and go on until the run has ended
         #[arg(short, long)]
         follow: bool,
+        /// Print this attempt, counted from 1; with --follow, begin with it
+        #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+        attempt: Option<u32>,
     },
     /// Follow what happens to runs, a line for each event, until Ctrl-C
     Follow {
@@ -121,7 +124,8 @@ impl Run {
                     query.after = Some(page.next);
                 }
             }
-            Self::Logs { id, follow } => return logs(client, id, follow, output).await,
+            Self::Logs { id, follow: true, attempt } => return follow_logs(client, id, attempt, output).await,
+            Self::Logs { id, follow: false, attempt } => return logs(client, id, attempt, output).await,
             Self::Parts { id } => return parts_of(client, id, output).await,
             Self::Get { id } => client.get_run(id).await?,
             Self::RetryNow { id } => client.retry_run_now(id).await?,
@@ -133,47 +137,60 @@ impl Run {
 }
 
 /// What went to standard error goes there again.
-async fn logs(client: &Client, id: RunId, follow: bool, output: &mut Output) -> Result<(), Failure> {
-    // What the command says next is waited for, if it is the first thing, too.
-    let wait = if follow { WAITS } else { Millis(0) };
-    let (mut attempt, mut next, mut is_silent, mut yet) = (0, 0, true, "");
-    loop {
-        // Asked first: what is read after the run has ended is all that there will be.
-        let is_over = !follow || client.get_run(id).await?.state.is_finished();
-        match client.run_logs(id, next, wait).await {
-            // Another attempt has a beginning of its own.
-            Ok(log) if log.attempt != attempt && next > 0 => {
-                next = 0;
-                continue;
-            }
+async fn logs(client: &Client, id: RunId, attempt: Option<u32>, output: &mut Output) -> Result<(), Failure> {
+    let log = client.attempt_logs(id, attempt, 0, Millis(0)).await?;
+    if log.items.is_empty() {
+        output.note(&format!("run {id} has printed nothing{}", if log.ended { "" } else { " yet" }));
+    }
+    print_lines(&log, 0, output)
+}
+
+/// Prints every attempt from `first` on, until the run has ended.
+async fn follow_logs(client: &Client, id: RunId, first: Option<u32>, output: &mut Output) -> Result<(), Failure> {
+    let mut run = client.get_run(id).await?;
+    let mut attempt = first.or(run.attempts.first().map(|oldest| oldest.number)).unwrap_or(1);
+    let (mut next, mut is_silent) = (0, true);
+    while attempt <= run.attempt || !run.state.is_finished() {
+        let is_past = attempt < run.attempt || run.state.is_finished();
+        match client.attempt_logs(id, Some(attempt), next, WAITS).await {
             Ok(log) => {
-                is_silent &= log.items.is_empty();
-                for line in &log.items {
-                    if line.number > next {
-                        output.gap()?;
-                    }
-                    output.log(line)?;
-                    next = line.number + 1;
+                if next == 0 && attempt > 1 && !log.items.is_empty() {
+                    output.note(&format!("--- attempt {attempt}"));
                 }
-                if !follow || (is_over && log.ended) {
-                    yet = if log.ended { "" } else { " yet" };
-                    break;
-                }
-                (attempt, next) = (log.attempt, log.next);
+                print_lines(&log, next, output)?;
+                (next, is_silent) = (log.next, is_silent && log.items.is_empty());
                 if !log.ended {
                     continue;
                 }
+                (attempt, next) = (attempt + 1, 0);
             }
-            // It waits for a node, or the one that had it is gone.
-            Err(error) if !is_over && (error.code() == Some("log_not_found") || error.is_retryable()) => {}
-            // Its last attempt has printed nothing.
-            Err(error) if attempt > 0 && error.code() == Some("log_not_found") => break,
+            Err(error) if run.queue.as_deref() != Some(EXEC_QUEUE) => return Err(error.into()),
+            // The attempt's node is down or gone.
+            Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
+                output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
+                (attempt, next, is_silent) = (attempt + 1, 0, false);
+            }
+            Err(error) if error.code() == Some("log_not_found") || error.is_retryable() => {
+                tokio::time::sleep(LOOK_EVERY).await
+            }
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        run = client.get_run(id).await?;
     }
     if is_silent {
-        output.note(&format!("run {id} has printed nothing{yet}"));
+        output.note(&format!("run {id} has printed nothing"));
+    }
+    Ok(())
+}
+
+/// Prints a page of output that was asked for from line `next` on.
+fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), Failure> {
+    for line in &log.items {
+        if line.number > next {
+            output.gap()?;
+        }
+        output.log(line)?;
+        next = line.number + 1;
     }
     Ok(())
 }

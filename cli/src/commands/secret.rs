@@ -1,10 +1,8 @@
 //! `secret`: values that tasks use by name and nobody can read back.
 
-use std::io::Read;
-
 use campanile_client::Client;
 use campanile_model::Millis;
-use campanile_model::api::{PutSecret, SecretView};
+use campanile_model::api::{PutSecret, SecretBody, SecretView};
 use clap::Subcommand;
 
 use super::failure::Failure;
@@ -21,6 +19,13 @@ pub enum Secret {
         /// Sign webhooks with the old value, too, for so long
         #[arg(long, value_name = "SPAN")]
         keep_old: Option<Millis>,
+        /// Let it go only to this host, such as api.example, api.example:8443 or *.corp.example, and to no command; may be
+        /// given several times. Without --host or --any-host, the hosts stay as they are
+        #[arg(long, value_name = "HOST")]
+        host: Vec<String>,
+        /// Let it go to any host, and to commands
+        #[arg(long, conflicts_with = "host")]
+        any_host: bool,
     },
     /// Delete one. Tasks that name it fail from then on
     Delete {
@@ -33,14 +38,14 @@ impl Secret {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::List => output.print(&client.list_secrets().await?, |all| describe(all)),
-            Self::Set { name, keep_old } => {
-                let mut value = String::new();
-                let read = std::io::stdin().read_to_string(&mut value);
-                read.map_err(|error| Failure::usage(format!("standard input: {error}")))?;
+            Self::Set { name, keep_old, host, any_host } => {
+                let value = crate::files::text_from(std::io::stdin());
+                let value = value.map_err(|error| Failure::usage(format!("standard input: {error}")))?;
                 // An editor and `echo` end it with a line's end, which is no part of it.
                 let value = value.strip_suffix('\n').map_or(value.as_str(), |value| value.trim_end_matches('\r'));
-                let put = PutSecret { value: value.to_owned(), keep_old };
-                let secret = client.put_secret(&name, &put).await?;
+                let mut put = SecretBody::from(PutSecret { value: value.to_owned(), keep_old });
+                put.hosts = (any_host || !host.is_empty()).then_some(host);
+                let secret = client.put_secret_with(&name, &put).await?;
                 output.print(&secret, |one| describe(std::slice::from_ref(one)))
             }
             Self::Delete { name } => {
@@ -53,8 +58,13 @@ impl Secret {
 }
 
 fn describe(secrets: &[SecretView]) -> String {
-    let rows = secrets
-        .iter()
-        .map(|secret| vec![secret.name.clone(), secret.changed_at.to_string(), or_dash(secret.old_until)]);
-    table(&["NAME", "CHANGED", "OLD VALUE UNTIL"], rows)
+    let rows = secrets.iter().map(|secret| {
+        vec![
+            secret.name.clone(),
+            secret.changed_at.to_string(),
+            or_dash(secret.old_until),
+            if secret.hosts.is_empty() { "any".into() } else { secret.hosts.join(", ") },
+        ]
+    });
+    table(&["NAME", "CHANGED", "OLD VALUE UNTIL", "HOSTS"], rows)
 }

@@ -54,7 +54,7 @@ pub enum Task {
         #[arg(long, value_name = "NUMBER")]
         version: Option<u32>,
     },
-    /// Stop firing a task until it is resumed
+    /// Stop firing a task until it is resumed; a one-shot is held until then
     Pause {
         /// Its name, or its id
         name: String,
@@ -63,6 +63,9 @@ pub enum Task {
     Resume {
         /// Its name, or its id
         name: String,
+        /// Record a one-shot that came due during the pause as paused, instead of firing it
+        #[arg(long)]
+        skip: bool,
     },
     /// Fire a task now, beside its schedules
     Trigger {
@@ -184,7 +187,10 @@ impl Task {
                 print_written(output, &client.delete_task(&name, DeleteTask { runs, version }).await?)
             }
             Self::Pause { name } => print_written(output, &client.pause_task(&name, None).await?),
-            Self::Resume { name } => print_written(output, &client.resume_task(&name, None).await?),
+            Self::Resume { name, skip: false } => print_written(output, &client.resume_task(&name, None).await?),
+            Self::Resume { name, skip: true } => {
+                print_written(output, &client.resume_task_skipping(&name, None).await?)
+            }
             Self::Trigger { name, payload, idempotency_key } => {
                 let key = idempotency_key.unwrap_or_else(random_key);
                 let triggered = match payload.as_deref().map(definition::payload).transpose()? {

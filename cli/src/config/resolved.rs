@@ -70,6 +70,7 @@ pub struct ServeConfig {
     pub audit_retention: Millis,
     /// Requests of one caller that are answered in a second; 0 for all.
     pub requests_per_caller: u32,
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// What the API shows of itself: HTTPS instead of HTTP.
     pub tls: Option<TlsFiles>,
     /// What nodes show each other.
@@ -135,6 +136,7 @@ impl Settings {
             webhook_proxy,
             receivers,
             audit_retention: required("audit_retention", all.audit_retention)?,
+            trusted_proxies: networks("trusted_proxies", all.trusted_proxies)?,
             requests_per_caller: required("requests_per_caller", all.requests_per_caller)?,
             tls,
             peer_tls,

@@ -428,7 +428,7 @@ fn ended(held: Held, outcome: Outcome) -> CompleteRun {
     match outcome {
         Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..released(held) },
         Err(JobError { mut message, retry }) => {
-            message.truncate(message.floor_char_boundary(limits::ERROR_BYTES));
+            message = campanile_model::text::shorten(message, limits::ERROR_BYTES);
             CompleteRun { result: WorkResult::Fail, error: Some(message), retry: Some(retry), ..released(held) }
         }
     }

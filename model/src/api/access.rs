@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessToken, AuditRow, Code, Grant, Millis, Right, Secret, Timestamp};
+use crate::{AccessToken, AuditRow, Code, Grant, Millis, Right, Role, Secret, Timestamp, known_role};
 
 /// `POST /v1/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,17 +44,34 @@ pub struct TokenView {
 
 impl TokenView {
     pub fn new(name: String, row: AccessToken) -> Self {
-        let AccessToken { hash: _, grants, created_at, created_by, expires_at, used_at } = row;
+        let AccessToken { hash: _, makers: _, grants, created_at, created_by, expires_at, used_at } = row;
         Self { name, grants, created_at, created_by, expires_at, used_at }
     }
 }
 
-/// `PUT /v1/roles/{name}`.
+/// The rights of a role: a [`RoleBody`] that leaves the other settings as they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PutRole {
     pub rights: Vec<Right>,
+}
+
+/// `PUT /v1/roles/{name}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PutRole))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RoleBody {
+    pub rights: Vec<Right>,
+    /// Whether a token made by a caller with this role must expire no later than the caller. Unchanged if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tokens_expire_with_maker: Option<bool>,
+}
+
+impl From<PutRole> for RoleBody {
+    fn from(PutRole { rights }: PutRole) -> Self {
+        Self { rights, tokens_expire_with_maker: None }
+    }
 }
 
 /// A role, and what those may do who have it.
@@ -65,6 +82,15 @@ pub struct RoleView {
     pub rights: Vec<Right>,
     /// It is there in every cluster, and stays as it is.
     pub built_in: bool,
+    /// A token made by a caller with this role must expire no later than the caller.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tokens_expire_with_maker: bool,
+}
+
+impl RoleView {
+    pub fn new(name: String, Role { rights, tokens_expire_with_maker }: Role) -> Self {
+        Self { built_in: known_role(&name).is_some(), name, rights, tokens_expire_with_maker }
+    }
 }
 
 /// Fields of a [`RoleView`] that the cluster gives; ignored when a client sends them back.
@@ -72,7 +98,28 @@ pub const ROLE_READ_ONLY_FIELDS: [&str; 2] = ["name", "built_in"];
 
 /// `PUT …/secrets/{name}`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PutSecret))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SecretBody {
+    pub value: String,
+    /// How long webhooks are signed with the old value, too: as long as receivers take to learn the new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_old: Option<Millis>,
+    /// The only hosts that the secret may go to, such as `api.example`, `api.example:8443` or `*.corp.example`. Empty: any
+    /// host, and commands. Unchanged if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<Vec<String>>,
+}
+
+impl From<PutSecret> for SecretBody {
+    fn from(PutSecret { value, keep_old }: PutSecret) -> Self {
+        Self { value, keep_old, hosts: None }
+    }
+}
+
+/// The value of a secret: a [`SecretBody`] that leaves the other settings as they are.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PutSecret {
     pub value: String,
@@ -90,11 +137,19 @@ pub struct SecretView {
     /// Until then webhooks are signed with the value before, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_until: Option<Timestamp>,
+    /// The only hosts that it may go to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
 }
 
 impl SecretView {
     pub fn new(name: String, row: &Secret) -> Self {
-        Self { name, changed_at: row.changed_at, old_until: row.before.as_ref().map(|(_, until)| *until) }
+        Self {
+            name,
+            hosts: row.hosts.clone(),
+            changed_at: row.changed_at,
+            old_until: row.before.as_ref().map(|(_, until)| *until),
+        }
     }
 }
 

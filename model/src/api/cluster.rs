@@ -33,6 +33,10 @@ pub struct ClusterView {
     /// Anyone who reaches the node that answers may do everything, or read everything: somebody has insisted on that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
+    /// A change of members has begun and is not committed yet. Until it is, writes may need a majority of the old voters
+    /// and a majority of the new ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub membership_pending: bool,
     pub nodes: Vec<NodeView>,
     pub tasks: u64,
     pub live_runs: u64,
@@ -47,6 +51,9 @@ pub struct NodeView {
     pub peer: String,
     /// Log entries this node is behind the leader; known to the leader, and to a node of itself.
     pub lag: Option<u64>,
+    /// The node sends heartbeats, but does not receive the log. Only the leader knows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stalled: bool,
     /// This node's clock minus the leader's, as measured on heartbeats.
     pub clock_skew_ms: Option<f64>,
     /// Delivers runs. Without a leader nobody does.

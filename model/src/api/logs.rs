@@ -9,8 +9,9 @@ use crate::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunLog {
-    /// The node that runs it, or has run it last.
+    /// The node that runs the attempt, or ran it; 0 before it starts.
     pub node: NodeId,
+    /// 0 if no attempt has started.
     pub attempt: u32,
     /// Nothing more comes.
     pub ended: bool,

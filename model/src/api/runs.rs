@@ -36,6 +36,9 @@ pub struct RunView {
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first.
     pub attempts: Vec<AttemptRecord>,
+    /// How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not attempts.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub returns: u32,
     /// Where it waits for a worker, or waited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
@@ -81,6 +84,10 @@ pub struct RunView {
     pub part: Option<Part>,
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 /// How far the parts of a run are: `GET …/runs/{id}/parts` lists them. Their tasks have the label `campanile/part-of`, with the run's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -112,6 +119,7 @@ impl RunView {
             parts,
             part: run.part(),
             priority: run.priority(),
+            returns: run.returns(),
             replaced_by: run.replaced_by(),
             caused_by: flow.and_then(|flow| flow.caused_by),
             cancelled_by: flow.and_then(|flow| flow.cancelled_by).filter(|_| !run.state.is_finished()),
@@ -163,6 +171,9 @@ pub struct EndedRun {
     /// What a worker left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
+    /// For a successor: the payload of the run that began the chain. A callback does not get it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Json>,
 }
 
 impl EndedRun {
@@ -182,6 +193,7 @@ impl EndedRun {
                 .filter(|error| !error.is_empty())
                 .or_else(|| run.not_begun().map(str::to_owned)),
             output,
+            payload: None,
         }
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Problem;
 use crate::json::{self, Text};
-use crate::{Json, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
+use crate::{Json, RunId, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
 /// Fields of a [`TaskView`] that the cluster gives; ignored when a client sends them back with a definition.
 pub const READ_ONLY_FIELDS: [&str; 12] = [
@@ -129,6 +129,12 @@ pub struct TaskWritten {
     /// What is accepted but perhaps not meant, such as an `at` in the past.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
+    /// Only in the answer to a delete: whether the task had ever fired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fired: Option<bool>,
+    /// Only in the answer to a delete: the task's runs that have not ended, at most the newest 1000.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub live_runs: Vec<RunId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +171,17 @@ pub struct Warning {
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
+}
+
+impl Warning {
+    pub fn new(code: &str, message: impl Into<String>) -> Self {
+        Self { code: code.into(), message: message.into(), field: None }
+    }
+
+    #[must_use]
+    pub fn with_field(self, field: impl Into<String>) -> Self {
+        Self { field: Some(field.into()), ..self }
+    }
 }
 
 /// One line of the answer to a batch, in the order of the request's lines.

@@ -124,6 +124,9 @@ pub struct ClaimedRun {
     /// Of the request that the run came from (W3C Trace Context).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
+    /// The `tracestate` that came with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracestate: Option<String>,
     /// Which part of another run it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,

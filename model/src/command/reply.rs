@@ -1,7 +1,11 @@
 //! What `apply` answers.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
+use crate::codec::Grown;
 use crate::{Millis, Next, Rejection, RunId, RunState, TaskId, TaskStatus, Token};
 
 /// The answer to one command.
@@ -81,14 +85,32 @@ pub enum NamespaceChange {
     Deleted,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskReply {
     pub id: TaskId,
     pub version: u32,
     pub change: TaskChange,
     pub status: TaskStatus,
     pub next: Option<Next>,
+    /// How many buffered runs the change cancelled. Always 0 below [`crate::Level::V16`].
+    pub cancelled: u32,
 }
+
+impl Encode for TaskReply {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { id, version, change, status, next, cancelled } = self;
+        (id, version, change, status, Grown(next, (*cancelled > 0).then_some(cancelled))).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for TaskReply {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (id, version, change, status, Grown(next, cancelled)) = Decode::decode(decoder)?;
+        Ok(Self { id, version, change, status, next, cancelled: cancelled.unwrap_or(0) })
+    }
+}
+
+bincode::impl_borrow_decode!(TaskReply);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum TaskChange {

@@ -1,6 +1,7 @@
 //! A node has to apply what it lacks of the log before it may deliver. That may be much, if it began with nothing, was
 //! down for long, or ended while it caught up. Until then its beats say that it is to be given no shards: what comes
-//! due in them would wait for it. Whether it is so is seen when it starts; one that lags later keeps its shards.
+//! due in them would wait for it. Whether it is so is seen when it starts; one that lags later keeps its shards for as long
+//! as it receives the log.
 
 use std::sync::atomic::Ordering;
 

@@ -361,6 +361,8 @@ pub enum Asked {
     Printed { from: u64, wait: Millis },
     /// What keeps its webhook from being sent.
     HeldBy,
+    /// Like `Printed`, of this attempt and not of the last on that node. Since [`Level::V16`].
+    PrintedBy { attempt: u32, from: u64, wait: Millis },
 }
 
 /// The answer to [`Asked`]: what was not asked for is not there.

@@ -1,23 +1,23 @@
 //! One program, from its start until nothing of it is left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ffi::CString;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use campanile_model::{ExecLimits, Millis};
+use campanile_model::{ExecLimits, Millis, limits};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{SigHandler, SigSet, Signal, kill, killpg, signal};
-use nix::sys::stat::{Mode, umask};
+use nix::sys::stat::{Mode, fchmod, umask};
 use nix::unistd::{
     ForkResult, Pid, Uid, User, chdir, close, dup2_stderr, dup2_stdin, dup2_stdout, execve, fork, getgrouplist, getpid,
-    getppid, pipe2, setgid, setgroups, setsid, setuid,
+    getppid, getsid, pipe2, setgid, setgroups, setsid, setuid,
 };
 
 use super::cgroups::{Cgroup, Cgroups};
@@ -25,9 +25,12 @@ use super::rules::{self, Allowed};
 use super::{CHUNK, LOOK_AGAIN, OF_RUNNER, RUNNER, numbers, unblocked};
 use crate::program::{End, MARK, Program, Rules, Stream};
 
-/// A program is heard at this pace at most, so that one that prints for ever costs little.
-const EAR: usize = 128 << 10;
-const EAR_EVERY: u64 = 50_000_000;
+/// Bytes read from one stream in one turn of the runner, so that a program that prints for ever delays no other.
+const READ_PER_TURN: usize = 128 << 10;
+/// Between two checks of whether a program's remaining processes have ended. Most ends are signalled earlier.
+const CHECK_REMAINING: u64 = 50_000_000;
+/// Killed processes that a run names.
+const NAMED: usize = 8;
 /// What a program has said is still listened to for so long when it has ended, if others have its pipes.
 const LISTEN_ON: u64 = 200_000_000;
 /// One that goes on when it is told that it has had its processor time is killed after so many seconds more of that.
@@ -43,8 +46,8 @@ pub struct Child {
     reads: Option<(File, Vec<u8>)>,
     /// Its process says there why it cannot be the program.
     link: File,
-    /// When it was heard so much that it has to wait, until when, and how much it said since the last such time.
-    heard: (u64, usize),
+    /// Its first process has died, and the others may run until then.
+    remains_until: Option<u64>,
     /// It may run until then.
     until: u64,
     times_out: u64,
@@ -82,7 +85,7 @@ impl Child {
             speaks: [(Stream::Output, Some(output)), (Stream::Error, Some(error))],
             reads: Some((input, program.input.clone())),
             link,
-            heard: (now, 0),
+            remains_until: None,
             until,
             times_out: now.saturating_add(program.timeout.0.saturating_mul(1_000_000)),
             grace: program.grace.0.saturating_mul(1_000_000),
@@ -106,6 +109,7 @@ impl Child {
         let by = by.map_or(now.saturating_add(self.grace), |by| by.min(latest));
         self.end(End::Stopped, by);
         self.killed_at = self.killed_at.map(|at| at.min(by));
+        self.remains_until = self.remains_until.map(|at| at.min(by));
     }
 
     /// Ends it now.
@@ -130,16 +134,20 @@ impl Child {
         }
     }
 
-    fn kill(&self) {
+    fn kill(&mut self) {
+        self.remains_until = None;
         self.signal(Signal::SIGKILL);
         if let Some(cgroup) = &self.cgroup {
             cgroup.kill();
         }
     }
 
-    /// Ends it when its time is over.
-    pub fn keep_time(&mut self, now: u64) {
+    /// Ends it when its time is over. `strays` finds its processes outside its session.
+    pub fn keep_time(&mut self, now: u64, strays: impl FnOnce() -> Vec<Pid>) {
         if self.died.is_some() {
+            if self.remains_until.is_some_and(|at| now >= at.min(self.until)) {
+                self.kill_remaining(strays(), now);
+            }
             return;
         }
         if now >= self.until {
@@ -155,7 +163,32 @@ impl Child {
     /// Its first process has died, and had taken so much processor time.
     pub fn died(&mut self, end: End, took: Millis) {
         let why = self.why.take().or_else(|| self.not_started()).or_else(|| self.used_up(&end, took));
-        self.died = Some((why.unwrap_or(end), crate::client::monotonic()));
+        let now = crate::client::monotonic();
+        self.remains_until = match why {
+            // The grace is for all of its processes: a shell dies at once, and the script that it runs may clean up.
+            Some(End::TimedOut | End::Stopped) => self.killed_at,
+            Some(_) => None,
+            None => Some(now.saturating_add(limits::BACKGROUND_GRACE.0 * 1_000_000)),
+        };
+        self.died = Some((why.unwrap_or(end), now));
+    }
+
+    /// Kills what its first process has left. If that exited by itself, its end names the killed processes.
+    fn kill_remaining(&mut self, strays: Vec<Pid>, now: u64) {
+        let session = numbers("/proc").map(Pid::from_raw).filter(|pid| getsid(Some(*pid)) == Ok(self.pid));
+        let remaining: BTreeSet<Pid> = session.chain(self.in_cgroup()).chain(strays).collect();
+        // Only the name: arguments may hold secrets.
+        let name =
+            |pid: &Pid| Some(format!("{} (pid {pid})", fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim()));
+        let mut names: Vec<String> = remaining.iter().filter_map(name).take(NAMED).collect();
+        if remaining.len() > NAMED {
+            names.push(format!("and {} more", remaining.len() - NAMED));
+        }
+        self.kill();
+        self.died = self.died.take().map(|(end, _)| match end {
+            End::Exited(code) if !names.is_empty() => (End::ExitedLeaving(code, names.join(", ")), now),
+            end => (end, now),
+        });
     }
 
     /// Why it never was the program, if it was not.
@@ -193,8 +226,21 @@ impl Child {
         self.died.is_none()
     }
 
-    /// How it ended, once nothing of it runs and it has been heard out. Kills what is left of its group, and in its cgroup.
+    /// Whether its first process has died, and the others have had their time.
+    pub fn is_over(&self) -> bool {
+        self.died.is_some() && self.remains_until.is_none()
+    }
+
+    /// How it ended, once nothing of it runs and all its output has been read. When its time is over, kills what is left of
+    /// its group, and in its cgroup.
     pub fn has_ended(&mut self, now: u64, has_strays: bool) -> Option<End> {
+        if self.remains_until.is_some() {
+            if has_strays || killpg(self.pid, None) != Err(Errno::ESRCH) || !self.in_cgroup().is_empty() {
+                return None;
+            }
+            self.remains_until = None;
+            self.died.iter_mut().for_each(|(_, at)| *at = now);
+        }
         let (end, died_at) = self.died.clone()?;
         let is_heard_out = self.speaks.iter().all(|(_, pipe)| pipe.is_none()) || now >= died_at + LISTEN_ON;
         let is_cleared = self.cgroup.as_ref().is_none_or(Cgroup::clear);
@@ -209,21 +255,21 @@ impl Child {
 
     /// When something has to be done with it, whatever happens.
     pub fn next_look(&self, now: u64) -> Option<u64> {
-        let paused = self.speakers(now).next().is_none() && self.speaks.iter().any(|(_, pipe)| pipe.is_some());
-        let heard_again = paused.then_some(self.heard.0 + EAR_EVERY);
+        if let Some(until) = self.remains_until {
+            return Some(until.min(self.until).min(now + CHECK_REMAINING));
+        }
         if self.died.is_some() {
             return Some(now + LOOK_AGAIN.as_nanos() as u64);
         }
         let timed = if self.why.is_none() { Some(self.times_out) } else { None };
         // One that was killed and does not die is beyond anybody's reach: no need to look at it all the time.
         let killed = self.killed_at.filter(|at| *at > now);
-        [self.is_over_at(now), timed, killed, heard_again].into_iter().flatten().min()
+        [self.is_over_at(now), timed, killed].into_iter().flatten().min()
     }
 
-    /// The pipes that it may speak through now.
-    pub fn speakers(&self, now: u64) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let is_heard = self.heard.1 < EAR || now >= self.heard.0 + EAR_EVERY;
-        self.speaks.iter().filter(move |_| is_heard).filter_map(|(_, pipe)| pipe.as_ref().map(AsFd::as_fd))
+    /// The pipes that it may still print to.
+    pub fn speakers(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.speaks.iter().filter_map(|(_, pipe)| pipe.as_ref().map(AsFd::as_fd))
     }
 
     pub fn listener(&self) -> Option<BorrowedFd<'_>> {
@@ -231,13 +277,11 @@ impl Child {
     }
 
     /// What it has said.
-    pub fn listen(&mut self, now: u64) -> io::Result<Vec<(Stream, Vec<u8>)>> {
-        if now >= self.heard.0 + EAR_EVERY {
-            self.heard = (now, 0);
-        }
+    pub fn listen(&mut self) -> Vec<(Stream, Vec<u8>)> {
         let mut said = Vec::new();
         for (stream, pipe) in &mut self.speaks {
-            while self.heard.1 < EAR
+            let mut total = 0;
+            while total < READ_PER_TURN
                 && let Some(open) = pipe
             {
                 let mut bytes = vec![0; CHUNK];
@@ -245,7 +289,7 @@ impl Child {
                     Ok(0) => *pipe = None,
                     Ok(read) => {
                         bytes.truncate(read);
-                        self.heard.1 += read;
+                        total += read;
                         said.push((*stream, bytes));
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -254,7 +298,7 @@ impl Child {
                 }
             }
         }
-        Ok(said)
+        said
     }
 
     /// Gives it what it is to read, as far as it does.
@@ -299,6 +343,11 @@ pub fn hear_of_children() -> io::Result<()> {
 fn begin(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
     let pipe = || pipe2(OFlag::O_CLOEXEC);
     let ((reads, input), (output, prints), (error, complains)) = (pipe()?, pipe()?, pipe()?);
+    // Opening /dev/stderr opens the pipe again, which its mode would forbid to a command that runs as another user. Only
+    // processes that may inspect the holder of a pipe can reach it.
+    for pipe in [&reads, &prints, &complains] {
+        let _ = fchmod(pipe, Mode::from_bits_truncate(0o666));
+    }
     let (link, mut its_link) = UnixStream::pair()?;
     let ours = [unblocked(input)?, unblocked(output)?, unblocked(error)?, unblocked(link.into())?];
     let runner = getpid();

@@ -28,6 +28,7 @@ use nix::sys::time::TimeValLike;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, close};
+use rustix::process::{WaitOptions, wait};
 
 use crate::client::{NAME, monotonic};
 use crate::messages::{self, FromRunner, ToRunner};
@@ -216,15 +217,17 @@ impl Runner {
         self.looked_at = monotonic();
         let now = self.looked_at;
         let has_room = self.goes.len() < UNHEARD || self.node_is_gone;
+        for (id, child) in &mut self.running {
+            child.keep_time(now, || self.strays.of(*id));
+        }
         let (strays, mut ended) = (self.strays.kill(&self.running, &self.keeper), Vec::new());
         for (id, child) in &mut self.running {
             child.feed();
             if has_room {
-                for (stream, bytes) in child.listen(now)? {
+                for (stream, bytes) in child.listen() {
                     messages::write(&FromRunner::Said { id: *id, stream, bytes }, &mut self.goes);
                 }
             }
-            child.keep_time(now);
             if let Some(end) = child.has_ended(now, strays.contains(&None) || strays.contains(&Some(*id))) {
                 ended.push((*id, end));
             }
@@ -255,7 +258,7 @@ impl Runner {
         }
         let has_room = self.goes.len() < UNHEARD || self.node_is_gone;
         for child in self.running.values() {
-            let speaks = child.speakers(now).filter(|_| has_room);
+            let speaks = child.speakers().filter(|_| has_room);
             fds.extend(speaks.map(|speaker| PollFd::new(speaker, readable)));
             fds.extend(child.listener().map(|listener| PollFd::new(listener, PollFlags::POLLOUT)));
         }
@@ -327,12 +330,16 @@ impl Runner {
         while self.signals.read_signal()?.is_some() {}
         loop {
             let before = spent();
-            let (pid, end) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, End::Exited(code)),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, End::Killed(signal as i32)),
-                Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return Ok(()),
-                Ok(_) | Err(Errno::EINTR) => continue,
+            // Not by `nix`, which has no name for real-time signals and fails on them.
+            let (pid, status) = match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_nonzero().get()), status),
+                Ok(None) | Err(rustix::io::Errno::CHILD) => return Ok(()),
+                Err(rustix::io::Errno::INTR) => continue,
                 Err(error) => return Err(error.into()),
+            };
+            let Some(end) = status.exit_status().map(End::Exited).or(status.terminating_signal().map(End::Killed))
+            else {
+                continue;
             };
             self.strays.forget(pid);
             if let Some(child) = self.running.values_mut().find(|child| child.pid == pid) {

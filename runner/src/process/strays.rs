@@ -24,8 +24,8 @@ pub struct Strays {
 }
 
 impl Strays {
-    /// When a program has died, kills the strays of all that have. What belongs to a program that goes on is left to it. Says
-    /// whose the others are; none stands for strays that may be anybody's.
+    /// Kills the strays of the programs whose time is over. Returns the programs whose first process has died and that
+    /// still have strays; `None` stands for strays of an unknown program.
     pub fn kill(&mut self, running: &BTreeMap<u64, Child>, keeper: &Keeper) -> BTreeSet<Option<u64>> {
         let mut left = BTreeSet::new();
         if running.values().all(Child::lives) {
@@ -33,6 +33,7 @@ impl Strays {
         }
         let first: BTreeMap<Pid, u64> = running.iter().map(|(id, child)| (child.pid, *id)).collect();
         let (mut in_cgroups, mut read) = (None, 0);
+        let is_any_over = running.values().any(Child::is_over);
         let children = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
         let children = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);
         for pid in children.filter(|pid| !keeper.is(*pid)) {
@@ -53,12 +54,21 @@ impl Strays {
                     of
                 }
             };
-            if of.and_then(|id| running.get(&id)).is_none_or(|child| !child.lives()) {
+            let owner = of.and_then(|id| running.get(&id));
+            if owner.is_some_and(Child::lives) {
+                continue;
+            }
+            left.insert(of);
+            if owner.map_or(is_any_over, Child::is_over) {
                 let _ = kill(pid, Signal::SIGKILL);
-                left.insert(of);
             }
         }
         left
+    }
+
+    /// The known strays that are, or may be, of this program.
+    pub fn of(&self, id: u64) -> Vec<Pid> {
+        self.of.iter().filter(|(_, of)| of.is_none_or(|of| of == id)).map(|(pid, _)| *pid).collect()
     }
 
     /// The process has been taken in, and another one may get its number.

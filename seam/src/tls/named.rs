@@ -1,16 +1,18 @@
-//! Refusals between nodes that say whose certificate they are about, who has made it, and what helps: of themselves they say that some
-//! issuer is unknown. Nothing is decided here; the verifiers of rustls do that.
+//! The verifiers of rustls with two additions: a certificate that is itself listed as trusted is accepted, and a refusal
+//! says whose certificate it was, what issued it, and what helps.
 
 use std::io;
 use std::sync::Arc;
 
 use campanile_model::Timestamp;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
 };
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -24,18 +26,79 @@ use super::with_rustls::names;
 /// Anybody may show a certificate with a name as long as he likes, and what is said of it is logged and kept.
 const NAME_LENGTH: usize = 100;
 
-/// A verifier, and the names of those who may vouch for the other side.
+/// The setting that lists the CAs of a cluster's nodes.
+pub const PEER_CA: &str = "--peer-ca";
+/// Trusted certificates that a refusal names.
+const NAMED: usize = 4;
+
+/// A verifier, and the certificates that the user listed as trusted.
 #[derive(Debug)]
 pub struct Named<V: ?Sized> {
     verifier: Arc<V>,
-    believed: String,
+    listed: Vec<CertificateDer<'static>>,
+    /// Where the user lists them.
+    setting: &'static str,
+}
+
+/// Verifies servers against `roots`, and also accepts a server whose own certificate is `listed` in `setting`.
+pub fn server_verifier(
+    roots: RootCertStore,
+    listed: Vec<CertificateDer<'static>>,
+    setting: &'static str,
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider())).build();
+    Ok(Arc::new(Named::new(verifier.map_err(|error| error.to_string())?, listed, setting)))
+}
+
+/// Unwraps the explanation in a failed handshake, which rustls would print in its debug form.
+pub fn in_plain_words(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) => {
+            io::Error::new(error.kind(), why.to_string())
+        }
+        _ => error,
+    }
 }
 
 impl<V: ?Sized> Named<V> {
-    pub fn new(verifier: Arc<V>, authorities: &[CertificateDer<'_>]) -> Self {
-        let read = authorities.iter().filter_map(|cert| Certificate::from_der(cert).ok());
-        let names: Vec<String> = read.map(|cert| authority(&cert)).collect();
-        Self { verifier, believed: names.join(", ") }
+    pub fn new(verifier: Arc<V>, listed: Vec<CertificateDer<'static>>, setting: &'static str) -> Self {
+        Self { verifier, listed, setting }
+    }
+
+    /// Judges a certificate that rustls refused with `error`. It refuses the self-signed certificates of `openssl req -x509`
+    /// even when they are listed, because they are marked as a CA.
+    fn accept_if_listed(
+        &self,
+        error: Error,
+        shown: &CertificateDer<'_>,
+        name: Option<&ServerName<'_>>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let listed = self.listed.iter().find(|listed| *listed == shown).and_then(|der| Certificate::from_der(der).ok());
+        let Some(cert) = listed.filter(|cert| cert.tbs_certificate.issuer == cert.tbs_certificate.subject) else {
+            return Err(error);
+        };
+        let validity = cert.tbs_certificate.validity;
+        if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
+            return Err(CertificateError::NotValidYet.into());
+        }
+        if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
+            return Err(CertificateError::Expired.into());
+        }
+        // Without `-addext` such a certificate names no host, and being listed identifies it. A node must have its name.
+        match name.filter(|_| self.setting == PEER_CA || !names(&cert).is_empty()) {
+            Some(name) => verify_server_name(&ParsedCertificate::try_from(shown)?, name),
+            None => Ok(()),
+        }
+    }
+
+    fn unknown_issuer(&self) -> String {
+        let listed = self.listed.iter().filter_map(|cert| Certificate::from_der(cert).ok());
+        let names: Vec<String> = listed.take(NAMED).map(|cert| authority(&cert)).collect();
+        let has = if names.is_empty() { String::new() } else { format!(", which has {}", names.join(", ")) };
+        let other = if self.setting == PEER_CA { "that is of another cluster, or " } else { "" };
+        format!("{other}its CA is missing in {}{has}", self.setting)
     }
 
     /// The same refusal, in words. They are the same each time, so that they can be logged once.
@@ -44,12 +107,12 @@ impl<V: ?Sized> Named<V> {
         let Ok(cert) = Certificate::from_der(shown) else { return error };
         let why = match why {
             // Two authorities may have one name.
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                let believed = &self.believed;
-                format!("that is of another cluster, or its CA is missing in --peer-ca, which has {believed}")
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => self.unknown_issuer(),
+            CertificateError::Other(_) if cert.tbs_certificate.issuer == cert.tbs_certificate.subject => {
+                format!("it is self-signed; to trust it, list it in {}", self.setting)
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "it has expired: give that node another one".to_owned()
+                "it has expired, or a certificate of its chain has: replace it".to_owned()
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "it does not hold yet: one of the two clocks may be wrong".to_owned()
@@ -110,7 +173,10 @@ impl ServerCertVerifier for Named<WebPkiServerVerifier> {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        verified.map_err(|error| self.explain(error, end_entity))
+        let accept = |error| {
+            self.accept_if_listed(error, end_entity, Some(server_name), now).map(|()| ServerCertVerified::assertion())
+        };
+        verified.or_else(accept).map_err(|error| self.explain(error, end_entity))
     }
 
     fn verify_tls12_signature(
@@ -156,7 +222,9 @@ impl ClientCertVerifier for Named<dyn ClientCertVerifier> {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now);
-        verified.map_err(|error| self.explain(error, end_entity))
+        let accept =
+            |error| self.accept_if_listed(error, end_entity, None, now).map(|()| ClientCertVerified::assertion());
+        verified.or_else(accept).map_err(|error| self.explain(error, end_entity))
     }
 
     fn verify_tls12_signature(

@@ -5,6 +5,7 @@
 //! asks again by name and groups, as with every other caller. Nobody revokes such a token: it holds until it expires.
 
 mod asking;
+mod claims;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 
 use super::jwt::{self, Keys};
 use asking::Looks;
+use claims::Allowed;
 
 /// By how much clocks may differ.
 const LEEWAY: Millis = Millis::from_secs(60);
@@ -33,18 +35,28 @@ const ISSUED: &str = "jwt:";
 pub struct Issuer {
     /// What its tokens have as `iss`.
     pub issuer: String,
-    /// What has to be in their `aud`.
+    /// What has to be in their `audience_claim`.
     pub audience: String,
+    /// The claim that says whom a token is for. Some issuers have `client_id` in place of `aud`.
+    #[serde(default = "default_audience_claim")]
+    pub audience_claim: String,
+    /// Claims that a token must have, each with its allowed values. In a value, `*` stands for any text.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub require: BTreeMap<String, Allowed>,
     /// Where its keys are, as a JWK set: a URL, or a file.
     pub keys: String,
     /// The claim that names the caller.
     #[serde(default = "default_name")]
     pub name: String,
-    /// The claim that lists the groups he belongs to. Dots lead into objects: `realm_access.roles`.
+    /// The claim that lists the caller's groups. See [`claims::find`].
     #[serde(default = "default_groups")]
     pub groups: String,
     /// What each group may do; `*` is everybody.
     pub grants: BTreeMap<String, Vec<Grant>>,
+}
+
+fn default_audience_claim() -> String {
+    "aud".into()
 }
 
 fn default_name() -> String {
@@ -96,6 +108,8 @@ pub struct Issued {
     pub actor: Actor,
     /// When it is taken no more, as far as clocks may differ.
     pub expires_at: Timestamp,
+    /// Why the caller has no grants, if it has none.
+    pub hint: Option<String>,
 }
 
 impl Issuers {
@@ -163,6 +177,17 @@ impl Issuers {
         Some(all.flatten().cloned().collect())
     }
 
+    /// The issuers whose keys were asked for, and never read.
+    pub(super) fn without_keys(&self) -> Vec<String> {
+        let has_asked = self.0.looks.borrow().has_ended();
+        let known = self.known();
+        known
+            .iter()
+            .filter(|(_, known)| has_asked && known.keys == Keys::default())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
     /// All roles that somebody may have by them.
     pub(super) fn roles(&self) -> Vec<String> {
         let known = self.known();
@@ -178,13 +203,16 @@ impl Issuers {
 impl Issuer {
     /// What is to be known of a caller, from claims that hold.
     fn issued(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<Issued, String> {
-        let is_for_us = match claims.get("aud") {
-            Some(Value::String(one)) => *one == self.audience,
-            Some(Value::Array(all)) => all.iter().any(|one| one.as_str() == Some(&self.audience)),
-            _ => false,
-        };
-        if !is_for_us {
-            return Err(format!("the token is not for {:?}", self.audience));
+        if !claims::texts(claims, &self.audience_claim).contains(&self.audience.as_str()) {
+            let claim = &self.audience_claim;
+            let hint = match claims::find(claims, claim) {
+                None => format!(": it has no claim {claim:?}; `audience_claim` names another claim, such as client_id"),
+                Some(_) => String::new(),
+            };
+            return Err(format!("the token is not for {:?}{hint}", self.audience));
+        }
+        if let Some((claim, _)) = self.require.iter().find(|(claim, allowed)| !allowed.admits(claims, claim)) {
+            return Err(format!("the token's claim {claim:?} does not have a value that this cluster requires"));
         }
         let instant = |claim: &str| {
             let seconds = claims
@@ -200,22 +228,24 @@ impl Issuer {
             return Err(format!("the token does not hold before {begins}"));
         }
         let is_name = |who: &&str| !who.is_empty() && who.len() <= NAME_BYTES && !who.contains(char::is_control);
-        let who = claims.get(&self.name).and_then(Value::as_str).filter(is_name).ok_or_else(|| {
+        let who = claims::find(claims, &self.name).and_then(Value::as_str).filter(is_name).ok_or_else(|| {
             format!("the token's claim {:?} names nobody, in 1 to {NAME_BYTES} bytes that can be read", self.name)
         })?;
-        let mut parts = self.groups.split('.');
-        let first = parts.next().and_then(|part| claims.get(part));
-        let groups = match parts.fold(first, |found, part| found?.get(part)) {
-            Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-            Some(Value::String(one)) => vec![one.as_str()],
-            _ => Vec::new(),
-        };
+        let groups = claims::texts(claims, &self.groups);
         let matters = |group: &&str| self.grants.contains_key(*group) && *group != "*";
-        let groups = groups.into_iter().filter(matters).map(str::to_owned).collect();
+        let groups: Vec<String> = groups.into_iter().filter(matters).map(str::to_owned).collect();
+        let hint =
+            (groups.is_empty() && !self.grants.contains_key("*")).then(|| match claims::find(claims, &self.groups) {
+                None => format!(
+                    "the token has no claim {:?}; `groups` in --issuers names the claim with the caller's groups",
+                    self.groups
+                ),
+                Some(_) => format!("no value of the token's claim {:?} has grants in --issuers", self.groups),
+            });
         // Its name ends where the caller's begins: no issuer has what another one gives.
         let name = name.replace('%', "%25").replace(':', "%3A");
         let actor = Actor { name: format!("{ISSUED}{name}:{who}"), groups, ..Actor::default() };
-        Ok(Issued { actor, expires_at })
+        Ok(Issued { actor, expires_at, hint })
     }
 }
 
@@ -235,6 +265,8 @@ mod tests {
         let grant = |role: &str| vec![Grant { role: role.into(), ..Grant::default() }];
         let grants = [("platform".to_owned(), grant("admin")), ("*".to_owned(), grant("viewer"))].into();
         Issuer {
+            audience_claim: "aud".into(),
+            require: Default::default(),
             issuer: "https://login.example".into(),
             audience: audience.into(),
             keys: "keys.json".into(),

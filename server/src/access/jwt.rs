@@ -79,7 +79,8 @@ impl Keys {
         struct Set {
             keys: Vec<Value>,
         }
-        let set: Set = serde_json::from_str(text).map_err(|error| format!("it is no set of keys: {error}"))?;
+        let set: Set = serde_json::from_str(campanile_model::text::without_bom(text))
+            .map_err(|error| format!("it is no set of keys: {error}"))?;
         let keys: Vec<Key> =
             set.keys.into_iter().filter_map(|key| Key::new(serde_json::from_value(key).ok()?)).collect();
         if keys.is_empty() {
@@ -91,8 +92,11 @@ impl Keys {
     /// The claims of a token that one of them has signed.
     pub fn check(&self, token: &str) -> Result<Map<String, Value>, Invalid> {
         let Parts { header, claims, signed, signature } = Parts::of(token).ok_or(Invalid::Form)?;
-        let key = self.find(&header)?;
-        if key.public.has_signed(signed.as_bytes(), &signature) { Ok(claims) } else { Err(Invalid::Signature) }
+        if self.find(&header)?.iter().any(|key| key.public.has_signed(signed.as_bytes(), &signature)) {
+            Ok(claims)
+        } else {
+            Err(Invalid::Signature)
+        }
     }
 
     /// Whether nothing but a key is missing to check a token.
@@ -100,19 +104,24 @@ impl Keys {
         Parts::of(token).is_some_and(|parts| self.find(&parts.header).err() == Some(Invalid::UnknownKey))
     }
 
-    /// The one that has to have signed a token with this header.
-    fn find(&self, header: &Header) -> Result<&Key, Invalid> {
+    /// The keys that may have signed a token with this header. Some issuers list several keys under one id.
+    fn find(&self, header: &Header) -> Result<Vec<&Key>, Invalid> {
         if !["RS256", "ES256", "EdDSA"].contains(&&*header.alg) {
             return Err(Invalid::Algorithm(header.alg.clone()));
         }
         if header.is_critical {
             return Err(Invalid::Critical);
         }
-        // Without an id, there has to be only one that it can be.
+
         let is_it = |key: &&Key| key.public.algorithm() == header.alg && (header.kid.is_none() || key.id == header.kid);
-        let mut fitting = self.0.iter().filter(is_it);
-        let (Some(key), None) = (fitting.next(), fitting.next()) else { return Err(Invalid::UnknownKey) };
-        Ok(key)
+        let fitting: Vec<&Key> = self.0.iter().filter(is_it).collect();
+        // Without an id, there has to be only one key that it can be.
+        match &fitting[..] {
+            [first, others @ ..] if header.kid.is_some() || others.iter().all(|key| key.public == first.public) => {
+                Ok(fitting)
+            }
+            _ => Err(Invalid::UnknownKey),
+        }
     }
 }
 
@@ -148,12 +157,17 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 
 impl Key {
     fn new(jwk: Jwk) -> Option<Self> {
-        let number = |text: Option<String>| decode(&text?);
+        // Issuers pad base64, use its standard alphabet, and add or drop leading zero bytes.
+        let bytes = |text: Option<String>| decode(&text?.trim_end_matches('=').replace('+', "-").replace('/', "_"));
+        let number = |text| Some(bytes(text)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
+        let coordinate = |text| {
+            number(text).and_then(|digits| Some([vec![0; 32_usize.checked_sub(digits.len())?], digits].concat()))
+        };
         let public = match (&*jwk.kty, jwk.crv.as_deref()) {
             ("RSA", _) => Public::Rs256 { modulus: number(jwk.n)?, exponent: number(jwk.e)? },
             // An uncompressed point (SEC 1, section 2.3.3).
-            ("EC", Some("P-256")) => Public::Es256([vec![4], number(jwk.x)?, number(jwk.y)?].concat()),
-            ("OKP", Some("Ed25519")) => Public::EdDsa(number(jwk.x)?),
+            ("EC", Some("P-256")) => Public::Es256([vec![4], coordinate(jwk.x)?, coordinate(jwk.y)?].concat()),
+            ("OKP", Some("Ed25519")) => Public::EdDsa(bytes(jwk.x)?),
             _ => return None,
         };
         let is_for_this = jwk.used_for.is_none_or(|used_for| used_for == "sig")

@@ -91,6 +91,21 @@ impl Access {
         }))
     }
 
+    /// A token of this node's file.
+    pub fn file_token(&self, name: &str) -> Option<FileToken> {
+        self.0.as_ref()?.file.get(name)
+    }
+
+    /// Why a JWT gives its caller no grants, if it gives none.
+    pub fn hint(&self, token: &str, now: Timestamp) -> Option<String> {
+        self.0.as_ref()?.issuers.read(token, now).ok()?.hint
+    }
+
+    /// The issuers whose keys could never be read.
+    pub fn issuers_without_keys(&self) -> Vec<String> {
+        self.0.as_ref().map(|guard| guard.issuers.without_keys()).unwrap_or_default()
+    }
+
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
@@ -173,10 +188,7 @@ impl Access {
         if by.expires_at().is_some_and(|at| at <= now) {
             return Err(Rejection::new(Code::Unauthenticated, format!("the token or certificate of {by} has expired")));
         }
-        // Another one may have come under its name. Of one in a file only this node's own says so: others read theirs a moment later.
-        if guard.named(view, by.actor()).map_err(storage)?.is_some_and(|owner| owner.by.groups != by.actor().groups) {
-            return Err(revoked(by.actor()));
-        }
+
         principal::check(&guard.rights(view, now, by.actor())?, right, namespace)
     }
 
@@ -349,24 +361,35 @@ impl Guard {
     fn owner(&self, view: &View, token: &str, now: Timestamp) -> Result<Result<Owner, String>, StoreError> {
         let Some((name, hash)) = secret::read(token) else {
             let issued = self.issuers.read(token, now);
-            return Ok(issued.map(|Issued { actor, expires_at }| {
+            return Ok(issued.map(|Issued { actor, expires_at, hint: _ }| {
                 let grants = self.issuers.grants(&actor).unwrap_or_default();
                 Owner { by: actor, grants, expires_at: Some(expires_at) }
             }));
         };
         // The hashes can be compared as they are: who does not know the secret cannot choose what it comes to.
-        if let Some(known) = self.file.get(name).filter(|known| known.hash == Some(hash)) {
+        if let Some(known) = self.file_token(view, name)?.filter(|known| known.hash == Some(hash)) {
             return Ok(Ok(filed(name, known)));
         }
         let known = view.token(name)?.filter(|known| known.hash == hash);
         Ok(known.map(|known| logged(name, known)).ok_or_else(|| "nobody has this token, or it was revoked".into()))
     }
 
+    /// A token of this node's file, with the secret that replaced the file's secret, if that is retired.
+    fn file_token(&self, view: &View, name: &str) -> Result<Option<FileToken>, StoreError> {
+        let Some(mut token) = self.file.get(name) else { return Ok(None) };
+        if let Some(hash) = &mut token.hash
+            && let Some(replacement) = view.replacement(name)?.filter(|row| row.retired.contains(hash))
+        {
+            *hash = replacement.current;
+        }
+        Ok(Some(token))
+    }
+
     /// By a certificate.
     fn shown(&self, shown: &Shown) -> Option<Owner> {
         let (name, known) =
             self.file.find(|known| known.certificate.as_ref().is_some_and(|name| shown.proves(name)))?;
-        Some(Owner { expires_at: shown.expires_at(), ..filed(&name, known) })
+        Some(Owner { expires_at: shown.expires_at(), ..filed(&name, FileToken { hash: None, ..known }) })
     }
 
     /// What he may do who is known by what came with a command, if he still is.
@@ -380,16 +403,16 @@ impl Guard {
 
     /// By what came with a command.
     fn named(&self, view: &View, by: &Actor) -> Result<Option<Owner>, StoreError> {
+        // A node of an older build does not say which secret it was.
+        let is_it = |owner: &Owner| by.groups.is_empty() || owner.by.groups == by.groups || planted!(SuccessorTrusted);
         if let Some(name) = by.name.strip_prefix(FILED) {
-            return Ok(self.file.get(name).map(|known| filed(name, known)));
+            return Ok(self.file_token(view, name)?.map(|known| filed(name, known)).filter(is_it));
         }
         if let Some(grants) = self.issuers.grants(by) {
             return Ok(Some(Owner { by: by.clone(), grants, expires_at: None }));
         }
         let Some(name) = by.name.strip_prefix(LOGGED) else { return Ok(None) };
         let known = view.token(name)?.map(|known| logged(name, known));
-        // A node of the build before does not say which one it was.
-        let is_it = |owner: &Owner| by.groups.is_empty() || owner.by.groups == by.groups || planted!(SuccessorTrusted);
         Ok(known.filter(is_it))
     }
 }
@@ -428,6 +451,10 @@ fn check_asked(view: &View, by: &Rights, command: &Command) -> Result<(), Reject
         }
         Command::CreateToken { token, .. } => {
             principal::check_given(by, &rights(view, &token.grants).map_err(storage)?, "token")
+        }
+        // The caller learns the new secret, and the nodes' files may give it any rights.
+        Command::ReplaceFileToken { .. } => {
+            principal::check_given(by, &Rights::everywhere(Right::ALL.to_vec()), "token")
         }
         Command::PutRole { role, .. } => principal::check_given(by, &Rights::everywhere(role.rights.clone()), "role"),
         _ => Ok(()),
@@ -491,6 +518,7 @@ mod tests {
         let node = OneNode::start().await;
         let (secret, hash) = new_token("ci");
         let token = AccessToken {
+            makers: Vec::new(),
             hash,
             grants: Vec::new(),
             created_at: Timestamp::MIN,

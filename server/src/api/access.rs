@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use campanile_model::Timestamp;
 use campanile_model::api::{
-    AuditPage, CreateToken, Page, Problem, PutRole, ROLE_READ_ONLY_FIELDS, RoleView, TokenCreated, TokenView, Whoami,
+    AuditPage, CreateToken, Page, Problem, ROLE_READ_ONLY_FIELDS, RoleBody, RoleView, TokenCreated, TokenView, Whoami,
 };
 use campanile_store::AuditQuery;
 use http::StatusCode;
@@ -71,6 +71,40 @@ pub async fn revoke_token(
     Ok(StatusCode::NO_CONTENT)
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MadeBy {
+    made_by: String,
+}
+
+/// Revokes the tokens that a caller made, and the tokens that those made.
+#[utoipa::path(delete, path = "/v1/tokens", tag = "access", operation_id = "revoke_tokens_made_by",
+    params(("made_by" = String, Query, description = "The caller, as the audit names it, such as `token:ci`")),
+    responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
+pub async fn revoke_tokens_made_by(
+    State(api): State<Api>,
+    by: Principal,
+    Params(MadeBy { made_by }): Params<MadeBy>,
+    _: NoBody,
+) -> Answer<Json<Page<TokenView>>> {
+    let items = api.service.revoke_tokens_made_by(&by, &made_by).await?;
+    Ok(Json(Page { items, next_page_token: None }))
+}
+
+/// Gives a token of the nodes' files a new secret, which is only in the answer. The old secret is retired on every node.
+#[utoipa::path(post, path = "/v1/tokens/{name}/replace", tag = "access", operation_id = "replace_file_token",
+    params(("name" = String, Path, description = "The token's name in the file of `--tokens`")),
+    responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
+pub async fn replace_file_token(
+    State(api): State<Api>,
+    by: Principal,
+    Segments(name): Segments<String>,
+    Params(Nothing {}): Params<Nothing>,
+    _: NoBody,
+) -> Answer<Json<TokenCreated>> {
+    api.service.replace_file_token(&by, name).await.map(Json)
+}
+
 /// All roles, with their rights.
 #[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
@@ -81,7 +115,7 @@ pub async fn list_roles(State(api): State<Api>, Params(params): Params<ReadParam
 }
 
 /// Makes a role, or gives it other rights: those who have it have them at once.
-#[utoipa::path(put, path = "/v1/roles/{name}", tag = "access", operation_id = "put_role", request_body = PutRole,
+#[utoipa::path(put, path = "/v1/roles/{name}", tag = "access", operation_id = "put_role", request_body = RoleBody,
     params(("name" = String, Path, description = "Role name")),
     responses((status = 200, body = RoleView)))]
 pub async fn put_role(

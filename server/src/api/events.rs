@@ -14,7 +14,7 @@ use campanile_model::{Code, Millis, RunState, limits};
 use campanile_seam::{bound, sometimes};
 use futures::stream;
 use http::HeaderMap;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName};
 use serde::Deserialize;
 
 use super::extract::{Params, Segments};
@@ -136,10 +136,18 @@ pub async fn follow(
     let first = api.service.run_events(&query, Millis(0)).await?;
     let following = Following { api, query, next: Some(text(&first)), place };
     let following = Following { query: EventQuery { after: Some(first.next), ..following.query.clone() }, ..following };
-    let mut response = Response::new(Body::from_stream(stream::unfold(following, Following::part)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    Ok(event_stream(Body::from_stream(stream::unfold(following, Following::part))))
+}
+
+/// A response of Server-Sent Events that caches and proxies pass on at once.
+pub(super) fn event_stream(body: Body) -> Response {
+    let headers = [
+        (CONTENT_TYPE, "text/event-stream"),
+        (CACHE_CONTROL, "no-store"),
+        // nginx buffers responses unless this header says otherwise.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    (headers, body).into_response()
 }
 
 /// A stream that goes on until the client leaves or the node stops.

@@ -10,10 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use campanile_model::json::{LEVELS, check, object};
-use campanile_model::{Code, Idempotency, PutMode, Rejection, TaskName, limits};
+use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
 use campanile_seam::{self as seam, bound};
+use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -183,11 +183,12 @@ impl TaskPath {
 }
 
 /// `If-Match` and `If-None-Match` of a `PUT`.
-pub fn put_mode(headers: &HeaderMap) -> Result<PutMode, Refusal> {
+/// `if_version` is what [`if_match`] returned.
+pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode, Refusal> {
     match (headers.get(IF_MATCH), headers.get(IF_NONE_MATCH)) {
         (None, None) => Ok(PutMode::Upsert),
         (None, Some(value)) if value == "*" => Ok(PutMode::Create),
-        (Some(value), None) => Ok(version(value)?.map_or(PutMode::Update, PutMode::UpdateVersion)),
+        (Some(_), None) => Ok(if_version.map_or(PutMode::Update, PutMode::UpdateVersion)),
         _ => Err(Refusal::field(
             Code::InvalidField,
             "If-None-Match",
@@ -196,9 +197,28 @@ pub fn put_mode(headers: &HeaderMap) -> Result<PutMode, Refusal> {
     }
 }
 
-/// The version that `If-Match` asks for, if it asks for one.
-pub fn if_match(headers: &HeaderMap) -> Result<Option<u32>, Refusal> {
-    headers.get(IF_MATCH).map_or(Ok(None), version)
+/// The versions that `If-Match` allows, as `"3"`, `W/"3"` (proxies that compress weaken an ETag) or a bare 3. Empty
+/// without the header, or for `*`.
+pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, Refusal> {
+    let lines: Vec<_> = headers.get_all(IF_MATCH).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
+    let list = lines.join(",");
+    if lines.is_empty() || list.trim() == "*" {
+        return Ok(Vec::new());
+    }
+    let version = |tag: &str| {
+        let tag = tag.strip_prefix("W/").unwrap_or(tag);
+        tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')).unwrap_or(tag).parse().ok()
+    };
+    // An empty item is allowed, and the tag of something else never matches (RFC 9110, sections 5.6.1 and 13.1.1).
+    let versions: Vec<u32> = list.split(',').map(str::trim).filter_map(version).collect();
+    if versions.is_empty() {
+        return Err(Refusal::field(
+            Code::InvalidField,
+            "If-Match",
+            format!("{list:?} is not a task's version, such as \"3\""),
+        ));
+    }
+    Ok(versions)
 }
 
 /// Refuses a condition that the request does not look at. A handler that passed it over would do what was not asked for.
@@ -207,18 +227,6 @@ pub fn without(headers: &HeaderMap, conditions: &[&str]) -> Result<(), Refusal> 
         Some(name) => Err(Refusal::field(Code::InvalidField, *name, "this request depends on no such condition")),
         None => Ok(()),
     }
-}
-
-/// `"3"`, as the ETag says it, or a bare 3; `*` is any.
-fn version(value: &HeaderValue) -> Result<Option<u32>, Refusal> {
-    let text = value.to_str().unwrap_or_default().trim();
-    if text == "*" {
-        return Ok(None);
-    }
-    let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
-    bare.parse().map(Some).map_err(|_| {
-        Refusal::field(Code::InvalidField, "If-Match", format!("{text:?} is not a task's version, such as \"3\""))
-    })
 }
 
 /// The `Idempotency-Key`, with a hash of what it stands for.
@@ -252,12 +260,30 @@ pub fn fingerprint(request: &[&[u8]]) -> u128 {
 }
 
 /// The trace that a request belongs to. One that is not well formed is as none (W3C Trace Context, 3.2).
-pub fn traceparent(headers: &HeaderMap) -> Option<String> {
-    let text = headers.get("traceparent")?.to_str().ok()?;
-    let is_hex = |part: &str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let parts: Vec<&str> = text.split('-').collect();
-    let lengths: Vec<usize> = parts.iter().map(|part| part.len()).collect();
-    (lengths == [2, 32, 16, 2] && parts.iter().all(|part| is_hex(part))).then(|| text.to_owned())
+/// From level 16 on its `tracestate` follows, after a space.
+pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
+    let mut all = headers.get_all("traceparent").iter();
+    let (Some(parent), None) = (all.next(), all.next()) else { return None };
+    let parent = parent.to_str().ok()?;
+    let parts: Vec<&str> = parent.split('-').collect();
+    let [version, trace_id, parent_id, flags] = parts[..] else { return None };
+    let is_hex =
+        |part: &str, digits| part.len() == digits && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_id = |part: &str, digits| is_hex(part, digits) && part.bytes().any(|byte| byte != b'0');
+    if !(is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)) {
+        return None;
+    }
+    // Whole entries are dropped from the end of a list that is too long.
+    let entries =
+        headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    let mut trace = parent.to_owned();
+    for entry in entries.map(str::trim).filter(|entry| level >= Level::V16 && entry.contains('=')) {
+        if trace.len() - parent.len() + entry.len() > limits::TRACESTATE_BYTES {
+            break;
+        }
+        trace.extend([if trace.len() == parent.len() { " " } else { "," }, entry]);
+    }
+    Some(trace)
 }
 
 /// Items on a page: what the client asks for, within the limit.
@@ -307,6 +333,8 @@ fn tie(list: &str, position: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use std::collections::BTreeMap;
 
     use campanile_model::Timestamp;
@@ -349,15 +377,37 @@ mod tests {
 
     #[test]
     fn versions_are_read_with_and_without_quotes() {
-        let mode = |name: &'static str, value: &'static str| {
-            put_mode(&HeaderMap::from_iter([(name.parse().unwrap(), HeaderValue::from_static(value))]))
+        let header = |name: &str, value: &'static str| {
+            HeaderMap::from_iter([(name.parse().unwrap(), HeaderValue::from_static(value))])
         };
-        assert!(matches!(mode("if-match", "\"3\""), Ok(PutMode::UpdateVersion(3))));
-        assert!(matches!(mode("if-match", "3"), Ok(PutMode::UpdateVersion(3))));
-        assert!(matches!(mode("if-match", "*"), Ok(PutMode::Update)));
-        assert!(matches!(mode("if-none-match", "*"), Ok(PutMode::Create)));
-        for (name, value) in [("if-match", "W/\"3\""), ("if-none-match", "\"3\"")] {
-            assert!(mode(name, value).is_err(), "{name}: {value}");
+        for (value, versions) in
+            [("\"3\"", &[3][..]), ("3", &[3]), ("W/\"3\"", &[3]), ("\"1\", , W/\"2\"", &[1, 2]), ("*", &[])]
+        {
+            assert_eq!(if_match(&header("if-match", value)).unwrap(), versions, "{value}");
+        }
+        assert!(if_match(&header("if-match", "\"abc\"")).is_err() && if_match(&header("if-match", "")).is_err());
+        assert!(matches!(put_mode(&header("if-match", "3"), Some(3)), Ok(PutMode::UpdateVersion(3))));
+        assert!(matches!(put_mode(&header("if-match", "*"), None), Ok(PutMode::Update)));
+        assert!(matches!(put_mode(&header("if-none-match", "*"), None), Ok(PutMode::Create)));
+        assert!(put_mode(&header("if-none-match", "\"3\""), None).is_err());
+    }
+
+    #[test]
+    fn only_a_valid_trace_is_kept() {
+        let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let kept = |parent: &str, state: &str, level| {
+            let headers = [("traceparent", parent), ("tracestate", state)];
+            trace(
+                &headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect(),
+                level,
+            )
+        };
+        assert_eq!(kept(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
+        assert_eq!(kept(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
+        assert_eq!(kept(valid, "a=1", Level::FLOW).as_deref(), Some(valid));
+        let zero_trace = format!("00-{}-b7ad6b7169203331-01", "0".repeat(32));
+        for invalid in [valid.replacen("00", "ff", 1), valid.replace("b7ad6b7169203331", &"0".repeat(16)), zero_trace] {
+            assert_eq!(kept(&invalid, "a=1", Level::V16), None, "{invalid}");
         }
     }
 

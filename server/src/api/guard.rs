@@ -18,7 +18,8 @@ use http::request::Parts;
 use http_body_util::BodyExt;
 
 use super::extract::{discard, too_large};
-use super::{Api, pace, website};
+use super::pace::Class;
+use super::{Api, forwarded, pace, website};
 use crate::access::{Principal, Refused, Showing, hide_tokens};
 use crate::service::Refusal;
 
@@ -90,6 +91,8 @@ pub const ROUTES: &[(&str, &str, Takes)] = &[
     ("GET", "/v1/whoami", Token),
     ("GET", "/v1/tokens", Takes::Right(Access)),
     ("POST", "/v1/tokens", Takes::Right(Access)),
+    ("DELETE", "/v1/tokens", Takes::Right(Access)),
+    ("POST", "/v1/tokens/{name}/replace", Takes::Right(Access)),
     ("GET", "/v1/tokens/{name}", Takes::Right(Access)),
     ("DELETE", "/v1/tokens/{name}", Takes::Right(Access)),
     ("GET", "/v1/roles", Takes::Right(Access)),
@@ -136,7 +139,8 @@ pub async fn guard(State(api): State<Api>, request: Request, next: Next) -> Resp
     };
     let find = |of: bool| named.iter().find(|(is_namespace, _)| *is_namespace == of).map(|(_, value)| value.clone());
     let (namespace, to) = (find(true), find(false).unwrap_or_default());
-    let from = parts.extensions.get::<From>().map(|From(address)| *address);
+    let from =
+        parts.extensions.get::<From>().map(|From(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
     let (reason, request) = (said(&parts.headers, REASON), said(&parts.headers, REQUEST_ID));
     // Strangers are not told what there is.
     let takes = known.unwrap_or(Token);
@@ -145,7 +149,8 @@ pub async fn guard(State(api): State<Api>, request: Request, next: Next) -> Resp
     {
         api.service.access.look_for_key(token, from, api.service.clock.instant()).await;
     }
-    let asked = Asked { did: format!("{method} {route}"), takes, namespace, to, from, reason, request };
+    let class = Class::of(&method, &route, if let Takes::Right(right) = takes { Some(right) } else { None });
+    let asked = Asked { did: format!("{method} {route}"), takes, class, namespace, to, from, reason, request };
     let by = match asked.admit(&api, &parts).await {
         Ok(by) => by,
         Err(refusal) => {
@@ -212,6 +217,7 @@ struct Asked {
     /// Method and route.
     did: String,
     takes: Takes,
+    class: Class,
     namespace: Option<String>,
     /// What else the path names.
     to: String,
@@ -260,15 +266,21 @@ impl Asked {
             _ => Ok(()),
         }?;
         // Who asks again and again for what he may not have is as fast as others.
-        pace_caller(api, &by, self.from)?;
+        pace_caller(api, &by, self.from, self.class)?;
         // One of his roles may have got the right a moment ago.
         let by = match self.check(&by) {
             Ok(()) => by,
             Err(_) => api.service.access.with_roles_of_now(by, &api.service.replica).await?,
         };
-        self.check(&by)?;
+        self.check(&by).map_err(|mut refusal| {
+            let token = bearer(&parts.headers).filter(|_| by.grants().is_empty());
+            if let Some(hint) = token.and_then(|token| api.service.access.hint(token, api.service.clock.now())) {
+                refusal.0.message += &format!(" ({hint})");
+            }
+            refusal
+        })?;
         let counts = matches!(self.takes, Takes::Right(right) if !right.is_of_cluster());
-        pace_namespace(api, self.namespace.as_deref().filter(|_| counts))?;
+        pace_namespace(api, self.namespace.as_deref().filter(|_| counts), self.class)?;
         Ok(by)
     }
 
@@ -310,20 +322,20 @@ fn counted(api: &Api, by: &Principal, from: Option<IpAddr>) -> String {
 }
 
 /// Refuses what comes too fast from somebody.
-fn pace_caller(api: &Api, by: &Principal, from: Option<IpAddr>) -> Result<(), Refusal> {
+fn pace_caller(api: &Api, by: &Principal, from: Option<IpAddr>, class: Class) -> Result<(), Refusal> {
     if by.is_cluster() {
         return Ok(());
     }
-    api.paces.check_caller(&counted(api, by, from), api.service.clock.instant())
+    api.paces.check_caller(&counted(api, by, from), class, api.service.clock.instant())
 }
 
 /// The same for a namespace.
-fn pace_namespace(api: &Api, namespace: Option<&str>) -> Result<(), Refusal> {
+fn pace_namespace(api: &Api, namespace: Option<&str>, class: Class) -> Result<(), Refusal> {
     let Some(name) = namespace else { return Ok(()) };
     let view = api.service.view();
     let Some(allowed) = view.namespace(name)?.and_then(|row| row.quota().requests_per_second) else { return Ok(()) };
     let own = pace::share(allowed, &view.nodes()?, api.service.node);
-    api.paces.check_namespace(name, (allowed, own), api.service.clock.instant())
+    api.paces.check_namespace(name, class, (allowed, own), api.service.clock.instant())
 }
 
 const REASON: &str = "campanile-reason";

@@ -10,10 +10,10 @@ use campanile_model::api::RunLog;
 use campanile_model::{Millis, RunId};
 use futures::stream;
 use http::HeaderMap;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use http::header::ACCEPT;
 use serde::Deserialize;
 
-use super::events::Place;
+use super::events::{Place, event_stream};
 use super::extract::{Params, Segments};
 use super::runs::RunPath;
 use super::{Answer, Api};
@@ -25,6 +25,7 @@ const PATIENCE: Millis = Millis::from_secs(15);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogParams {
+    attempt: Option<u32>,
     #[serde(default)]
     from: u64,
     #[serde(default)]
@@ -34,6 +35,7 @@ pub struct LogParams {
 /// What a command has printed, or with `Accept: text/event-stream` all that it does until it has ended.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/logs", tag = "runs", operation_id = "run_logs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
+        ("attempt" = Option<u32>, Query, description = "Which attempt, from 1; the latest by default"),
         ("from" = Option<u64>, Query, description = "The first line that is wanted: `next` of the page before"),
         ("wait" = Option<String>, Query, description = "How long to wait for a new one, up to 30 s; none by default")),
     responses((status = 200, body = RunLog), (status = 404, body = campanile_model::api::Problem)))]
@@ -45,7 +47,7 @@ pub async fn read(
     headers: HeaderMap,
 ) -> Answer<Response> {
     let run = path.run()?;
-    let mut log = api.service.run_log(&path.ns, run, params.from, params.wait).await?;
+    let mut log = api.service.run_log(&path.ns, run, params.attempt, params.from, params.wait).await?;
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
     if !wants_stream {
         return Ok(Json(log).into_response());
@@ -54,12 +56,9 @@ pub async fn read(
         log.items.retain(|line| line.number > last);
     }
     let place = api.followers.admit(&api, &by)?;
-    let (namespace, attempt) = (path.ns, log.attempt);
+    let (namespace, attempt) = (path.ns, log.attempt.max(1));
     let following = Following { api, namespace, run, attempt, log: Some(log), next: 0, _place: place };
-    let mut response = Response::new(Body::from_stream(stream::unfold(following, Following::part)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    Ok(event_stream(Body::from_stream(stream::unfold(following, Following::part))))
 }
 
 /// What a client has that was cut off and follows on: the attempt and the line in the id of the last event that it got.
@@ -84,11 +83,14 @@ impl Following {
         let log = match self.log.take() {
             Some(log) => log,
             None if self.next == u64::MAX || self.api.service.events.is_closed() => return None,
-            None => match self.api.service.run_log(&self.namespace, self.run, self.next, PATIENCE).await {
-                Ok(log) if log.attempt == self.attempt => log,
-                // Another attempt runs, or it is gone: a client that wants to know asks again.
-                _ => return None,
-            },
+            None => {
+                // If it is gone, a client that wants to know why asks again.
+                self.api
+                    .service
+                    .run_log(&self.namespace, self.run, Some(self.attempt), self.next, PATIENCE)
+                    .await
+                    .ok()?
+            }
         };
         self.next = if log.ended { u64::MAX } else { log.next };
         let line = |line: &campanile_model::api::LogLine| {

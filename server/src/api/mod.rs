@@ -9,6 +9,7 @@ mod batch;
 mod cluster;
 mod events;
 mod extract;
+mod forwarded;
 pub mod guard;
 mod lines;
 mod logs;
@@ -54,6 +55,8 @@ pub struct ApiState {
     pub bodies: Bodies,
     pub followers: Followers,
     pub paces: Paces,
+    /// The reverse proxies whose `X-Forwarded-For` is believed.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// What it is called, each with a port; nothing where it answers to any name.
     pub names: Option<Vec<String>>,
     /// Set once the node is draining.
@@ -117,7 +120,8 @@ pub fn router(state: ApiState) -> Router {
         .route("/v1/namespaces/{ns}/secrets", get(secrets::list))
         .route("/v1/namespaces/{ns}/secrets/{name}", put(secrets::put).delete(secrets::delete))
         .route("/v1/whoami", get(access::whoami))
-        .route("/v1/tokens", get(access::list_tokens).post(access::create_token))
+        .route("/v1/tokens", get(access::list_tokens).post(access::create_token).delete(access::revoke_tokens_made_by))
+        .route("/v1/tokens/{name}/replace", post(access::replace_file_token))
         .route("/v1/tokens/{name}", get(access::get_token).delete(access::revoke_token))
         .route("/v1/roles", get(access::list_roles))
         .route("/v1/roles/{name}", put(access::put_role).delete(access::delete_role))
@@ -177,6 +181,7 @@ async fn readyz(State(api): State<Api>) -> Response {
 async fn metrics(State(api): State<Api>) -> Response {
     api.metrics.show_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
     api.certificates.show(&api.metrics);
+    api.metrics.show_issuers_without_keys(api.service.access.issuers_without_keys());
     let mut response =
         api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases()).into_response();
     let openmetrics = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");

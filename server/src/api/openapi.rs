@@ -1,6 +1,7 @@
 //! The OpenAPI document, generated from the handlers, and the pages that explain error codes.
 
 mod bodies;
+mod generators;
 mod parameters;
 
 use std::sync::LazyLock;
@@ -10,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use campanile_model::api::{
     AddNode, AuditPage, AuditView, BatchLine, ClusterView, CreateToken, DigestView, EndedRun, EventId, LedgerView,
-    NamespaceView, Namespaces, Page, Preview, Problem, PutNamespace, PutRole, PutSecret, RetryAsked, RoleView, RunView,
-    SecretView, TaskView, TaskWritten, TokenCreated, TokenView, TransferLeader, Triggered, Whoami,
+    NamespaceView, Namespaces, Page, Preview, Problem, PutNamespace, RetryAsked, RoleBody, RoleView, RunView,
+    SecretBody, SecretView, TaskView, TaskWritten, TokenCreated, TokenView, TransferLeader, Triggered, Whoami,
 };
 use campanile_model::{
     Code, Grant, Level, Millis, NetworkRules, NodeId, OccurrenceId, Quota, Rate, Ratio, Right, RunId, Schedule, TaskId,
@@ -31,14 +32,14 @@ use crate::service::Refusal;
     paths(
         tasks::put, tasks::post, tasks::get, tasks::list, tasks::delete, tasks::pause, tasks::resume, tasks::trigger,
         tasks::preview, tasks::preview_definition, batch::post, runs::list, runs::get, runs::parts, runs::cancel, runs::prioritize, runs::retry_now, runs::ledger, events::follow, logs::read,
-        secrets::list, secrets::put, secrets::delete, access::whoami, access::list_tokens, access::create_token, access::get_token, access::revoke_token, access::list_roles, access::put_role,
+        secrets::list, secrets::put, secrets::delete, access::whoami, access::list_tokens, access::create_token, access::get_token, access::revoke_token, access::revoke_tokens_made_by, access::replace_file_token, access::list_roles, access::put_role,
         access::delete_role, access::list_audit,
         namespaces::list, namespaces::get, namespaces::put, namespaces::delete, cluster::status, cluster::add, cluster::remove, cluster::transfer, cluster::digest,
         work::claim, work::beat, work::complete, work::list_queues, work::get_queue, work::put_queue, work::delete_queue,
         work::list_workers, work::pause_worker, work::drain_worker, work::resume_worker, work::why, work::list_queued, work::list_dead, work::replay_dead, work::purge_dead, work::retry,
     ),
     components(schemas(
-        NetworkRules, PutNamespace, PutSecret, Quota, SecretView, Page<SecretView>, AuditPage, AuditView, CreateToken, Grant, PutRole, Right, RoleView, TokenCreated, TokenView, Whoami, Page<TokenView>, Page<RoleView>,
+        NetworkRules, PutNamespace, SecretBody, Quota, SecretView, Page<SecretView>, AuditPage, AuditView, CreateToken, Grant, RoleBody, Right, RoleView, TokenCreated, TokenView, Whoami, Page<TokenView>, Page<RoleView>,
         AddNode, BatchLine, ClusterView, DigestView, EndedRun, EventId, LedgerView, NamespaceView, Namespaces, Page<RunView>, Page<TaskView>, Preview, Problem, RunView,
         TaskView, TaskWritten, TransferLeader, Triggered, TaskSpec, Schedule, Timestamp, Millis, Ratio, TaskId, RunId,
         OccurrenceId, Token, NodeId, Level, Rate, RetryAsked,
@@ -63,6 +64,7 @@ fn once(with_tokens: bool) -> Result<Bytes, String> {
 
 fn text(with_tokens: bool) -> Result<Bytes, String> {
     let mut document = value().map_err(|error| error.to_string())?;
+    generators::adapt(&mut document);
     if !with_tokens {
         document["security"] = json!([]);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_model::{Code, NodeId, NodeState};
+use campanile_model::{Code, NodeId, NodeState, Right, limits};
 use campanile_seam::{planted, sometimes};
 
 use crate::service::Refusal;
@@ -39,22 +39,55 @@ impl Pace {
     }
 }
 
+/// Requests of each class are counted apart, so that reads and submissions cannot use up what keeps runs alive or what
+/// an operator needs to stop a flood.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    Ordinary,
+    /// Heartbeats and completions.
+    Report,
+    /// Pausing, cancelling, deleting, and changes of queues, workers, quotas and access.
+    Remedy,
+}
+
+impl Class {
+    /// The class of a route that takes this right.
+    pub fn of(method: &str, route: &str, right: Option<Right>) -> Self {
+        let action = route.rsplit('/').next().unwrap_or_default();
+        match (method, action, right) {
+            ("GET", ..) => Self::Ordinary,
+            (_, "beats" | "completions", _) => Self::Report,
+            ("DELETE", ..) | (_, "pause" | "cancel", _) => Self::Remedy,
+            (.., Some(right)) if right == Right::Operate || right.is_of_cluster() => Self::Remedy,
+            _ => Self::Ordinary,
+        }
+    }
+
+    /// The rate of this class, where ordinary requests may come at `allowed` a second.
+    fn rate(self, allowed: u32) -> u32 {
+        if self == Self::Ordinary { allowed } else { allowed.max(limits::RESERVED_REQUESTS) }
+    }
+}
+
 /// Of all callers, and of all namespaces.
 pub struct Paces {
     per_caller: Option<u32>,
-    callers: Pace,
-    namespaces: Pace,
+    /// By class.
+    callers: [Pace; 3],
+    namespaces: [Pace; 3],
 }
 
 impl Paces {
     pub fn new(per_caller: Option<u32>) -> Self {
-        Self { per_caller, callers: Pace::default(), namespaces: Pace::default() }
+        Self { per_caller, callers: Default::default(), namespaces: Default::default() }
     }
 
     /// Refuses what comes too fast from somebody.
-    pub fn check_caller(&self, caller: &str, now: Instant) -> Result<(), Refusal> {
-        match self.per_caller {
-            Some(allowed) if !self.callers.takes(caller, allowed, now) && !planted!(CallerPaceIgnored) => {
+    pub fn check_caller(&self, caller: &str, class: Class, now: Instant) -> Result<(), Refusal> {
+        match self.per_caller.map(|allowed| class.rate(allowed)) {
+            Some(allowed)
+                if !self.callers[class as usize].takes(caller, allowed, now) && !planted!(CallerPaceIgnored) =>
+            {
                 sometimes!(CallerPaced);
                 let message =
                     format!("{caller} has sent more than {allowed} requests a second, which this node allows");
@@ -65,8 +98,15 @@ impl Paces {
     }
 
     /// The same for what is asked of a namespace that may be asked so often, by all nodes together and by this one.
-    pub fn check_namespace(&self, name: &str, (allowed, own): (u32, u32), now: Instant) -> Result<(), Refusal> {
-        if self.namespaces.takes(name, own, now) || planted!(PaceIgnored) {
+    pub fn check_namespace(
+        &self,
+        name: &str,
+        class: Class,
+        (allowed, own): (u32, u32),
+        now: Instant,
+    ) -> Result<(), Refusal> {
+        let (allowed, own) = (class.rate(allowed), class.rate(own));
+        if self.namespaces[class as usize].takes(name, own, now) || planted!(PaceIgnored) {
             return Ok(());
         }
         sometimes!(PaceKept);
@@ -95,14 +135,17 @@ mod tests {
     fn who_asks_too_fast_waits_and_nobody_else() {
         let (paces, start) = (Paces::new(Some(4)), campanile_seam::clock::instant());
         let at = |millis| start + Duration::from_millis(millis);
-        let taken = (0..9).filter(|_| paces.check_caller("token:ci", at(0)).is_ok()).count();
+        let taken = (0..9).filter(|_| paces.check_caller("token:ci", Class::Ordinary, at(0)).is_ok()).count();
         assert_eq!(taken, 4, "what comes in a second may come at once");
-        assert!(paces.check_caller("token:other", at(0)).is_ok());
-        assert!(paces.check_caller("token:ci", at(249)).is_err() && paces.check_caller("token:ci", at(250)).is_ok());
-        assert!(Paces::new(None).check_caller("token:ci", at(0)).is_ok());
-        let taken = (0..9).filter(|_| paces.check_namespace("a", (5, 2), at(0)).is_ok()).count();
+        assert!(paces.check_caller("token:other", Class::Ordinary, at(0)).is_ok());
+        assert!(
+            paces.check_caller("token:ci", Class::Ordinary, at(249)).is_err()
+                && paces.check_caller("token:ci", Class::Ordinary, at(250)).is_ok()
+        );
+        assert!(Paces::new(None).check_caller("token:ci", Class::Ordinary, at(0)).is_ok());
+        let taken = (0..9).filter(|_| paces.check_namespace("a", Class::Ordinary, (5, 2), at(0)).is_ok()).count();
         assert_eq!(taken, 2, "of five that are allowed");
-        assert!(paces.check_namespace("b", (0, 0), at(0)).is_err(), "none at all");
+        assert!(paces.check_namespace("b", Class::Ordinary, (0, 0), at(0)).is_err(), "none at all");
     }
 
     #[test]

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use axum::response::{IntoResponse, Response};
 use campanile_model::Code;
 use campanile_model::api::Problem;
+use campanile_model::limits;
+use campanile_model::text::shorten;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 
@@ -28,9 +30,9 @@ impl Refusal {
             title: title(code).into(),
             status: status(code).as_u16(),
             code: code.as_str().into(),
-            detail: self.0.message.clone(),
+            detail: shorten(self.0.message.clone(), limits::DETAIL_BYTES),
             retryable: self.is_retryable(),
-            field: self.0.field.clone(),
+            field: self.0.field.clone().map(|field| shorten(field, limits::DETAIL_BYTES)),
             extra: BTreeMap::new(),
         }
     }

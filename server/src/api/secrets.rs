@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use campanile_model::api::{Page, Problem, PutSecret, SecretView};
+use campanile_model::api::{Page, Problem, SecretBody, SecretView};
 use http::StatusCode;
 
 use super::extract::{NoBody, Nothing, Params, ReadParams, Segments, TaskPath, json};
@@ -25,7 +25,7 @@ pub async fn list(
 }
 
 /// Gives a secret a value. Tasks that name it use that from their next attempt on.
-#[utoipa::path(put, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "put_secret", request_body = PutSecret,
+#[utoipa::path(put, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "put_secret", request_body = SecretBody,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 200, body = SecretView)))]
 pub async fn put(

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use campanile_model::api::{Change, NextView, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
 use campanile_model::{
     Carried, Code, DeleteTask, Idempotency, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, TaskId, TaskName,
-    TaskReply, TaskStatus, Timestamp, limits,
+    TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_store::TaskQuery;
 use http::header::{ETAG, LOCATION};
@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 use super::extract::{
     NoBody, Nothing, Params, ReadParams, Segments, TaskPath, body, idempotency, if_match, page_position, page_size,
-    page_token, put_mode, read_json, traceparent, without,
+    page_token, put_mode, read_json, trace, without,
 };
 use super::{Answer, Api};
 use crate::definition::{self, Definition, Past};
@@ -37,10 +37,10 @@ pub async fn put(
     headers: HeaderMap,
     request: Body,
 ) -> Answer<Response> {
-    let mode = put_mode(&headers)?;
+    let task = path.task();
+    let mode = put_mode(&headers, if_version(&api, &task, &headers).await?)?;
     let mut definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
     definition.spec.carried = carried(&api, &headers);
-    let task = path.task();
     if definition.name.as_ref().is_some_and(|name| *name != task.name) {
         return Err(Refusal::field(Code::InvalidField, "name", "the name in the body is not the one in the path"));
     }
@@ -77,9 +77,22 @@ pub async fn post(
     write(&api, &by, task, definition, PutMode::Create, idempotency).await
 }
 
+/// The version that a write is conditional on. Of several in `If-Match`, it is the version that the task has now.
+async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> Answer<Option<u32>> {
+    let allowed = if_match(headers)?;
+    if allowed.len() > 1 {
+        api.service.barrier(Consistency::Linearizable).await?;
+        let current = api.service.view().find_task(task)?.map(|task| task.version);
+        if current.is_some_and(|version| allowed.contains(&version)) {
+            return Ok(current);
+        }
+    }
+    Ok(allowed.first().copied())
+}
+
 /// The trace of a request that writes tasks, which their runs belong to.
 pub(super) fn carried(api: &Api, headers: &HeaderMap) -> Option<Box<Carried>> {
-    let trace = traceparent(headers).filter(|_| api.service.keeps_traces());
+    let trace = trace(headers, api.service.replica.levels().current()).filter(|_| api.service.keeps_traces());
     trace.map(|trace| Box::new(Carried { trace: Some(trace), ..Carried::default() }))
 }
 
@@ -98,8 +111,8 @@ async fn write(
     let reply = api.service.put_task(by, put).await?;
     let past = Past::of(&spec, now).warnings(&reply);
     let unmatched = api.service.unmatched(&task.namespace, &[&spec]).await;
-    let mut written = written(&task, reply);
-    written.warnings = warnings;
+    let mut written = advised(api, &task, reply, Some(&spec)).await;
+    written.warnings.extend(warnings);
     written.warnings.extend(unmatched.into_iter().flatten());
     if written.change != Change::Unchanged {
         written.warnings.extend(past);
@@ -131,7 +144,15 @@ pub(super) fn written(task: &TaskName, reply: TaskReply) -> TaskWritten {
         change: reply.change.into(),
         next: reply.next.map(NextView::from),
         warnings: Vec::new(),
+        fired: None,
+        live_runs: Vec::new(),
     }
+}
+
+/// The same, with the consequences of the write.
+async fn advised(api: &Api, task: &TaskName, reply: TaskReply, spec: Option<&TaskSpec>) -> TaskWritten {
+    let advice = api.service.advise(&task.namespace, &reply, spec).await;
+    TaskWritten { warnings: advice.warnings, fired: advice.fired, live_runs: advice.live_runs, ..written(task, reply) }
 }
 
 fn set_etag(response: &mut Response, version: u32) {
@@ -251,7 +272,8 @@ enum RunsOfDeleted {
     Cancel,
 }
 
-/// Deletes a task. Nothing fires under it once this is answered.
+/// Deletes a task. Nothing fires under it once this is answered. The answer says whether it had fired, and which runs
+/// are live.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "delete_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("runs" = Option<String>, Query, description = "keep (they finish) or cancel"),
@@ -268,11 +290,12 @@ pub async fn delete(
     without(&headers, &["If-None-Match"])?;
     let task = path.task();
     let cancel_runs = params.runs == RunsOfDeleted::Cancel;
-    let delete = DeleteTask { task: task.clone(), if_version: if_match(&headers)?, cancel_runs };
-    Ok(Json(written(&task, api.service.delete_task(&by, delete).await?)))
+    let delete = DeleteTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, cancel_runs };
+    let reply = api.service.delete_task(&by, delete).await?;
+    Ok(Json(advised(&api, &task, reply, None).await))
 }
 
-/// Pauses a task: its occurrences lapse until it is resumed.
+/// Pauses a task: its occurrences are skipped until it is resumed. A one-shot is held, and fires when it is resumed.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/pause", tag = "tasks", operation_id = "pause_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
@@ -287,27 +310,36 @@ pub async fn pause(
 ) -> Answer<Json<TaskWritten>> {
     without(&headers, &["If-None-Match"])?;
     let task = path.task();
-    let pause = PauseTask { task: task.clone(), if_version: if_match(&headers)? };
-    Ok(Json(written(&task, api.service.pause_task(&by, pause).await?)))
+    let pause = PauseTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
+    let reply = api.service.pause_task(&by, pause).await?;
+    Ok(Json(advised(&api, &task, reply, None).await))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ResumeParams {
+    #[serde(default)]
+    skip: bool,
 }
 
 /// Resumes a paused task with its next occurrence.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/resume", tag = "tasks", operation_id = "resume_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
+        ("skip" = Option<bool>, Query, description = "Record a one-shot that came due during the pause as paused, instead of firing it"),
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten)))]
 pub async fn resume(
     State(api): State<Api>,
     by: Principal,
     Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(ResumeParams { skip }): Params<ResumeParams>,
     headers: HeaderMap,
     _: NoBody,
 ) -> Answer<Json<TaskWritten>> {
     without(&headers, &["If-None-Match"])?;
     let task = path.task();
-    let resume = ResumeTask { task: task.clone(), if_version: if_match(&headers)? };
-    Ok(Json(written(&task, api.service.resume_task(&by, resume).await?)))
+    let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
+    Ok(Json(written(&task, api.service.resume_task(&by, resume, skip).await?)))
 }
 
 /// Fires a task now, whatever its schedules and whether it is paused: with another payload, if one is given.
@@ -332,7 +364,10 @@ pub async fn trigger(
         idempotency(&headers, &[b"trigger", namespace, name, &bytes])?
     };
     let TriggerRequest { payload } = if bytes.is_empty() { TriggerRequest::default() } else { read_json(&bytes, &[])? };
-    let triggered = api.service.trigger_task(&by, task, (payload, traceparent(&headers)), idempotency).await?;
+    let triggered = api
+        .service
+        .trigger_task(&by, task, (payload, trace(&headers, api.service.replica.levels().current())), idempotency)
+        .await?;
     Ok((StatusCode::ACCEPTED, Json(triggered)).into_response())
 }
 

@@ -200,7 +200,7 @@ fn may_go(view: &View, run: &Run) -> StoreResult<bool> {
     let Some((flow, own)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
         return Ok(false);
     };
-    let Some(task) = view.task(run.task)?.filter(|task| task.version != run.version) else { return Ok(false) };
+    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
     let Some(limit) = task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|it| it.limit) else {
         return Ok(true);
     };
@@ -215,7 +215,7 @@ fn is_woken_late(view: &View, run: &Run) -> StoreResult<bool> {
     let Some((flow, own)) = run.flow.as_deref().and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
         return Ok(false);
     };
-    let Some(task) = view.task(run.task)?.filter(|task| task.version != run.version) else { return Ok(false) };
+    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
     let Some(now) = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|it| it.rate) else { return Ok(true) };
     let comes_by = view.time().saturating_add(Millis(now.per.0 / u64::from(now.count)));
     let wakes_at = view.paced_line(&flow.namespace, &own.key)?.bell.as_ref().map(|bell| bell.at);

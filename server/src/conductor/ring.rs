@@ -204,7 +204,8 @@ pub(crate) fn decide_task(
     timer: Option<&TaskTimer>,
     now: Timestamp,
 ) -> Result<Decided, StoreError> {
-    if !is_current(state, timer) || !matches!(state.status, TaskStatus::Active | TaskStatus::Paused) {
+    let is_decided = matches!(state.status, TaskStatus::Active | TaskStatus::Paused) && !state.is_held(view.level());
+    if !is_current(state, timer) || !is_decided {
         return Ok(Decided::default());
     }
     match context.plans.of(view, state) {

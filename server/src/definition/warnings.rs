@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use campanile_model::api::Warning;
+use campanile_model::json::Text;
 use campanile_model::{Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp};
 
 /// What a new task and an update are told alike.
@@ -19,6 +20,19 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     spec.schedules.iter().enumerate().flat_map(of_schedule).collect()
 }
 
+/// Warns where `CRON_TZ=` takes the place of a `time_zone`. Only the schedules as `written` tell an explicit UTC from the
+/// default.
+pub(super) fn overridden_zones(spec: &TaskSpec, written: Option<Text<'_>>) -> Vec<Warning> {
+    let warning = |(position, schedule): (usize, &Schedule)| {
+        let Schedule::Cron { expression, .. } = schedule else { return None };
+        campanile_timer::zone_in(expression)?;
+        let time_zone: String = written?.items()?.get(position)?.fields()?.get("time_zone")?.read().ok()?;
+        let message = campanile_timer::overridden_zone(expression, &time_zone)?;
+        Some(Warning::new("zone_overridden", message).with_field(format!("schedules[{position}].time_zone")))
+    };
+    spec.schedules.iter().enumerate().filter_map(warning).collect()
+}
+
 /// Instants of a definition that were in the past when it was written, and what of it decides what becomes of them.
 #[derive(Debug, Default)]
 pub struct Past {
@@ -30,6 +44,7 @@ pub struct Past {
     remaining: Option<u32>,
     overlap: Overlap,
     has_dedup: bool,
+    one_shot: bool,
 }
 
 impl Past {
@@ -40,7 +55,16 @@ impl Past {
             _ => None,
         });
         let has_dedup = spec.dedup.is_some();
-        Self { instants: past.collect(), start_at, end_at, jitter, remaining, overlap, has_dedup }
+        Self {
+            instants: past.collect(),
+            start_at,
+            end_at,
+            jitter,
+            remaining,
+            overlap,
+            has_dedup,
+            one_shot: spec.is_one_shot(),
+        }
     }
 
     /// What is said of each. It follows from the next occurrence that the log has answered with: so it is what happens.
@@ -69,6 +93,9 @@ impl Past {
         let before: BTreeSet<Timestamp> = self.instants.iter().map(|(_, other)| *other).filter(before).collect();
         let is_first = before.is_empty() && reply.change == TaskChange::Created;
         match self.jitter {
+            _ if reply.status == TaskStatus::Paused && self.one_shot => {
+                "the task is paused, and fires when it is resumed".into()
+            }
             Millis(0) if reply.status == TaskStatus::Paused => "the task is paused, and does not fire then".into(),
             jitter if reply.status == TaskStatus::Paused => {
                 format!("the task is paused, and fires only if it is resumed within its jitter, {jitter}")
@@ -123,7 +150,14 @@ mod tests {
     fn reply(change: TaskChange, next: Option<Timestamp>) -> TaskReply {
         let next = next.map(|scheduled_at| Next { scheduled_at, due_at: NOW });
         let status = if next.is_some() { TaskStatus::Active } else { TaskStatus::Finished };
-        TaskReply { id: TaskId::at(LogPlace::new(Partition::FIRST, 1, 0)), version: 1, change, status, next }
+        TaskReply {
+            id: TaskId::at(LogPlace::new(Partition::FIRST, 1, 0)),
+            version: 1,
+            change,
+            status,
+            next,
+            cancelled: 0,
+        }
     }
 
     /// Whether each is said to fire, in the order of the schedules.
@@ -139,10 +173,10 @@ mod tests {
         let says = |spec: &TaskSpec, reply: &TaskReply| Past::of(spec, NOW).warnings(reply).remove(0).message;
         assert!(says(&spec, &created).ends_with("fires at once"));
         let paused = TaskReply { status: TaskStatus::Paused, ..created.clone() };
-        assert!(says(&spec, &paused).ends_with("does not fire then"));
+        assert!(says(&spec, &paused).ends_with("fires when it is resumed"));
         spec.jitter = Millis::from_hours(1);
         assert!(says(&spec, &created).ends_with("fires within its jitter, 1h"));
-        assert!(says(&spec, &paused).ends_with("resumed within its jitter, 1h"));
+        assert!(says(&spec, &paused).ends_with("fires when it is resumed"));
         spec.start_at = Some(NOW);
         assert!(says(&spec, &created).ends_with("does not fire then"));
     }

@@ -171,7 +171,8 @@ impl Dispatcher {
         let reach = Reach::new(config.networks.clone(), replica.clone(), config.api);
         let secrets = Secrets::new(config.vault.clone(), replica.clone());
         let (default_secret, leaving) = (config.webhook_secret.clone(), (reach, config.egress.clone()));
-        let targets = Targets::new(clock.clone(), default_secret, leaving, secrets, config.connections_open);
+        let targets =
+            Targets::new(replica.clone(), clock.clone(), default_secret, leaving, secrets, config.connections_open);
         Self {
             hosts: Hosts::new(Bounds {
                 connections: config.connections,

@@ -89,7 +89,7 @@ mod tests {
         let node = OneNode::start().await;
         let leaving = (Reach::new(Networks::default(), node.replica.clone(), None), Egress::default());
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
-        let targets = Targets::new(node.clock.clone(), None, leaving, secrets, usize::MAX);
+        let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, leaving, secrets, usize::MAX);
         let mut specs = Specs::default();
         for task in 0..=Specs::MAX as u64 {
             let spec = webhook(vec![Schedule::Every(Millis::from_secs(60))]);

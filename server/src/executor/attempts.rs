@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{Completion, ExecTarget, HandlerTarget, Json, Millis, limits};
-use campanile_runner::{self as runner, End, Program, Rules};
+use campanile_runner::{self as runner, End, Program, Rules, Stream};
 use campanile_seam::{Clock, Threads, panic_message, planted, sometimes};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
@@ -133,6 +133,9 @@ impl Hands {
             }
         };
         drop(running);
+        if let End::ExitedLeaving(_, killed) = &end {
+            log.add(Stream::Error, format!("campanile: {}\n", killed_note(killed)).as_bytes());
+        }
         self.logs.end(taken.run.id, &log).await;
         let leave = *leave.borrow();
         judge(end, exec, taken.spec.timeout, leave)
@@ -157,7 +160,7 @@ impl Hands {
             attempt: run.attempt,
             token: run.token,
             occurrence: run.occurrence(),
-            scheduled_at: run.scheduled_at,
+            scheduled_at: run.scheduled_for(),
             part: run.part(),
             leave: asked,
         };
@@ -261,6 +264,10 @@ fn failed(error: String, retry: RetryAsked) -> Completion {
     Completion::Failed { error, retry, prepared: None }
 }
 
+fn killed_note(killed: &str) -> String {
+    format!("killed because still running {} after the command exited: {killed}", limits::BACKGROUND_GRACE)
+}
+
 /// What an end means by the task's rules.
 fn judge(end: End, exec: &ExecTarget, timeout: Millis, leave: Leave) -> Option<Completion> {
     Some(match end {
@@ -269,6 +276,10 @@ fn judge(end: End, exec: &ExecTarget, timeout: Millis, leave: Leave) -> Option<C
             let again = exec.retry.as_ref().is_none_or(|codes| codes.contains(&code));
             failed(format!("exit code {code}"), if again { RetryAsked::Auto } else { RetryAsked::Never })
         }
+        End::ExitedLeaving(code, killed) => match judge(End::Exited(code), exec, timeout, leave)? {
+            Completion::Failed { error, retry, .. } => failed(format!("{error}; {}", killed_note(&killed)), retry),
+            _ => succeeded(Some(Json::from_value(&serde_json::json!({ "warning": killed_note(&killed) })))),
+        },
         End::Killed(signal) => failed(format!("ended by signal {signal}"), RetryAsked::Auto),
         End::TimedOut => failed(format!("it took longer than {timeout}"), RetryAsked::TimedOut),
         End::Failed(why) => failed(why, RetryAsked::Auto),
@@ -291,10 +302,12 @@ fn program(taken: &Taken, exec: &ExecTarget) -> Program {
         ("CAMPANILE_ATTEMPT".to_owned(), run.attempt.to_string()),
         (runner::MARK.to_owned(), run.token.to_string()),
         ("CAMPANILE_OCCURRENCE_ID".to_owned(), run.occurrence().to_string()),
-        ("CAMPANILE_SCHEDULED_AT".to_owned(), run.scheduled_at.to_string()),
+        ("CAMPANILE_SCHEDULED_AT".to_owned(), run.scheduled_for().to_string()),
     ]);
-    let trace = run.flow.as_ref().and_then(|flow| flow.flow.trace.clone());
-    about.extend(trace.map(|trace| ("TRACEPARENT".to_owned(), trace)));
+    if let Some((parent, state)) = run.trace() {
+        about.insert("TRACEPARENT".to_owned(), parent.to_owned());
+        about.extend(state.map(|state| ("TRACESTATE".to_owned(), state.to_owned())));
+    }
     if let Some(part) = run.part() {
         about.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
         about.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());

@@ -516,7 +516,7 @@ impl Executor {
         seam::spawn(async move {
             let work = async {
                 match &taken.spec.target {
-                    Target::Exec(exec) => match secrets.fill_in(&of, &exec.env, is_secret_variable) {
+                    Target::Exec(exec) => match secrets.fill_in_variables(&of, &exec.env) {
                         Ok(env) => {
                             let hidden = secrets.hidden_in(&of, &exec.env, is_secret_variable);
                             let exec = ExecTarget { env: env.into_owned(), ..exec.clone() };

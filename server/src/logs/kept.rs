@@ -22,9 +22,12 @@ pub struct Kept {
     files: Mutex<Files>,
 }
 
+/// A run, and which of its earlier attempts. The file of the last attempt on this node has no number in its name.
+type FileName = (RunId, Option<u32>);
+
 /// Whose files there are, oldest first, and what they take of the disk.
 struct Files {
-    rooms: LruCache<RunId, u64>,
+    rooms: LruCache<FileName, u64>,
     bytes: u64,
 }
 
@@ -34,19 +37,22 @@ impl Files {
         Self { rooms: LruCache::unbounded(), bytes: 0 }
     }
 
-    fn add(&mut self, run: RunId, length: u64) {
-        self.remove(run);
+    fn add(&mut self, name: FileName, length: u64) {
+        self.remove(name);
         let room = length.max(1).next_multiple_of(BLOCK);
-        self.rooms.put(run, room);
+        self.rooms.put(name, room);
         self.bytes += room;
     }
 
-    fn remove(&mut self, run: RunId) {
-        self.bytes -= self.rooms.pop(&run).unwrap_or_default();
+    /// Returns the room that the file took.
+    fn remove(&mut self, name: FileName) -> u64 {
+        let room = self.rooms.pop(&name).unwrap_or_default();
+        self.bytes -= room;
+        room
     }
 
     /// The next one that has to go, if there is no room for all.
-    fn make_room(&mut self) -> Option<RunId> {
+    fn make_room(&mut self) -> Option<FileName> {
         if self.bytes <= limits::LOGS_BYTES {
             return None;
         }
@@ -74,41 +80,56 @@ impl Kept {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let run = name.strip_suffix(".log").and_then(|run| run.parse::<RunId>().ok());
-            found.extend(run.zip(entry.metadata().ok().map(|data| data.len())));
+            found.extend(parse_name(&name).zip(entry.metadata().ok().map(|data| data.len())));
         }
         found.sort_unstable();
-        found.into_iter().for_each(|(run, length)| files.add(run, length));
+        found.into_iter().for_each(|(name, length)| files.add(name, length));
     }
 
-    fn path(&self, run: RunId) -> PathBuf {
-        self.dir.join(format!("{run}.log"))
+    fn path(&self, (run, attempt): FileName) -> PathBuf {
+        self.dir.join(attempt.map_or_else(|| format!("{run}.log"), |attempt| format!("{run}.{attempt}.log")))
     }
 
     pub fn keep(&self, run: RunId, log: &Log) {
+        let last = (run, None);
+        if let Some(earlier) = self.read(run, None).map(|earlier| (run, Some(earlier.attempt)))
+            && fs::rename(self.path(last), self.path(earlier)).is_ok()
+        {
+            let mut files = lock(&self.files);
+            let room = files.remove(last);
+            files.add(earlier, room);
+        }
         if log.next == 0 {
-            // What an earlier attempt has printed is not this one's.
-            lock(&self.files).remove(run);
-            let _ = fs::remove_file(self.path(run));
             return;
         }
         let bytes = codec::encode(log, self.levels.current());
-        if let Err(error) = fs::write(self.path(run), &bytes) {
+        if let Err(error) = fs::write(self.path(last), &bytes) {
             tracing::warn!(%run, %error, "what a command printed is not kept");
             return;
         }
         let mut files = lock(&self.files);
-        files.add(run, bytes.len() as u64);
+        files.add(last, bytes.len() as u64);
         while let Some(oldest) = files.make_room() {
             let _ = fs::remove_file(self.path(oldest));
         }
     }
 
-    /// What cannot be read is as good as gone.
-    pub fn read(&self, run: RunId) -> Option<Log> {
-        let bytes = fs::read(self.path(run)).ok()?;
-        let log = codec::decode(&bytes);
-        log.inspect_err(|error| tracing::warn!(%run, %error, "what a command printed cannot be read")).ok()
+    /// The output of an attempt; by default of the last on this node. What cannot be read is as good as gone.
+    pub fn read(&self, run: RunId, attempt: Option<u32>) -> Option<Log> {
+        let read = |name: FileName| {
+            let log = codec::decode::<Log>(&fs::read(self.path(name)).ok()?);
+            log.inspect_err(|error| tracing::warn!(%run, %error, "what a command printed cannot be read")).ok()
+        };
+        let last = read((run, None)).filter(|last| attempt.is_none_or(|attempt| attempt == last.attempt));
+        last.or_else(|| read((run, Some(attempt?))))
+    }
+}
+
+fn parse_name(name: &str) -> Option<FileName> {
+    let stem = name.strip_suffix(".log")?;
+    match stem.split_once('.') {
+        Some((run, attempt)) => Some((run.parse().ok()?, Some(attempt.parse().ok()?))),
+        None => Some((stem.parse().ok()?, None)),
     }
 }
 
@@ -120,11 +141,11 @@ mod tests {
     fn many_small_files_make_room_for_each_other() {
         let mut files = Files::new();
         for run in 0..=limits::LOGS_BYTES / BLOCK {
-            files.add(RunId(run), 13);
-            files.add(RunId(run), 14);
+            files.add((RunId(run), None), 13);
+            files.add((RunId(run), None), 14);
         }
-        assert_eq!((files.make_room(), files.make_room()), (Some(RunId(0)), None));
-        files.remove(RunId(1));
+        assert_eq!((files.make_room(), files.make_room()), (Some((RunId(0), None)), None));
+        files.remove((RunId(1), None));
         assert_eq!(files.bytes, limits::LOGS_BYTES - BLOCK);
     }
 
@@ -138,6 +159,6 @@ mod tests {
         let kept = Kept::open(dir.path().into(), Levels::new(campanile_model::Level::NEWEST));
         kept.count_files();
         assert_eq!(lock(&kept.files).bytes, 3 * BLOCK);
-        assert!(kept.read(RunId(7)).is_none(), "it is no log");
+        assert!(kept.read(RunId(7), None).is_none(), "it is no log");
     }
 }

@@ -1,6 +1,8 @@
 //! What follows an attempt: another one, or the end of its run.
 
-use campanile_model::{AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeLine, Run, TaskSpec, Timestamp, limits};
+use campanile_model::{
+    AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeLine, Run, TaskSpec, Timestamp, limits, text,
+};
 use campanile_seam::planted;
 
 use super::backoff;
@@ -57,7 +59,7 @@ pub fn report(run: &Run, spec: &TaskSpec, ended: Ended, now: Timestamp, draw: u6
             last => last.ends(Outcome::TimedOut, &mut error),
         },
     };
-    let error = if planted!(ReasonNotTold) { String::new() } else { truncated(error) };
+    let error = if planted!(ReasonNotTold) { String::new() } else { text::shorten(error, limits::ERROR_BYTES) };
     OutcomeLine { run: run.id, token: run.token, result, status, error }
 }
 
@@ -153,14 +155,6 @@ fn next(run: &Run, spec: &TaskSpec, now: Timestamp, delay: Millis) -> Next {
         return Next::TooLate;
     }
     Next::After(delay)
-}
-
-fn truncated(mut text: String) -> String {
-    if text.len() > limits::ERROR_BYTES {
-        let end = (0..=limits::ERROR_BYTES).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-        text.truncate(end);
-    }
-    text
 }
 
 #[cfg(test)]
@@ -267,18 +261,6 @@ mod tests {
         assert_eq!(when_due(&run(1), &spec, at(1501)), AttemptAction::Expire);
         assert_eq!(after_loss(&run(1), &spec, at(1500)), AttemptAction::Repeat);
         assert_eq!(after_loss(&run(1), &spec, at(1501)), AttemptAction::GiveUp);
-    }
-
-    #[test]
-    fn messages_are_cut_between_characters() {
-        let most = limits::ERROR_BYTES / 2;
-        for (text, expected) in [
-            ("é".repeat(400), "é".repeat(most)),
-            ("é".repeat(most), "é".repeat(most)),
-            (format!("a{}", "é".repeat(400)), format!("a{}", "é".repeat(most - 1))),
-        ] {
-            assert_eq!(truncated(text), expected);
-        }
     }
 
     #[test]

@@ -1,16 +1,16 @@
 //! Tokens and roles, the audit, and callers who ask who they are.
 
-use campanile_model::api::{AuditView, CreateToken, PutRole, RoleView, TokenCreated, TokenView, Whoami};
+use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, TokenCreated, TokenView, Whoami};
 use campanile_model::{
     AccessToken, Acting, Actor, AuditRow, Code, Command, Grant, Level, Millis, ROLES, Right, Rights, Role, TaskName,
     Timestamp, known_role, limits,
 };
 use campanile_raft::Lane;
-use campanile_store::AuditQuery;
+use campanile_store::{AuditQuery, View};
 
 use super::tasks::Listed;
 use super::{Answer, Consistency, Principal, Refusal, Service};
-use crate::access::{check_given, new_token, read_token};
+use crate::access::{FileToken, check_given, new_token, read_token};
 use crate::definition::check_queue_name;
 
 impl Service {
@@ -35,7 +35,14 @@ impl Service {
         let created_by = token.as_ref().and_then(AccessToken::maker).unwrap_or(maker).to_owned();
         let created_at = self.clock.now();
         let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
-        let token = AccessToken { hash, grants, created_at, created_by, expires_at, used_at: None };
+        check_lifetime(&view, by, (&grants, &given), expires_at)?;
+        let mut makers = Vec::new();
+        if let Some(parent) = token.filter(|_| view.level() >= Level::V16) {
+            makers = if parent.makers.is_empty() { vec![parent.created_by] } else { parent.makers };
+            makers.push(maker.clone());
+            makers.drain(..makers.len().saturating_sub(limits::TOKEN_MAKERS));
+        }
+        let token = AccessToken { hash, grants, created_at, created_by, expires_at, used_at: None, makers };
         self.write(by, Command::CreateToken { name: name.clone(), token: Box::new(token.clone()) }).await?;
         Ok(TokenCreated { secret, token: TokenView::new(name, token) })
     }
@@ -71,16 +78,85 @@ impl Service {
         self.write(by, Command::RevokeToken { name }).await.map(drop)
     }
 
+    /// Revokes the tokens that a caller made, directly or through other tokens, including those made meanwhile.
+    pub async fn revoke_tokens_made_by(&self, by: &Principal, maker: &str) -> Answer<Vec<TokenView>> {
+        if !maker.contains(':') {
+            let message = format!(
+                "{maker:?} is not a caller as the audit names it, such as token:ci, file:admin or jwt:corp:anna"
+            );
+            return Err(Refusal::field(Code::InvalidField, "made_by", message));
+        }
+        let mut revoked: Vec<TokenView> = Vec::new();
+        loop {
+            self.barrier(Consistency::Linearizable).await?;
+            // A token of an older level names only one maker.
+            let has_revoked_maker = |token: &AccessToken| {
+                let name = token.created_by.strip_prefix("token:");
+                revoked.iter().any(|parent| name == Some(&parent.name) && parent.created_at <= token.created_at)
+            };
+            let found = self
+                .view()
+                .tokens()?
+                .into_iter()
+                .filter(|(_, token)| token.descends_from(maker) || has_revoked_maker(token));
+            let (own, others): (Vec<_>, Vec<_>) =
+                found.partition(|(name, _)| by.actor().name.strip_prefix("token:") == Some(name));
+            // The caller's own token goes last.
+            let is_last = others.is_empty();
+            for (name, token) in if is_last { own } else { others } {
+                match self.write(by, Command::RevokeToken { name: name.clone() }).await {
+                    Err(refusal) if refusal.0.code != Code::TokenNotFound => return Err(refusal),
+                    _ => revoked.push(TokenView::new(name, token)),
+                }
+            }
+            if is_last {
+                return Ok(revoked);
+            }
+        }
+    }
+
+    /// Gives a token of the nodes' files a new secret. The log retires the old secret, so no file has to change.
+    pub async fn replace_file_token(&self, by: &Principal, name: String) -> Answer<TokenCreated> {
+        let Some(FileToken { hash: Some(retired), grants, .. }) = self.access.file_token(&name) else {
+            return Err(Refusal::new(
+                Code::TokenNotFound,
+                format!("the file of --tokens has no token {name:?} with a secret"),
+            ));
+        };
+        self.check_not_limited(by).await?;
+        let (secret, current) = new_token(&name);
+        self.write(
+            by,
+            Command::ReplaceFileToken { name: name.clone(), retired: retired.into(), current: current.into() },
+        )
+        .await?;
+        let (created_at, created_by) = (self.clock.now(), by.to_string());
+        Ok(TokenCreated {
+            secret,
+            token: TokenView { name, grants, created_at, created_by, expires_at: None, used_at: None },
+        })
+    }
+
+    /// Refuses a caller whose tokens must expire with it: changing a role or a token of the files would lift that limit.
+    async fn check_not_limited(&self, by: &Principal) -> Answer<()> {
+        self.barrier(Consistency::Linearizable).await?;
+        match limiting_role(&self.view(), by.grants())? {
+            Some(role) => Err(Refusal::new(
+                Code::Forbidden,
+                format!("role {role:?} has tokens_expire_with_maker, and forbids this"),
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Those that there always are, and then those that somebody has made.
     pub async fn list_roles(&self, consistency: Consistency) -> Answer<Vec<RoleView>> {
         self.barrier(consistency).await?;
-        let known = ROLES.map(|(name, rights)| RoleView { name: name.into(), rights: rights.to_vec(), built_in: true });
-        let made = self.view().roles()?.into_iter();
-        let made = made.map(|(name, Role { rights })| RoleView { name, rights, built_in: false });
-        Ok(known.into_iter().chain(made).collect())
+        let known = ROLES.map(|(name, rights)| (name.to_owned(), Role { rights: rights.to_vec(), ..Role::default() }));
+        Ok(known.into_iter().chain(self.view().roles()?).map(|(name, role)| RoleView::new(name, role)).collect())
     }
 
-    pub async fn put_role(&self, by: &Principal, name: String, put: PutRole) -> Answer<RoleView> {
+    pub async fn put_role(&self, by: &Principal, name: String, put: RoleBody) -> Answer<RoleView> {
         check_access_name("name", &name)?;
         check_not_built_in(&name)?;
         let mut rights = put.rights;
@@ -92,12 +168,16 @@ impl Service {
             let message = format!("a role may have no rights that its maker does not have, such as {right}");
             return Err(Refusal::field(Code::Forbidden, "rights", message));
         }
-        self.write(by, Command::PutRole { name: name.clone(), role: Role { rights: rights.clone() } }).await?;
-        Ok(RoleView { name, rights, built_in: false })
+        self.check_not_limited(by).await?;
+        let was_limited = self.view().role(&name)?.is_some_and(|role| role.tokens_expire_with_maker);
+        let role = Role { rights, tokens_expire_with_maker: put.tokens_expire_with_maker.unwrap_or(was_limited) };
+        self.write(by, Command::PutRole { name: name.clone(), role: role.clone() }).await?;
+        Ok(RoleView::new(name, role))
     }
 
     pub async fn delete_role(&self, by: &Principal, name: String) -> Answer<()> {
         check_not_built_in(&name)?;
+        self.check_not_limited(by).await?;
         self.write(by, Command::DeleteRole { name }).await.map(drop)
     }
 
@@ -148,6 +228,37 @@ impl Service {
             self.access.tell_later(row);
         }
     }
+}
+
+/// The first of these roles that has `tokens_expire_with_maker`.
+fn limiting_role<'g>(view: &View, grants: &'g [Grant]) -> Answer<Option<&'g str>> {
+    for grant in grants {
+        if view.role(&grant.role)?.is_some_and(|role| role.tokens_expire_with_maker) {
+            return Ok(Some(&grant.role));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a token that would outlive its maker, or could make such a token, if a role of the maker forbids that.
+fn check_lifetime(
+    view: &View,
+    by: &Principal,
+    (grants, given): (&[Grant], &Rights),
+    expires_at: Option<Timestamp>,
+) -> Answer<()> {
+    let Some(role) = limiting_role(view, by.grants())? else { return Ok(()) };
+    if let Some(latest) = by.expires_at().filter(|latest| expires_at.is_none_or(|at| at > *latest)) {
+        let message = format!("role {role:?} forbids a token that outlives its maker: it must expire by {latest}");
+        return Err(Refusal::field(Code::Forbidden, "expires_in", message));
+    }
+    if given.may(Right::Access, None) && limiting_role(view, grants)?.is_none() {
+        let message = format!(
+            "a token that may make tokens must have a role with tokens_expire_with_maker too, such as {role:?}"
+        );
+        return Err(Refusal::field(Code::Forbidden, "grants", message));
+    }
+    Ok(())
 }
 
 /// A name that fits a path, a header, and a token's text.

@@ -415,15 +415,16 @@ fn claimed_run(
     Ok(ClaimedRun {
         run: run.id,
         token: run.token,
-        task,
+        task: run.task_name(&task).to_owned(),
         queue: work.map(|work| work.route.queue.clone()).unwrap_or_default(),
         attempt: run.attempt,
-        scheduled_at: run.scheduled_at,
+        scheduled_at: run.scheduled_for(),
         occurrence: run.occurrence(),
         payload,
         checkpoint,
         expires_in,
-        traceparent: run.flow.as_ref().and_then(|flow| flow.flow.trace.clone()),
+        traceparent: run.trace().map(|(parent, _)| parent.to_owned()),
+        tracestate: run.trace().and_then(|(_, state)| state).map(str::to_owned),
         part: run.part(),
     })
 }

@@ -14,6 +14,8 @@ use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace, f
 
 /// Payloads that come into the log together: each run gets its own copy of the one that they are given.
 const TOGETHER: usize = 4 << 20;
+/// Pages of dead letters that one request goes through.
+const PAGES: usize = 1000;
 
 impl Service {
     /// Starts a finished run again, as a new one.
@@ -90,44 +92,69 @@ impl Service {
             return Err(Refusal::field(Code::LimitExceeded, "runs", message));
         }
         let of = (namespace.clone(), queue);
-        let mut answer = if let Some(named) = request.runs {
+        if let Some(named) = request.runs.clone() {
             self.barrier(Consistency::Linearizable).await?;
             let payload = request.payload.clone();
             let runs = self.read(&namespace, move |view| {
                 let runs = named_letters(view, of, named)?;
                 if replay { told_again(view, runs, payload.as_ref()) } else { Ok(runs) }
             });
-            DeadAnswer { runs: runs.await?, more: false }
-        } else {
-            let (most, mut after) = (most.min(request.max as usize), None);
-            let (mut found, next) = loop {
-                let (of, task) = (of.clone(), request.task.clone());
-                // One more than is wanted: so it is known whether there are others.
-                match self.list_dead(of, task, (most + 1, after), Consistency::Linearizable).await? {
-                    // A page may be empty, and others follow: dead letters of deleted tasks are passed over.
-                    (found, Some(next)) if found.is_empty() => after = Some(next),
-                    page => break page,
-                }
-            };
-            let more = found.len() > most || next.is_some();
-            found.truncate(most);
-            let told = |run: RunView| DeadRun { run: run.id, replayed_as: None, code: None };
-            DeadAnswer { runs: found.into_iter().map(told).collect(), more }
-        };
-        if request.dry_run {
-            if replay {
-                let runs = std::mem::take(&mut answer.runs);
-                answer.runs = self.read(&namespace, move |view| foretold(view, runs, request.payload.as_ref())).await?;
-            }
-            return Ok(answer);
+            let runs = self.settle_page(by, namespace.clone(), runs.await?, (request, idempotency), replay).await?;
+            return Ok(DeadAnswer { runs, more: false });
         }
-        let runs: Vec<RunId> = answer.runs.iter().filter(|run| is_left(run)).map(|run| run.run).collect();
-        if runs.is_empty() {
-            return Ok(answer);
+        // Refused letters stay the oldest, so the request goes on past them: otherwise a repeated request would meet only
+        // those.
+        let (most, mut after) = (most.min(request.max as usize), None);
+        let (mut answer, mut settled, mut refused) = (DeadAnswer { runs: Vec::new(), more: false }, 0, 0);
+        for _ in 0..PAGES {
+            let page = (most - settled, after.take());
+            let (found, next) =
+                self.list_dead(of.clone(), request.task.clone(), page, Consistency::Linearizable).await?;
+            let runs = found.into_iter().map(|run| DeadRun { run: run.id, replayed_as: None, code: None }).collect();
+            let runs = match self.settle_page(by, namespace.clone(), runs, (request.clone(), None), replay).await {
+                // The earlier pages were settled, and the caller has to know.
+                Err(_) if settled > 0 => return Ok(DeadAnswer { more: true, ..answer }),
+                runs => runs?,
+            };
+            for run in runs {
+                let count = if run.code.is_none() { &mut settled } else { &mut refused };
+                *count += 1;
+                if *count <= most {
+                    answer.runs.push(run);
+                }
+            }
+            after = next;
+            if after.is_none() || settled == most || refused >= limits::SCAN_ROWS {
+                break;
+            }
+        }
+        if after.is_some() {
+            // The rest may all be letters of deleted tasks, which are not listed.
+            let rest = self.list_dead(of, request.task, (1, after), Consistency::Stale).await;
+            answer.more = rest.map_or(true, |(found, next)| !found.is_empty() || next.is_some());
+        }
+        Ok(answer)
+    }
+
+    /// Replays or purges some dead letters, and notes in each what became of it.
+    async fn settle_page(
+        &self,
+        by: &Principal,
+        namespace: String,
+        mut letters: Vec<DeadRun>,
+        (request, idempotency): (DeadRequest, Option<Idempotency>),
+        replay: bool,
+    ) -> Answer<Vec<DeadRun>> {
+        if request.dry_run && replay {
+            return self.read(&namespace, move |view| foretold(view, letters, request.payload.as_ref())).await;
+        }
+        let runs: Vec<RunId> = letters.iter().filter(|run| is_left(run)).map(|run| run.run).collect();
+        if runs.is_empty() || request.dry_run {
+            return Ok(letters);
         }
         if !replay {
             self.write(by, Command::ForgetDead { namespace, runs }).await?;
-            return Ok(answer);
+            return Ok(letters);
         }
         let retry = |run: RunId| {
             // No header has a line's end in it, so that no other request has such a key.
@@ -144,7 +171,7 @@ impl Service {
             Err(Refusal(rejection)) if rejection.code == Code::InvalidField => vec![Reply::Rejected(rejection)],
             replies => replies?,
         };
-        for (run, reply) in answer.runs.iter_mut().filter(|run| is_left(run)).zip(replies) {
+        for (run, reply) in letters.iter_mut().filter(|run| is_left(run)).zip(replies) {
             match reply {
                 Reply::Run(reply) => run.replayed_as = Some(reply.run),
                 Reply::Deduplicated(_) => run.code = Some(Code::Deduplicated.as_str().to_owned()),
@@ -152,13 +179,12 @@ impl Service {
                 other => return Err(unexpected(&other, "a retry")),
             }
         }
-        if answer.runs.iter().any(is_taken) {
+        if letters.iter().any(is_taken) {
             // Another request was quicker. Who asks later than that is told the same.
             self.barrier(Consistency::Linearizable).await?;
-            let runs = std::mem::take(&mut answer.runs);
-            answer.runs = self.read(&namespace, move |view| told_again(view, runs, request.payload.as_ref())).await?;
+            return self.read(&namespace, move |view| told_again(view, letters, request.payload.as_ref())).await;
         }
-        Ok(answer)
+        Ok(letters)
     }
 }
 

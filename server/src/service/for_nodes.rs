@@ -58,6 +58,7 @@ impl Service {
             };
             let (spec, task) = known.clone();
             let payload = if run.own_payload { view.left(run.id, Left::Payload)? } else { spec.payload.clone() };
+            let task = run.task_name(&task).to_owned();
             taken.push(Taken { run, spec, task, payload, lasts });
         }
         Ok((taken, claiming.again_in))

@@ -1,51 +1,89 @@
 //! What a command has printed: the node that ran it has that, and tells the others.
 
 use campanile_model::api::{LogLine, RunLog};
-use campanile_model::{Code, Millis, NodeId, RunId, Stage, limits, read_node_worker};
+use campanile_model::{Code, EXEC_QUEUE, Level, Millis, NodeId, RunId, limits};
 use campanile_raft::Asked;
 use campanile_runner::Stream;
 
+use super::runs::find_run;
 use super::{Answer, Consistency, Refusal, Service};
 use crate::logs::{Logs, Piece};
 
+/// How long a request waits at most for an attempt that is not running yet.
+const NOT_STARTED_WAIT: Millis = Millis(200);
+
 impl Service {
-    /// What a run has printed from a line on, wherever it ran. If there is nothing more yet, it waits for it.
-    pub async fn run_log(&self, namespace: &str, run: RunId, from: u64, wait: Millis) -> Answer<RunLog> {
+    /// What an attempt of a run has printed from a line on, wherever it ran; by default the latest attempt. If there is
+    /// nothing more yet, waits for it. A command that has printed nothing, or has not started, has no lines.
+    pub async fn run_log(
+        &self,
+        namespace: &str,
+        run: RunId,
+        attempt: Option<u32>,
+        from: u64,
+        wait: Millis,
+    ) -> Answer<RunLog> {
         if wait > limits::CLAIM_WAIT {
             let message = format!("{wait} is more than {}", limits::CLAIM_WAIT);
             return Err(Refusal::field(Code::LimitExceeded, "wait", message));
         }
-        // Whether it is there, and of this namespace.
-        self.get_run(namespace, run, Consistency::Linearizable).await?;
+        self.barrier(Consistency::Linearizable).await?;
+        let (row, _) = find_run(&self.view(), namespace, run)?;
         let nothing = |why: &str| Refusal::new(Code::LogNotFound, format!("run {run}: {why}"));
-        let row = self.view().run(run)?;
-        let worker = row.as_ref().and_then(|row| row.work.as_ref()).and_then(|work| match &work.stage {
-            Stage::Leased(lease) => read_node_worker(&lease.worker),
-            _ => None,
-        });
-        let has_parts = row.as_ref().is_some_and(|row| row.shards().is_some());
-        let elsewhere = if has_parts { "each of its parts has its own" } else { "no node runs it, or has run it last" };
-        let node = worker.ok_or_else(|| nothing(elsewhere))?;
-        let log = if node == self.node {
-            printed(node, &self.logs, run, from, wait).await
+        if row.shards().is_some() {
+            return Err(nothing("each of its parts has its own output"));
+        }
+        if row.work.as_ref().is_none_or(|work| work.route.queue != EXEC_QUEUE) {
+            return Err(nothing("only commands have output"));
+        }
+        let attempt = attempt.unwrap_or(row.attempt);
+        let record = row.attempts.iter().find(|record| record.number == attempt);
+        let node =
+            record.map(|record| record.node).or(row.node().filter(|_| attempt == row.attempt)).unwrap_or_default();
+        if record.is_none() && attempt < row.attempt {
+            return Err(nothing(&format!("attempt {attempt} is not among its last {}", limits::ATTEMPT_HISTORY)));
+        }
+        let log = if node == NodeId::default() {
+            None
+        } else if node == self.node {
+            printed(node, &self.logs, run, Some(attempt), from, wait).await
         } else if self.replica.status().nodes.iter().all(|known| known.id != node) {
             return Err(nothing("the node that ran it is gone"));
         } else {
+            let asked = if self.view().level() >= Level::V16 {
+                Asked::PrintedBy { attempt, from, wait }
+            } else {
+                Asked::Printed { from, wait }
+            };
             let unheard =
                 |why: String| Refusal::new(Code::NotReady, format!("node {node} has it, and does not answer: {why}"));
             tokio::select! {
                 biased;
-                told = self.replica.about_run(node, run, Asked::Printed { from, wait }) => told.map_err(unheard)?.log,
+                told = self.replica.about_run(node, run, asked) => told.map_err(unheard)?.log,
                 () = self.logs.closed() => return Err(Refusal::new(Code::ShuttingDown, "this node is shutting down")),
             }
         };
-        log.ok_or_else(|| nothing("it has printed nothing, or that made room for others"))
+        if let Some(log) = log.filter(|log| log.attempt == attempt) {
+            return Ok(log);
+        }
+        let ended = record.is_some() || row.state.is_finished();
+        if !ended {
+            self.clock.sleep(wait.min(NOT_STARTED_WAIT).to_std()).await;
+        }
+        Ok(RunLog { node, attempt, ended, items: Vec::new(), next: from })
     }
 }
 
-/// What a command has printed on this node from a line on, if it ran here last. Waits as [`Logs::read`] does.
-pub async fn printed(node: NodeId, logs: &Logs, run: RunId, from: u64, wait: Millis) -> Option<RunLog> {
-    let log = logs.read(run, from, wait.to_std()).await?;
+/// What an attempt has printed on this node from a line on. Waits as [`Logs::read`] does.
+pub async fn printed(
+    node: NodeId,
+    logs: &Logs,
+    run: RunId,
+    attempt: Option<u32>,
+    from: u64,
+    wait: Millis,
+) -> Option<RunLog> {
+    let log = logs.read(run, attempt, from, wait.to_std()).await?;
     // From the beginning, for the sake of the characters that begin in what was read before.
     let items = lines(log.from(0)).filter(|line| line.number >= from).collect();
     Some(RunLog { node, attempt: log.attempt, ended: log.ended, items, next: log.next() })

@@ -5,6 +5,7 @@
 //! changes something.
 
 mod access;
+mod advice;
 mod claims;
 mod cluster;
 mod dead_letters;
@@ -89,7 +90,7 @@ pub struct Parts {
     sealed: Mutex<Option<(String, u64)>>,
     pub clock: Clock,
     pub plans: Arc<Plans>,
-    /// Set while the disk has less free than it must: writes are refused.
+    /// Set while the disk has less free than it must: see [`adds_data`].
     pub disk_full: Arc<AtomicBool>,
     /// The highest level for which it has waited once.
     waited_for: AtomicU16,
@@ -164,8 +165,12 @@ impl Service {
 
     /// Commits commands in one entry and gives the log's reply to each.
     async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> Answer<Vec<Reply>> {
-        if self.disk_full.load(Ordering::Relaxed) {
-            return Err(Refusal::new(Code::DiskFull, "this node's disk is nearly full; nothing is written"));
+        if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
+            let message = format!(
+                "the disk of node {} is nearly full, so nothing new is accepted; pausing, cancelling and deleting still work",
+                self.node
+            );
+            return Err(Refusal::new(Code::DiskFull, message));
         }
         if self.replica.is_removed() {
             // It may hear of no leader any more, and would have everybody wait for one.
@@ -328,6 +333,22 @@ impl Service {
     fn check_partition(&self, task: &TaskName, idempotency: Option<&Idempotency>) -> Answer<()> {
         let partition = partition_of(task, idempotency, seam::rng().next_u64(), PARTITIONS);
         if partition == self.replica.partition() { Ok(()) } else { Err(no_task(&task.name)) }
+    }
+}
+
+/// Whether a command brings new data or new work. Only these are refused while the disk is nearly full: the others free
+/// space, stop growth, remove access or change a few small rows.
+fn adds_data(command: &Command) -> bool {
+    match command {
+        Command::PutSecret { instead_of, .. } => instead_of.is_none(),
+        Command::PutTask(_)
+        | Command::ResumeTask(_)
+        | Command::TriggerTask(_)
+        | Command::StartRun(_)
+        | Command::RetryRun(_)
+        | Command::ResumeSkipping(_)
+        | Command::CreateToken { .. } => true,
+        _ => false,
     }
 }
 

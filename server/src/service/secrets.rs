@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_model::api::{PutSecret, SecretView};
+use campanile_model::api::{SecretBody, SecretView};
 use campanile_model::{Code, Command, Level, Secret, Timestamp, limits};
 use campanile_seam::{planted, sometimes};
 use campanile_store::{StoreError, StoreResult};
+use http::uri::Authority;
 
 use super::access::check_access_name;
 use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace};
@@ -33,6 +34,25 @@ struct Lost {
     keys: u64,
 }
 
+/// Checks the hosts that a secret may go to, and writes them in lower case.
+fn read_hosts(hosts: Vec<String>) -> Answer<Vec<String>> {
+    if hosts.len() > limits::SECRET_HOSTS {
+        let message = format!("there are {}, the limit is {}", hosts.len(), limits::SECRET_HOSTS);
+        return Err(Refusal::field(Code::LimitExceeded, "hosts", message));
+    }
+    let read = |host: String| {
+        let name = host.strip_prefix("*.").unwrap_or(&host);
+        let is_whole =
+            |parsed: Authority| !parsed.host().is_empty() && (parsed.host() == name || parsed.port_u16().is_some());
+        if name.len() > limits::NAME_BYTES || name.contains(['*', '@', ',']) || !name.parse().is_ok_and(is_whole) {
+            let message = format!("{host:?} is not a host such as api.example, api.example:8443 or *.corp.example");
+            return Err(Refusal::field(Code::InvalidField, "hosts", message));
+        }
+        Ok(host.to_ascii_lowercase())
+    };
+    hosts.into_iter().map(read).collect()
+}
+
 impl Service {
     pub async fn list_secrets(&self, namespace: &str, consistency: Consistency) -> Answer<Vec<SecretView>> {
         self.barrier(consistency).await?;
@@ -47,10 +67,11 @@ impl Service {
         by: &Principal,
         namespace: String,
         name: String,
-        put: PutSecret,
+        put: SecretBody,
     ) -> Answer<SecretView> {
         check_access_name("name", &name)?;
-        let PutSecret { value, keep_old } = put;
+        let SecretBody { value, keep_old, hosts, .. } = put;
+        let hosts = hosts.map(read_hosts).transpose()?;
         if value.is_empty() || value.len() > limits::SECRET_BYTES {
             let message = format!("it has {} bytes, and 1 to {} are allowed", value.len(), limits::SECRET_BYTES);
             return Err(Refusal::field(Code::LimitExceeded, "value", message));
@@ -65,6 +86,7 @@ impl Service {
         // Under another key the same value is another text.
         known.iter_mut().for_each(|known| self.vault.renew_secret(known));
         let value = self.vault.seal(&value);
+        let hosts = hosts.or_else(|| Some(known.as_ref()?.hosts.clone())).unwrap_or_default();
         let before = match (known, keep_old) {
             (Some(known), Some(span)) if known.value != value && self.vault.open(&known.value).is_ok() => {
                 Some((known.value, changed_at.saturating_add(span).min(Timestamp::LAST)))
@@ -73,7 +95,7 @@ impl Service {
             (Some(known), _) if known.value == value => known.before,
             _ => None,
         };
-        let secret = Secret { value, before, changed_at };
+        let secret = Secret { value, before, changed_at, hosts };
         let view = SecretView::new(name.clone(), &secret);
         self.write(by, Command::PutSecret { namespace, name, secret: Box::new(secret), instead_of: None }).await?;
         Ok(view)
@@ -146,8 +168,9 @@ impl Service {
         let (mut after, mut is_whole) = (None, true);
         while self.replica.leadership().borrow().term == term {
             let (page, last) = self.read_for_node(move |view| view.all_specs(after, SPECS_AT_ONCE)).await?;
+            let level = self.view().level();
             for ((task, version), mut spec) in page {
-                let sealed = self.vault.renew(&mut spec, Level::ROOM);
+                let sealed = self.vault.renew(&mut spec, level);
                 if !sealed.is_empty() {
                     sometimes!(TaskSealedAnew);
                     let seal = Command::SealTask { task, version, sealed };
@@ -155,7 +178,7 @@ impl Service {
                     // What could not be written is found again.
                     let _ = self.write(&Principal::cluster(), seal).await;
                 }
-                if let Some(why) = self.vault.lost(&mut spec, Level::ROOM).filter(|_| lost.len() < NAMED) {
+                if let Some(why) = self.vault.lost(&mut spec, level).filter(|_| lost.len() < NAMED) {
                     lost.push(format!("task {task}, version {version}: {why}"));
                 }
             }
@@ -172,7 +195,7 @@ impl Service {
     async fn seal_one_anew(&self, namespace: &str, name: String, secret: Secret) -> Result<bool, String> {
         let value = self.vault.reseal(&secret.value)?;
         let before = secret.before.as_ref().and_then(|(value, until)| Some((self.vault.reseal(value).ok()?, *until)));
-        let new = Secret { value, before, changed_at: secret.changed_at };
+        let new = Secret { value, before, ..secret.clone() };
         if new == secret {
             return Ok(true);
         }

@@ -137,8 +137,10 @@ impl Service {
         expect_task(self.write(by, Command::PauseTask(pause)).await?)
     }
 
-    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask) -> Answer<TaskReply> {
-        expect_task(self.write(by, Command::ResumeTask(resume)).await?)
+    /// With `skip`, a one-shot that came due during the pause is recorded as paused instead of firing.
+    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> Answer<TaskReply> {
+        let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
+        expect_task(self.write(by, command).await?)
     }
 
     /// Fires a task now, whatever its schedules and whether it is paused; with a payload of its own, if one is given, and the

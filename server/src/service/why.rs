@@ -1,5 +1,8 @@
 //! Why a run is where it is.
 
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
+
 use campanile_model::api::{EndedRun, Why, WhyView};
 use campanile_model::{
     AttemptResult, Code, Concurrency, EXEC_QUEUE, Followed, Gate, HANDLER_QUEUE, Labels, Lack, NodeId, OTHER_THAN,
@@ -31,11 +34,22 @@ impl Service {
         let reason = self.read(namespace, move |view| {
             let missing = || Refusal::new(Code::RunNotFound, format!("there is no run {run}"));
             let row = view.run(run)?.ok_or_else(missing)?;
-            let (why, detail, until) = Self::reason(view, &row, now)?;
+            let (why, mut detail, until) = Self::reason(view, &row, now)?;
+if let returns @ 1.. = row.returns() {
+let times = if returns == 1 { "once".to_owned() } else { format!("{returns} times") };
+let _ = write!(detail, "; it was returned to its queue {times}, because the worker that claimed it sent no first heartbeat within {}", limits::CONFIRM_WITHIN);
+}
             let is_nodes = row.state == RunState::Running && row.work.is_none() && row.shards().is_none();
             Ok((WhyView { state: row.state, why, detail, until }, is_nodes.then_some(row.owner)))
         });
         let (mut why, delivers) = reason.await?;
+        if self.disk_full.load(Ordering::Relaxed) && !why.state.is_finished() {
+            let _ = write!(
+                why.detail,
+                "; the disk of node {} is nearly full, so it refuses new tasks and triggers",
+                self.node
+            );
+        }
         let Some(node) = delivers else { return Ok(why) };
         let held_by = if node == self.node {
             Ok(self.deliveries.held_by(run).await)
@@ -91,6 +105,9 @@ impl Service {
                 let error = last_error(run);
                 let detail = format!("an attempt failed{error}; the next one is due later, or begins with retry-now");
                 (Why::Retrying, detail, run.retry_at)
+            }
+            RunState::Pending if run.retry_at.is_some() && run.returns() > 0 => {
+                (Why::Retrying, "it can be claimed again after a delay".into(), run.retry_at)
             }
             RunState::Pending if run.retry_at.is_some() => {
                 let rate = run.flow.as_ref().and_then(|flow| flow.flow.rate.clone());
@@ -184,7 +201,8 @@ fn not_followed(view: &View, run: &Run) -> Answer<String> {
         RunState::Cancelled => None,
         _ => spec.on_failure.as_ref(),
     };
-    let wanted: Vec<&String> = next.into_iter().chain(&spec.on_end).collect();
+    let mut wanted: Vec<&String> = next.into_iter().chain(&spec.on_end).collect();
+    wanted.dedup();
     let mut told = String::new();
     if spec.callback.is_some() && callback.is_none() {
         told.push_str("; nobody was called back: the namespace had no room for one more task");
@@ -196,7 +214,8 @@ fn not_followed(view: &View, run: &Run) -> Answer<String> {
     // Of a run that is gone by now, nobody knows whose it was.
     let knows_all = followers.len() == runs.len();
     let output = view.left(run.id, Left::Output)?;
-    let outcome = EndedRun::new(run, task.display_name(), output).to_json(view.level());
+    let payload = view.original_payload(run, &spec)?;
+    let outcome = EndedRun { payload, ..EndedRun::new(run, task.display_name(), output) }.to_json(view.level());
     for name in wanted {
         let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
         let next = view.find_task(&name)?;
@@ -313,9 +332,9 @@ fn limit_of(view: &View, run: &Run, own: &Concurrency) -> Answer<u32> {
 
 /// A limit as the run's task says it by now, unless that speaks of other keys.
 fn by_now<T>(view: &View, run: &Run, own: T, said: fn(TaskSpec) -> Option<(String, T)>) -> Answer<T> {
-    let Some(task) = view.task(run.task)?.filter(|task| task.version != run.version) else { return Ok(own) };
-    let of = |version| -> Answer<Option<(String, T)>> { Ok(view.spec(run.task, version)?.and_then(said)) };
-    let before = of(run.version)?;
+    let Some((task, fired_under)) = view.updated_task_of(run)? else { return Ok(own) };
+    let of = |version| -> Answer<Option<(String, T)>> { Ok(view.spec(task.id, version)?.and_then(said)) };
+    let before = of(fired_under)?;
     let now = of(task.version)?.filter(|(key, _)| before.is_some_and(|(before, _)| before == *key));
     Ok(now.map_or(own, |(_, limit)| limit))
 }

@@ -555,7 +555,7 @@ async fn an_instant_in_the_past_fires_at_once_and_says_so() {
     paused["state"] = json!("paused");
     let paused = paused.to_string();
     let paused = http::send(address, "PUT", &format!("{TASKS}/paused"), &[], paused.as_bytes()).await.json();
-    assert!(paused["warnings"][0]["message"].as_str().unwrap().contains("does not fire"), "{paused}");
+    assert!(paused["warnings"][0]["message"].as_str().unwrap().contains("fires when it is resumed"), "{paused}");
     common::within("the task fires", async {
         loop {
             let ledger = http::send(address, "GET", &format!("{TASK}/ledger"), &[], b"").await.json();

@@ -87,7 +87,7 @@ impl Document {
                 }
                 "type" | "enum" | "minimum" | "maximum" | "minLength" | "maxLength" | "minItems" | "maxItems"
                 | "maxProperties" | "anyOf" | "oneOf" | "required" | "description" | "default" | "examples"
-                | "format" | "pattern" | "propertyNames" | "then" | "else" => None,
+                | "title" | "format" | "pattern" | "propertyNames" | "then" | "else" => None,
                 unknown => panic!("the document uses {unknown}, which nobody checks"),
             };
             if fault.is_some() {
@@ -113,7 +113,8 @@ impl Document {
         };
         let text = String::from_utf8_lossy(&answer.body);
         let parts: Vec<&str> = if content_type.ends_with("ndjson") { text.lines().collect() } else { vec![&*text] };
-        parts.into_iter().find_map(|part| self.fault(&described["schema"], &serde_json::from_str(part).expect("JSON")))
+        let schema = described.get("x-itemSchema").unwrap_or(&described["schema"]);
+        parts.into_iter().find_map(|part| self.fault(schema, &serde_json::from_str(part).expect("JSON")))
     }
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
 mod access;
+mod architecture;
 mod bad_input;
 mod common;
 mod document;

@@ -112,7 +112,7 @@ impl Case {
     /// The command line that runs a seed of it again.
     fn replay_line(&self, seed: u64) -> String {
         let mut line = format!("campanile-sim replay --seed {seed}");
-        if let Some(commit) = COMMIT {
+        if let Some(commit) = commit() {
             line += &format!(" --build {commit}");
         }
         if let Some(planted) = &self.planted {
@@ -139,8 +139,12 @@ fn quoted(word: &str) -> String {
     if !word.is_empty() && word.chars().all(plain) { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// The commit this program was built from; seeds mean something else in another one. `make` sets it.
-const COMMIT: Option<&str> = option_env!("CAMPANILE_COMMIT");
+/// The commit that this program was built from: a seed gives a different run in another commit. `make` writes it to a
+/// file beside the program, so that a commit which changes no code causes no rebuild.
+fn commit() -> Option<String> {
+    let text = std::fs::read_to_string(std::env::current_exe().ok()?.with_extension("commit")).ok()?;
+    Some(text.trim().to_owned()).filter(|commit| !commit.is_empty())
+}
 
 /// How a verb ended, unless it could not be carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

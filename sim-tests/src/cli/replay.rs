@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::child::{Ended, Simulator, Trial};
 use super::output::Output;
-use super::{COMMIT, Case, End};
+use super::{Case, End, commit};
 use crate::report::{self, Summary};
 
 #[derive(Args)]
@@ -35,7 +35,7 @@ struct Replayed {
 
 impl Replay {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
-        check_build(self.build.as_deref(), COMMIT)?;
+        check_build(self.build.as_deref(), commit().as_deref())?;
         self.case.read()?;
         let trial = Trial {
             scenario: self.case.scenario.as_deref(),

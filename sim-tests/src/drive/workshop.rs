@@ -225,12 +225,20 @@ pub fn definitions() -> Vec<TaskSpec> {
     tasks().into_iter().chain(errands::tasks(None)).map(|(_, spec)| spec).collect()
 }
 
+/// Of the tasks that workers do.
+pub const MAX_ATTEMPTS: u32 = 6;
+
 fn spec(schedules: Vec<Schedule>, queue: &str, fair_key: Option<&str>) -> TaskSpec {
     let target = QueueTarget { fair_key: fair_key.map(str::to_owned), ..QueueTarget::new(queue) };
     TaskSpec {
         // Longer than a claimed run waits for its first beat: what times out has been begun.
         timeout: Millis::from_secs(10),
-        retry: Retry { max_attempts: 6, initial: Millis(300), max: Millis::from_secs(2), ..Retry::default() },
+        retry: Retry {
+            max_attempts: MAX_ATTEMPTS,
+            initial: Millis(300),
+            max: Millis::from_secs(2),
+            ..Retry::default()
+        },
         // All are asked for in the end, also those of a long day.
         retention: if cfg!(madsim) { Retention::default() } else { Retention { runs: 10_000, ..Retention::default() } },
         ..TaskSpec::new(schedules, Target::Queue(target))
@@ -336,6 +344,9 @@ async fn tell(nodes: &mut Nodes, clerk: &Clerk, dared: &[TaskId], recorder: &Rec
             recorder.record(Event::Work(errands::made(&run)));
             errands::stood(&run).for_each(|stood| recorder.record(Event::Work(stood)));
         }
+    }
+    if cfg!(madsim) {
+        errands::tell_commands(nodes, recorder).await?;
     }
     errands::tell_webhooks(nodes, dared, recorder).await?;
     for task in errands::IN_PARTS {

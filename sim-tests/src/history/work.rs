@@ -99,6 +99,12 @@ pub enum Work {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         went_on: bool,
     },
+    /// An attempt of a command ended, by the log's clock. It takes `takes_ms`, and is set up to succeed or to fail.
+    Attempted { run: RunId, ended: Timestamp, takes_ms: u64, succeeded: bool, should_succeed: bool },
+    /// A worker failed this attempt at `asked`, and asked for a retry after `wait_ms`. The answer said that it was accepted.
+    Deferred { run: RunId, token: Token, asked: u64, wait_ms: u64 },
+    /// A token that was created at `since` was used well after its expiry.
+    UsedExpired { since: u64, accepted: bool },
     /// How a webhook has ended, and whether it is a dead letter.
     Sent { run: RunId, state: RunState, is_dead: bool },
     /// Whether the webhook of this one-shot is a dead letter. It went to somebody who never answers.

@@ -86,8 +86,11 @@ fn is_of_its_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
 /// What the headers repeat they repeat alike.
 fn headers_agree(delivered: &Delivered, request: &Request, report: &mut Report) {
     let it = delivered.it;
+    // Clusters that were formed at an older level send no tag.
+    let is_tagged = request.headers.get("webhook-id").is_some_and(|id| id.contains('_'));
+    let tag = request.headers.get("campanile-cluster-id").and_then(|id| id.get(..8)).filter(|_| is_tagged);
     let told = [
-        ("webhook-id", it.occurrence.to_string()),
+        ("webhook-id", tag.map_or(it.occurrence.to_string(), |tag| format!("{}_{tag}", it.occurrence))),
         ("campanile-occurrence-id", it.occurrence.to_string()),
         ("campanile-run-id", it.run.to_string()),
         ("campanile-task-id", it.occurrence.task.to_string()),
@@ -209,7 +212,8 @@ fn is_as_defined(
     });
 }
 
-const OURS: [&str; 12] = [
+const OURS: [&str; 13] = [
+    "campanile-cluster-id",
     "user-agent",
     "content-type",
     "webhook-id",

@@ -125,7 +125,7 @@ mod tests {
     use crate::invariants::{ALL, ORACLES};
 
     /// Checkers of what a closing round does not bring about.
-    const OF_FAULTS: [&str; 30] = [
+    const OF_FAULTS: [&str; 31] = [
         // Only once the cluster has come to its level.
         "postconditions",
         "caught_up_first",
@@ -137,6 +137,7 @@ mod tests {
         "exclusive_work",
         "exclusive_programs",
         "programs_found",
+        "as_set_up",
         "suited_workers",
         "work_counted",
         "work_done",

@@ -359,6 +359,8 @@ pub fn written(task: u64, version: u32, change: Change) -> Outcome {
         _ => TaskStatus::Active,
     };
     let task = TaskWritten {
+        fired: None,
+        live_runs: Vec::new(),
         id: TaskId(task),
         namespace: "default".into(),
         name: "a".into(),

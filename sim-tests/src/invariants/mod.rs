@@ -5,6 +5,7 @@
 //! ([`Finding::NotApplicable`]) instead of passing.
 
 mod access_kept;
+mod as_set_up;
 mod attempt_exclusive;
 mod backoff_exact;
 mod bounded_lateness;
@@ -183,6 +184,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("paused_workers", paused_workers::check),
     ("suited_workers", suited_workers::check),
     ("shared_keys", shared_keys::check),
+    ("as_set_up", as_set_up::check),
     ("followed_once", followed_once::check),
     ("parts_joined", parts_joined::check),
     ("access_kept", access_kept::check),
@@ -223,13 +225,14 @@ mod tests {
     use super::*;
 
     /// Checkers of what is not in a calm history as short as that.
-    const OF_OTHER_TIMES: [&str; 26] = [
+    const OF_OTHER_TIMES: [&str; 27] = [
         "postconditions",
         "access_kept",
         "caught_up_first",
         "parts_joined",
         "exclusive_programs",
         "programs_found",
+        "as_set_up",
         "suited_workers",
         "events_seen",
         "shared_keys",

@@ -88,7 +88,30 @@ pub fn check(facts: &Facts) -> Finding {
             format!("at entry {} nodes {up:?} are up, and shards belong to {:?}", rows.index, rows.shards)
         });
     }
+    unreachable_node_is_fenced(facts, &mut report);
     report.finish_if_any("a leader's rows in a quiet time")
+}
+
+/// A node that can send but not receive does not keep its shards. Judged where that is the only fault.
+fn unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
+    let mut faults = facts.history.events.iter().filter_map(|timed| match &timed.event {
+        Event::FaultBegins { planned, nodes, .. } => Some((timed.t, planned, nodes)),
+        _ => None,
+    });
+    let (Some((began, planned, nodes)), None) = (faults.next(), faults.next()) else { return };
+    let by = began + facts.bound();
+    let lasts = planned.lasts.is_some_and(|lasts| lasts.0 * 1000 > facts.bound());
+    if !lasts
+        || !matches!(planned.fault, Fault::PeerPortClosed { .. } | Fault::InboundCut { .. })
+        || facts.fences.len() < 3
+    {
+        return;
+    }
+    for node in nodes {
+        let is_up =
+            facts.fences.get(node).and_then(|rows| rows.iter().rfind(|row| row.t <= by)).is_some_and(|row| row.up);
+        report.hold(!is_up, by, || format!("node {node} has not received the log for long, and still has its shards"));
+    }
 }
 
 #[cfg(test)]

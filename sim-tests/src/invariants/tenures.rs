@@ -271,6 +271,8 @@ impl<'h> Tenures<'h> {
             // See [`super::refusals`], [`super::parts_joined`] and [`super::reasons`].
             Work::Refused { .. } | Work::Copied { .. } | Work::Explained { .. } | Work::Counted { .. } => {}
             Work::Reported { .. } | Work::ToStop { .. } => {}
+            // See [`super::as_set_up`].
+            Work::Attempted { .. } | Work::Deferred { .. } | Work::UsedExpired { .. } => {}
             Work::Closed => self.closed = Some(t),
         }
     }

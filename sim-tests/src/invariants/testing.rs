@@ -161,6 +161,7 @@ pub fn view(row: &RunRow) -> RunView {
         RunState::Pending | RunState::Running | RunState::Missed => None,
     };
     RunView {
+        returns: 0,
         id: row.run,
         occurrence_id: row.occurrence,
         task_id: row.occurrence.task,
@@ -497,6 +498,8 @@ impl Script {
         });
         let next = rows.map(|next| NextView { scheduled_at: next.scheduled_at, due_at: next.due_at }).next();
         let task = TaskWritten {
+            fired: None,
+            live_runs: Vec::new(),
             id: TASK,
             namespace: "default".into(),
             name: "a".into(),

@@ -58,7 +58,14 @@ fn worker_row() -> WorkerState {
 fn waiting() -> Run {
     let route = Route::of("default", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
     let route = Route { timeout: Millis::from_secs(60), ..route };
-    let work = Work { route, stage: Stage::Waiting { since: NOW }, checkpoint: false, released: None, begun: false };
+    let work = Work {
+        returns: 0,
+        route,
+        stage: Stage::Waiting { since: NOW },
+        checkpoint: false,
+        released: None,
+        begun: false,
+    };
     Run {
         id: RunId::at(place(5)),
         task: TaskId::at(place(4)),

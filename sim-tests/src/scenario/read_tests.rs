@@ -179,6 +179,6 @@ fn every_worked_example_reads() {
             names.push(scenario.name);
         }
     }
-    assert_eq!(names.len(), 14, "twelve examples, the default, and what speed is measured with: {names:?}");
+    assert_eq!(names.len(), 15, "thirteen examples, the default, and what speed is measured with: {names:?}");
     assert_eq!(read_text(super::super::DEFAULT).unwrap().name, "default");
 }

@@ -50,6 +50,8 @@ fn desk() -> Issuers {
     };
     let visitors = ("visitors".to_owned(), grant("operator", Some(porter::NAMESPACE)));
     let desk = Issuer {
+        audience_claim: "aud".into(),
+        require: Default::default(),
         issuer: "desk".into(),
         audience: "sim".into(),
         keys: "desk.json".into(),
@@ -338,6 +340,7 @@ impl Cluster {
             networks: Networks::default(),
             egress: Egress::default(),
             audit_kept: limits::AUDIT_KEPT,
+            trusted_proxies: Vec::new(),
             requests_per_caller: Some(bound!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
             labels: labels(id),
             commands: Some(CommandsConfig {

@@ -4,8 +4,8 @@
 //! is done, and written down in the same batch: there is no change without its row, and no command that changes a row.
 
 use campanile_model::{
-    AccessToken, Acting, Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, Role, Secret,
-    TaskChange, TaskId, TaskReply, TaskState, Timestamp, known_role, limits,
+    AccessToken, Acting, Actor, AuditRow, Code, Command, Level, NamespaceChange, PutTask, Replacement, Reply, Right,
+    Role, Secret, SecretHash, TaskChange, TaskId, TaskReply, TaskState, Timestamp, known_role, limits,
 };
 use campanile_seam::{planted, sometimes};
 
@@ -64,8 +64,31 @@ impl Apply<'_> {
                 refused: refused.filter(|_| !planted!(RefusalUntold)),
                 count: 1,
             })?;
+            if let (Command::PutTask(put), Some((id, version))) = (&acting.command, task) {
+                self.audit_secrets_used(&acting.by, put, (*id, version))?;
+            }
         }
         Ok(reply)
+    }
+
+    /// Writes a row for each secret that a new version of a task names.
+    fn audit_secrets_used(&mut self, by: &Actor, put: &PutTask, (id, version): (TaskId, u32)) -> StoreResult<()> {
+        if self.cached.globals.level < Level::V16 {
+            return Ok(());
+        }
+        let task = if put.task.name.is_empty() { id.to_string() } else { put.task.name.clone() };
+        for secret in put.spec.named_secrets() {
+            self.write_down(AuditRow {
+                by: by.clone(),
+                did: "use_secret".into(),
+                namespace: Some(put.task.namespace.clone()),
+                to: format!("{} ({task})", cut(secret, limits::ACCESS_NAME_BYTES)),
+                version: Some(version),
+                refused: None,
+                count: 1,
+            })?;
+        }
+        Ok(())
     }
 
     fn write_down(&mut self, mut row: AuditRow) -> StoreResult<()> {
@@ -233,6 +256,26 @@ impl Apply<'_> {
             self.access_counts().tokens -= 1;
         }
         sometimes!(TokenRevoked);
+        Ok(Reply::Done)
+    }
+
+    pub fn replace_file_token(&mut self, name: &str, retired: SecretHash, current: SecretHash) -> Answer {
+        let key = keys::beside_named(self.partition, Beside::Replacement, "", name);
+        let mut row =
+            tables::replacement(&self.read(), &key)?.unwrap_or(Replacement { retired: Vec::new(), current: retired });
+        for hash in [row.current, retired] {
+            if hash != current && !row.retired.contains(&hash) {
+                row.retired.push(hash);
+            }
+        }
+        if row.retired.len() > limits::RETIRED_SECRETS {
+            let message = format!(
+                "{} secrets of this token are retired already; give it another name in the nodes' files",
+                limits::RETIRED_SECRETS
+            );
+            return reject(Code::LimitExceeded, message);
+        }
+        tables::put_replacement(self.overlay, key, &Replacement { current, ..row });
         Ok(Reply::Done)
     }
 

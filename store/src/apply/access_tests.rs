@@ -10,7 +10,15 @@ use crate::AuditQuery;
 fn token(role: &str, namespace: Option<&str>) -> Box<AccessToken> {
     let grants = vec![Grant { role: role.into(), namespace: namespace.map(str::to_owned), queues: Vec::new() }];
     let (created_at, created_by) = (Timestamp::MIN, "file:admin".to_owned());
-    Box::new(AccessToken { hash: [7; 32], grants, created_at, created_by, expires_at: None, used_at: None })
+    Box::new(AccessToken {
+        makers: Vec::new(),
+        hash: [7; 32],
+        grants,
+        created_at,
+        created_by,
+        expires_at: None,
+        used_at: None,
+    })
 }
 
 fn by(name: &str, command: Command) -> Command {
@@ -189,7 +197,7 @@ fn a_token_is_what_it_was_granted_until_it_is_revoked() {
     let create =
         |name: &str, role: &str, namespace| Command::CreateToken { name: name.into(), token: token(role, namespace) };
     assert_eq!(code(&m.run(create("ci", "auditor", None))), Some(Code::RoleNotFound));
-    let role = Role { rights: vec![Right::Audit] };
+    let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Audit] };
     assert_eq!(m.run(Command::PutRole { name: "auditor".into(), role: role.clone() }), Reply::Done);
     assert_eq!(code(&m.run(create("ci", "auditor", Some("gone")))), Some(Code::NamespaceNotFound));
     assert_eq!(m.run(create("ci", "auditor", None)), Reply::Done);
@@ -370,7 +378,7 @@ fn there_are_so_many_tokens_roles_and_secrets_and_no_more() {
     let create = |name: String| Command::CreateToken { name, token: token("viewer", None) };
     let role = |name: String| Command::PutRole { name, role: Role::default() };
     let secret = |name: String| {
-        let secret = Box::new(Secret { value: "sealed".into(), before: None, changed_at: at(0) });
+        let secret = Box::new(Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) });
         Command::PutSecret { namespace: "default".into(), name, secret, instead_of: None }
     };
     let all: [(usize, &dyn Fn(String) -> Command); 3] =
@@ -389,7 +397,7 @@ fn there_are_so_many_tokens_roles_and_secrets_and_no_more() {
 fn a_secret_is_sealed_anew_only_if_it_is_still_the_same() {
     let mut m = Machine::new();
     let put = |value: &str, instead_of: Option<&str>| {
-        let secret = Box::new(Secret { value: value.into(), before: None, changed_at: at(0) });
+        let secret = Box::new(Secret { hosts: Vec::new(), value: value.into(), before: None, changed_at: at(0) });
         let (namespace, name) = ("default".into(), "s".into());
         Command::PutSecret { namespace, name, secret, instead_of: instead_of.map(str::to_owned) }
     };

@@ -68,7 +68,7 @@ impl Apply<'_> {
             }
             AttemptAction::Return if lost && leased_until.is_some() && !is_begun => {
                 sometimes!(ClaimReturned);
-                self.give_back(run)?;
+                self.return_unconfirmed(run)?;
             }
             AttemptAction::Extend if lost && leased_until.is_some() => self.extend_lease(run),
             AttemptAction::TimeOut { retry_after } if lost && leased_until.is_some() => {

@@ -114,7 +114,8 @@ impl<'a> Apply<'a> {
         let answer = match command {
             Command::PutTask(put) => self.put_task(put),
             Command::PauseTask(pause) => self.pause_task(pause),
-            Command::ResumeTask(resume) => self.resume_task(resume),
+            Command::ResumeTask(resume) => self.resume_task(resume, false),
+            Command::ResumeSkipping(resume) => self.resume_task(resume, true),
             Command::DeleteTask(delete) => self.delete_task(delete),
             Command::TriggerTask(trigger) => self.trigger_task(trigger),
             Command::CancelRun { namespace, run } => self.cancel_run(namespace, *run),
@@ -152,6 +153,7 @@ impl<'a> Apply<'a> {
             Command::RetryNow { namespace, run } => self.retry_now(namespace, *run),
             Command::By(acting) => return self.acting(acting),
             Command::CreateToken { name, token } => self.create_token(name, token),
+            Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),
             Command::RevokeToken { name } => self.revoke_token(name),
             Command::UseTokens { names } => self.use_tokens(names),
             Command::PutSecret { namespace, name, secret, instead_of } => {
@@ -171,6 +173,11 @@ impl<'a> Apply<'a> {
             Err(Stop::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
             Err(Stop::Failed(error)) => Err(error),
         }
+    }
+
+    /// The cluster's feature level.
+    pub fn level(&self) -> Level {
+        self.cached.globals.level
     }
 
     /// The state as this entry has left it so far.
@@ -213,7 +220,7 @@ impl<'a> Apply<'a> {
 
     /// No command may overtake an occurrence that is due: preparation decides it first, in the same entry.
     pub fn check_settled(&self, task: &TaskState) -> Answer<()> {
-        match task.next {
+        match task.next.filter(|_| !task.is_held(self.level())) {
             Some(next) if next.due_at <= self.time && !planted!(ChangeOvertakes) => {
                 sometimes!(NotSettled);
                 reject(Code::Conflict, format!("the occurrence due at {} is not decided yet", next.due_at))
@@ -227,6 +234,9 @@ impl<'a> Apply<'a> {
     /// entries a second, for nothing.
     pub fn arm(&mut self, task: &TaskState) {
         let Some(next) = task.next else { return };
+        if task.is_held(self.level()) {
+            return self.emit(Effect::TaskDisarmed { task: task.id });
+        }
         let wake_at = next.due_at.max(self.time);
         let wake_at = match task.status {
             TaskStatus::Paused if self.cached.globals.level >= Level::PACE => {
@@ -262,6 +272,13 @@ impl<'a> Apply<'a> {
         self.emit(Effect::ExpiryArmed { task, wake_at });
     }
 
+    /// The reply to a change of a task that has cancelled `cancelled` buffered runs.
+    pub fn changed(&self, task: &TaskState, change: TaskChange, cancelled: u32) -> Reply {
+        let cancelled = if self.level() >= Level::V16 { cancelled } else { 0 };
+        let TaskState { id, version, status, next, .. } = *task;
+        Reply::Task(TaskReply { id, version, change, status, next, cancelled })
+    }
+
     /// Who delivers the task's runs now.
     pub fn shard_owner(&self, task: TaskId) -> ShardOwner {
         self.cached.shards.shards[usize::from(ShardId::of(task).0)]
@@ -280,10 +297,6 @@ pub(super) fn check_version(task: &TaskState, wanted: Option<u32>) -> Answer<()>
         }
         _ => Ok(()),
     }
-}
-
-pub(super) fn task_reply(task: &TaskState, change: TaskChange) -> Reply {
-    Reply::Task(TaskReply { id: task.id, version: task.version, change, status: task.status, next: task.next })
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! What operators do to tasks and runs by hand: pause, resume, delete, trigger, cancel.
 
 use campanile_model::{
-    Carried, Code, Counts, DELETED_KEPT, DeleteTask, Fan, Json, Level, Millis, Origin, PauseTask, Reply, ResumeTask,
-    RetryRun, Run, RunId, RunReply, RunState, StartRun, Started, TaskChange, TaskName, TaskState, TaskStatus,
-    TriggerTask, templates,
+    Carried, Code, Counts, DELETED_KEPT, DeleteTask, Fan, Json, Level, Millis, Next, Origin, PauseTask, Reason, Reply,
+    ResumeTask, RetryRun, Run, RunId, RunReply, RunState, StartRun, Started, TaskChange, TaskName, TaskState,
+    TaskStatus, TriggerTask, templates,
 };
 use campanile_seam::{bound, planted};
 
-use super::context::{Answer, Apply, Stop, check_version, reject, task_reply};
+use super::context::{Answer, Apply, Stop, check_version, reject};
 use super::runs::{Given, Start};
 use crate::effect::Effect;
 use crate::keys::Left;
@@ -18,36 +18,51 @@ impl Apply<'_> {
         let mut task = self.existing_task(&pause.task)?;
         check_version(&task, pause.if_version)?;
         match task.status {
-            TaskStatus::Paused => return Ok(task_reply(&task, TaskChange::Unchanged)),
+            TaskStatus::Paused => return Ok(self.changed(&task, TaskChange::Unchanged, 0)),
             TaskStatus::Finished => return finished(&task),
             TaskStatus::Active | TaskStatus::Deleted => {}
         }
         self.check_settled(&task)?;
-        self.set_paused(&mut task)?;
+        let cancelled = self.set_paused(&mut task)?;
         self.put(&task);
-        Ok(task_reply(&task, TaskChange::Paused))
+        Ok(self.changed(&task, TaskChange::Paused, cancelled))
     }
 
-    /// From here on the task's occurrences lapse. Runs that wait for their turn are discarded with it.
-    pub fn set_paused(&mut self, task: &mut TaskState) -> Answer<()> {
-        self.discard_waiting(task)?;
+    /// From here on the task's occurrences are skipped, or held if it is a one-shot. Its buffered runs are cancelled;
+    /// returns their number.
+    pub fn set_paused(&mut self, task: &mut TaskState) -> Answer<u32> {
+        let cancelled = self.discard_waiting(task)?;
         if !planted!(PauseNotStored) {
             task.status = TaskStatus::Paused;
         }
         task.open_line = None;
         self.arm(task);
+        Ok(cancelled)
+    }
+
+    /// Records a held occurrence that is overdue as paused: it will never fire.
+    pub fn skip_held(&mut self, task: &mut TaskState) -> Answer<()> {
+        let Some(held) = task.overdue_held(self.level(), self.time) else { return Ok(()) };
+        self.enter_lapsed(task, (held.scheduled_at, held.scheduled_at), 1, Reason::Paused)?;
+        (task.decided_until, task.next) = (held.scheduled_at, None);
         Ok(())
     }
 
-    pub fn resume_task(&mut self, resume: &ResumeTask) -> Answer {
+    /// An overdue held occurrence is due from now, so no catch-up policy can miss it. With `skip` it does not fire.
+    pub fn resume_task(&mut self, resume: &ResumeTask, skip: bool) -> Answer {
         let mut task = self.existing_task(&resume.task)?;
         check_version(&task, resume.if_version)?;
         match task.status {
-            TaskStatus::Active => return Ok(task_reply(&task, TaskChange::Unchanged)),
+            TaskStatus::Active => return Ok(self.changed(&task, TaskChange::Unchanged, 0)),
             TaskStatus::Finished => return finished(&task),
             TaskStatus::Paused | TaskStatus::Deleted => {}
         }
         self.check_settled(&task)?;
+        if skip {
+            self.skip_held(&mut task)?;
+        } else if let Some(held) = task.overdue_held(self.level(), self.time) {
+            task.next = Some(Next { due_at: self.time, ..held });
+        }
         task.status = TaskStatus::Active;
         task.open_line = None;
         task.failures = 0;
@@ -56,7 +71,7 @@ impl Apply<'_> {
         }
         self.arm(&task);
         self.put(&task);
-        Ok(task_reply(&task, TaskChange::Resumed))
+        Ok(self.changed(&task, TaskChange::Resumed, 0))
     }
 
     fn has_schedules(&self, task: &TaskState) -> Answer<bool> {
@@ -68,6 +83,8 @@ impl Apply<'_> {
         let mut task = self.existing_task(&delete.task)?;
         check_version(&task, delete.if_version)?;
         self.check_settled(&task)?;
+        self.skip_held(&mut task)?;
+        let mut cancelled = 0;
         if delete.cancel_runs {
             for id in self.find_live_runs(&task, usize::MAX)? {
                 let run = tables::known_live_run(&self.read(), id)?;
@@ -78,7 +95,7 @@ impl Apply<'_> {
             }
             task.live.clear();
         } else {
-            self.discard_waiting(&mut task)?;
+            cancelled = self.discard_waiting(&mut task)?;
         }
         tables::delete_name(self.overlay, &task);
         self.count(&task.namespace, |counts| counts.tasks -= 1);
@@ -88,7 +105,7 @@ impl Apply<'_> {
         self.emit(Effect::TaskDisarmed { task: task.id });
         self.arm_expiry(task.id, bound!(DeletedKept, DELETED_KEPT));
         self.put(&task);
-        Ok(task_reply(&task, TaskChange::Deleted))
+        Ok(self.changed(&task, TaskChange::Deleted, cancelled))
     }
 
     /// Fires a task by hand, whatever its schedule says: also if it is paused or finished.
@@ -112,7 +129,7 @@ impl Apply<'_> {
         let flow = given.flow_of(&task);
         self.check_run_keys(&task.namespace, flow.as_ref())?;
         let dedup = flow.and_then(|flow| flow.dedup);
-        if let Some(earlier) = self.taken_by(&mut task, dedup.as_ref(), Origin::Manual(0))?
+        if let Some(earlier) = self.taken_by(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
             && (given.retry_of.is_none() || tables::is_live(&self.read(), earlier.run)?)
         {
             // To builds before this level it is a run like any other.
@@ -191,6 +208,7 @@ impl Apply<'_> {
         if as_letter && !self.is_dead_letter(&run, namespace)? {
             return reject(Code::NoDeadLetter, format!("run {id} is no dead letter any more"));
         }
+        let task = self.refresh_part(task)?;
         given.retry_of = Some(id);
         if given.payload.is_none() && run.own_payload {
             given.payload = tables::left(&self.read(), id, Left::Payload)?;
@@ -198,6 +216,10 @@ impl Apply<'_> {
         }
         let carried = given.carried.get_or_insert_default();
         carried.trace = carried.trace.take().or_else(|| self.trace_of(&run));
+        carried.inherited = self.inheritance(&run, &task);
+        if as_letter && let Some(earlier) = self.check_replay(&task, &given)? {
+            return Ok(Reply::Deduplicated(earlier));
+        }
         let reply = self.start_by_hand(task, &given)?;
         let Reply::Run(started) = &reply else { return Ok(reply) };
         // If its dedup key is taken, it has not come in that place.
@@ -221,6 +243,10 @@ impl Apply<'_> {
     pub fn ask_to_stop(&mut self, namespace: &str, id: RunId, within: Millis) -> Answer {
         let (mut run, _) = self.unfinished_run(namespace, id)?;
         let is_asked = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
+        if is_asked && within > Millis(0) && self.level() >= Level::V16 {
+            // A repeated request leaves the grace of the first.
+            return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
+        }
         let (has_time, by) = (within > Millis(0) && !is_asked, self.time.saturating_add(within));
         if has_time && run.lease().is_some() {
             self.end_lease_by(&mut run, by);
@@ -231,21 +257,31 @@ impl Apply<'_> {
     }
 
     pub fn prioritize_run(&mut self, namespace: &str, id: RunId, priority: i8) -> Answer {
-        let (mut run, _) = self.unfinished_run(namespace, id)?;
-        let is_sent = run.state == RunState::Running && run.work.is_none();
+        let (run, _) = self.unfinished_run(namespace, id)?;
+        let has_parts = run.shards().is_some() && self.level() >= Level::V16;
+        let is_sent = run.state == RunState::Running && run.work.is_none() && !has_parts;
         if is_sent && self.cached.globals.level >= Level::ACCOUNTS {
             return reject(Code::RunLive, format!("run {id} is running: its priority would change nothing any more"));
         }
+        let reply = RunReply { run: id, occurrence: run.occurrence() };
+        if has_parts {
+            self.prioritize_parts(&run, priority)?;
+        }
+        self.change_priority(run, priority)?;
+        Ok(Reply::Run(reply))
+    }
+
+    /// Sets the priority of a live run, and moves it in the queues in which it waits.
+    pub fn change_priority(&mut self, mut run: Run, priority: i8) -> Answer<()> {
         self.set_priority(&mut run, priority)?;
         tables::put_live_run(self.overlay, &run);
-        let reply = RunReply { run: id, occurrence: run.occurrence() };
         if run.lacks().is_some() {
             self.look_at_turns(&run)?;
         } else if run.is_slowed() {
             // By its own task's rate its time may come sooner than that of whose turn it was.
             self.look_at_line(run)?;
         }
-        Ok(Reply::Run(reply))
+        Ok(())
     }
 
     pub fn cancel_run(&mut self, namespace: &str, id: RunId) -> Answer {

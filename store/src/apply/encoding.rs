@@ -68,6 +68,7 @@ fn type_of(family: Family, key: &[u8]) -> Recode {
             Some(Beside::Line) => recode::<Line>,
             Some(Beside::Token) => recode::<AccessToken>,
             Some(Beside::Secret) => recode::<Secret>,
+            Some(Beside::Replacement) => recode::<campanile_model::Replacement>,
             Some(Beside::Role) => recode::<Role>,
             Some(Beside::Audit) => recode::<AuditRow>,
             Some(Beside::AuditCount) => recode::<AuditCount>,

@@ -65,7 +65,7 @@ impl Apply<'_> {
 
     fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> Answer<()> {
         let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
-        if self.taken_by(task, dedup.as_ref(), Origin::Schedule)?.is_some() {
+        if self.taken_by(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
             let reason = Reason::Deduplicated;
             return self.enter_lapsed(task, (next.scheduled_at, next.scheduled_at), 1, reason);
         }

@@ -14,18 +14,17 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Code, Concurrency, Dedup, DedupMode, Flow, Gate, IdempotencyRow, Lack, Level, Line, Origin, Overlap, Partition,
-    Reply, Run, RunFlow, RunId, RunReply, RunState, TaskSpec, TaskState, Timestamp, Token, as_if_since, limits,
+    Code, Concurrency, Flow, Gate, Lack, Level, Line, Partition, Run, RunFlow, RunId, RunState, TaskSpec, TaskState,
+    Timestamp, Token, as_if_since, limits,
 };
 use campanile_seam::{bound, filled, planted, sometimes};
 
 use super::context::{Answer, Apply, reject};
-use super::control::wanted_by;
 use crate::effect::Effect;
 use crate::engine::Read;
-use crate::error::{StoreError, StoreResult};
+use crate::error::StoreResult;
 use crate::keys::{self, Beside, Kept};
-use crate::tables;
+use crate::{lookups, tables};
 
 /// Who leaves lets in so many at most: one takes the place, and one more where the limit was raised.
 const LET_IN: u32 = 2;
@@ -132,7 +131,8 @@ impl Apply<'_> {
     ) -> StoreResult<Option<T>> {
         let own = run.flow.as_deref().and_then(|flow| limit(&flow.flow));
         let read = self.read();
-        let task = tables::task(&read, run.task)?.filter(|task| task.version != run.version && self.knows_turns());
+        let (id, version) = lookups::definition_of(&read, run, self.level())?;
+        let task = tables::task(&read, id)?.filter(|task| task.version != version && self.knows_turns());
         let Some(task) = task else { return Ok(own) };
         let now = task.flow.as_deref().and_then(limit);
         if now == own || planted!(OldLimitHolds) {
@@ -142,9 +142,8 @@ impl Apply<'_> {
             return Ok(None);
         }
         // It may be that of other keys.
-        let key_of =
-            |version| -> StoreResult<Option<String>> { Ok(tables::spec(&read, run.task, version)?.and_then(key)) };
-        Ok(if key_of(run.version)? == key_of(task.version)? { now } else { own })
+        let key_of = |version| -> StoreResult<Option<String>> { Ok(tables::spec(&read, id, version)?.and_then(key)) };
+        Ok(if key_of(version)? == key_of(task.version)? { now } else { own })
     }
 
     /// The task's limit may have been raised since it was `before`, or taken away: those who wait by its own key go on. Payloads make
@@ -371,86 +370,6 @@ impl Apply<'_> {
                 return reject(Code::QuotaExceeded, format!("{most} keys of `{what}` are taken already"));
             }
             filled!("keys of runs", if is_new { taken as usize + 1 } else { 0 }, most as usize);
-        }
-        Ok(())
-    }
-
-    /// The run that keeps another one from being started, because it has the same dedup key. Whatever gives way to the new one
-    /// has done so after this.
-    pub fn taken_by(
-        &mut self,
-        task: &mut TaskState,
-        dedup: Option<&Dedup>,
-        origin: Origin,
-    ) -> Answer<Option<RunReply>> {
-        let Some(dedup) = dedup.filter(|_| !planted!(DedupForgotten)) else { return Ok(None) };
-        let named = keys::kept(self.partition, Kept::Dedup, &task.namespace, &dedup.key);
-        let stays = planted!(ReplacesForEver) && dedup.mode == DedupMode::Replace;
-        let known = tables::idempotency(&self.read(), &named)?.filter(|row| row.expires_at > self.time || stays);
-        let Some(mut row) = known else { return Ok(None) };
-        let Reply::Run(earlier) = row.reply.clone() else {
-            return Err(StoreError::Corrupt(format!("the dedup key {:?} belongs to no run", dedup.key)).into());
-        };
-        if dedup.mode == DedupMode::Replace
-            && let Some(run) = tables::live_run(&self.read(), earlier.run)?
-            && run.state == RunState::Pending
-            && (!run.has_begun() || planted!(BegunIsReplaced))
-        {
-            if self.has_no_room_beside(task, &run, origin)? {
-                // Both would be lost: what is said of the new one comes later.
-                return Ok(None);
-            }
-            sometimes!(RunReplaced);
-            sometimes!(ReplacedInFull, self.exceeded(&task.namespace, wanted_by(task), 0).is_some());
-            let run = self.cancel(run, &task.namespace)?;
-            self.tell(tables::known_task(&self.read(), run.task)?, &run, false)?;
-            *task = tables::known_task(&self.read(), task.id)?;
-            return Ok(None);
-        }
-        if dedup.mode == DedupMode::Extend && !planted!(DedupNotExtended) {
-            row.expires_at = self.time.saturating_add(dedup.ttl);
-            self.keep(named, &row)?;
-        }
-        sometimes!(Deduplicated);
-        Ok(Some(earlier))
-    }
-
-    /// Whether one more run of the task would be dropped or refused even if this one were not there.
-    fn has_no_room_beside(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
-        // Builds before this level do not look at the quota.
-        let has_quota = origin != Origin::Schedule && self.cached.globals.level >= Level::ROOM;
-        if has_quota && !self.has_room_without_one(&task.namespace, wanted_by(task)) {
-            return Ok(true);
-        }
-        let has_others = task.live.iter().any(|id| *id != run.id);
-        Ok(match task.overlap {
-            Overlap::Skip => origin == Origin::Schedule && has_others,
-            Overlap::BufferAll => !task.live.contains(&run.id) && self.buffer_is_full(task)?,
-            _ => false,
-        })
-    }
-
-    /// The key of a run that was started.
-    pub fn take_key(&mut self, namespace: &str, dedup: Option<&Dedup>, started: &RunReply) -> StoreResult<()> {
-        let Some(dedup) = dedup else { return Ok(()) };
-        let named = keys::kept(self.partition, Kept::Dedup, namespace, &dedup.key);
-        if dedup.mode == DedupMode::Replace && self.cached.globals.level >= Level::ACCOUNTS {
-            self.name_successor(&named, started.run)?;
-        }
-        let ttl = if planted!(DedupStays) { limits::DEDUP_TTL_MAX } else { dedup.ttl };
-        let (expires_at, reply) = (self.time.saturating_add(ttl), Reply::Run(started.clone()));
-        self.keep(named, &IdempotencyRow { fingerprint: 0, expires_at, reply })
-    }
-
-    /// Who has had the key until now, and was cancelled at this very moment, has given way to this run.
-    fn name_successor(&mut self, named: &[u8], by: RunId) -> StoreResult<()> {
-        let row = tables::idempotency(&self.read(), named)?.filter(|row| row.expires_at > self.time);
-        let Some(Reply::Run(earlier)) = row.map(|row| row.reply) else { return Ok(()) };
-        let earlier = tables::finished_run(&self.read(), earlier.run)?;
-        let gave_way = |run: &Run| run.state == RunState::Cancelled && run.finished_at == Some(self.time);
-        if let Some(mut run) = earlier.filter(gave_way).filter(|_| !planted!(ReplacedUntold)) {
-            set_gate(&mut run, Gate::Replaced { by });
-            tables::put_finished_run(self.overlay, &run);
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::context::{Answer, Apply, Stop};
 use super::runs::Given;
 use crate::effect::Effect;
 use crate::keys::Left;
-use crate::tables;
+use crate::{lookups, tables};
 
 /// Who is to be called may be away for long: for a day it is tried again, once an hour at last.
 const PATIENT: Retry = Retry {
@@ -27,12 +27,6 @@ const PATIENT: Retry = Retry {
     max: Millis::from_hours(1),
     jitter: Ratio(200),
 };
-
-/// The tasks that a definition has triggered, and the fields that say so.
-fn followers(spec: &TaskSpec) -> impl Iterator<Item = (&'static str, &String)> {
-    let fields = [("on_success", &spec.on_success), ("on_failure", &spec.on_failure), ("on_end", &spec.on_end)];
-    fields.into_iter().filter_map(|(field, name)| Some((field, name.as_ref()?)))
-}
 
 impl Apply<'_> {
     /// A run has ended: what is to follow is due at once.
@@ -51,7 +45,8 @@ impl Apply<'_> {
         let task = tables::known_task(&self.read(), run.task)?;
         let spec = tables::known_spec(&self.read(), run.task, run.version)?;
         let output = if run.work.is_some() { tables::left(&self.read(), run.id, Left::Output)? } else { None };
-        let outcome = EndedRun::new(&run, task.display_name(), output).to_json(self.cached.globals.level);
+        let ended = EndedRun::new(&run, task.display_name(), output);
+        let outcome = ended.to_json(self.level());
         let next = match run.state {
             RunState::Succeeded => spec.on_success.as_ref(),
             RunState::Cancelled if !planted!(CancelledIsFailed) => None,
@@ -61,9 +56,17 @@ impl Apply<'_> {
         let (mut runs, mut callback) = (Vec::new(), None);
         // Into a namespace that is being deleted, nothing comes.
         if self.check_open(&task.namespace).is_ok() {
+            let mut triggered = None;
             for name in next.into_iter().chain(&spec.on_end) {
                 let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
-                runs.extend(self.trigger_after(&run, &name, &outcome)?);
+                let Some(successor) = tables::find_task(&self.read(), self.partition, &name)? else { continue };
+                // Two fields may name the same task.
+                if triggered.replace(successor.id) == Some(successor.id) && self.level() >= Level::V16 {
+                    continue;
+                }
+                let payload = lookups::original_payload(&self.read(), &run, &spec, self.level())?;
+                let given = EndedRun { payload, ..ended.clone() }.to_json(self.level());
+                runs.extend(self.trigger_after(&run, successor, given)?);
             }
             let one = Counts { tasks: 1, ..Counts::default() };
             let target = spec.callback.filter(|_| self.no_room(&task.namespace, one).is_none());
@@ -83,10 +86,9 @@ impl Apply<'_> {
         trace.filter(|_| self.cached.globals.level >= Level::ACCOUNTS)
     }
 
-    /// Nothing, if the task is not there, has no room, or has a key that this outcome does not make, or that is taken.
-    fn trigger_after(&mut self, run: &Run, name: &TaskName, outcome: &Json) -> Answer<Option<RunId>> {
-        let Some(task) = tables::find_task(&self.read(), self.partition, name)? else { return Ok(None) };
-        let (payload, caused_by) = (Some(outcome.clone()).filter(|_| !planted!(OutcomeUntold)), Some(run.id));
+    /// Nothing, if the task has no room, or has a key that this outcome does not make, or that is taken.
+    fn trigger_after(&mut self, run: &Run, task: TaskState, outcome: Json) -> Answer<Option<RunId>> {
+        let (payload, caused_by) = (Some(outcome).filter(|_| !planted!(OutcomeUntold)), Some(run.id));
         let started = self.keys_of(&task, payload.as_ref()).and_then(|carried| {
             let carried = Some(Carried { trace: self.trace_of(run).filter(|_| !planted!(TraceEnds)), ..carried });
             let given = Given { payload, caused_by, carried, ..Given::default() };
@@ -129,7 +131,7 @@ impl Apply<'_> {
             Err(Stop::Rejected(Rejection::new(code, message).with_field(field)))
         };
         let mut open: VecDeque<(&'static str, String)> =
-            followers(&put.spec).map(|(field, name)| (field, name.clone())).collect();
+            put.spec.successors().map(|(field, name)| (field, name.clone())).collect();
         let mut seen = BTreeSet::new();
         while let Some((field, name)) = open.pop_front() {
             let of = TaskName { namespace: put.task.namespace.clone(), name: name.clone() };
@@ -148,7 +150,7 @@ impl Apply<'_> {
             }
             if let Some(next) = next {
                 let spec = tables::known_spec(&self.read(), next.id, next.version)?;
-                open.extend(followers(&spec).map(|(_, name)| (field, name.clone())));
+                open.extend(spec.successors().map(|(_, name)| (field, name.clone())));
             }
         }
         Ok(())

@@ -339,8 +339,8 @@ fn a_cancelled_run_ends_at_the_latest_when_its_worker_was_to_end_it() {
     for (place, secs) in [(0, 10), (1, 10), (2, 0), (1, 10)] {
         m.run(stop(runs[place], secs));
     }
-    let expected = [RunState::Running, RunState::Cancelled, RunState::Cancelled];
-    assert_eq!(states(&m), expected, "a caller who asks again, or gives no time, does not wait");
+    let expected = [RunState::Running, RunState::Running, RunState::Cancelled];
+    assert_eq!(states(&m), expected, "a repeated request keeps the grace; a request without a grace does not wait");
     assert_eq!(m.view().contradictions().unwrap(), [""; 0], "something ends the lease in time");
     m.now = at(10);
     assert!(!m.attempt(runs[0], claimed[0].token, AttemptAction::Cancel));

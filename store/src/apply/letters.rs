@@ -3,12 +3,14 @@
 //! Each has a row under its queue's name, beside the run, which stays where it is. Nothing here starts a run or removes
 //! one.
 
-use campanile_model::{Millis, Reply, Run, RunId, TaskState, TaskStatus};
+use campanile_model::{Code, Level, Millis, Overlap, Reply, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
 use campanile_seam::planted;
 
-use super::context::{Answer, Apply};
+use super::context::{Answer, Apply, reject};
+use super::runs::Given;
 use crate::engine::Read;
 use crate::error::StoreResult;
+use crate::keys::Left;
 use crate::{keys, letters, tables};
 
 impl Apply<'_> {
@@ -18,6 +20,43 @@ impl Apply<'_> {
         if let Some(letter) = letter.filter(|_| run.work.is_some() || !planted!(LetterLost)) {
             self.overlay.put(keys::NAMES, letter, Vec::new());
         }
+    }
+
+    /// A replay must not cancel other runs. Refuses a replay that the task's `overlap` would let do so, and returns the
+    /// live run that holds its dedup key, if there is one. In both cases the dead letter stays.
+    pub fn check_replay(&self, task: &TaskState, given: &Given) -> Answer<Option<RunReply>> {
+        if self.level() < Level::V16 {
+            return Ok(None);
+        }
+        if let Some(dedup) = given.flow_of(task).and_then(|flow| flow.dedup)
+            && let Some((_, holder)) = self.dedup_holder(&task.namespace, &dedup, self.time)?
+            && tables::is_live(&self.read(), holder.run)?
+        {
+            return Ok(Some(holder));
+        }
+        let Some(&newest) = task.live.last() else { return Ok(None) };
+        let is_cancelled = match task.overlap {
+            Overlap::CancelOther => true,
+            Overlap::BufferOne => tables::known_live_run(&self.read(), newest)?.waits_for_its_turn(),
+            Overlap::Allow | Overlap::Skip | Overlap::BufferAll => false,
+        };
+        if is_cancelled {
+            return reject(Code::RunLive, format!("the replay would cancel run {newest}; replay it after that run"));
+        }
+        Ok(None)
+    }
+
+    /// A run was cancelled or missed before it began. If it was a replay, the run that it replayed is a dead letter again.
+    pub fn restore_dead_letter(&mut self, replay: &Run, namespace: &str) -> StoreResult<()> {
+        // A replay that has failed is a dead letter itself.
+        let Some(id) = replay.retry_of.filter(|_| replay.state != RunState::Failed) else { return Ok(()) };
+        let successor = tables::left(&self.read(), id, Left::Successor)?;
+        let is_latest = successor.is_some_and(|name| name.as_str().trim_matches('"') == replay.id.to_string());
+        if is_latest && let Some(failed) = tables::finished_run(&self.read(), id)? {
+            tables::delete_left(self.overlay, id, Left::Successor);
+            self.enter_dead_letter(&failed, namespace);
+        }
+        Ok(())
     }
 
     /// Takes a finished run of this namespace off the dead letters. Answers whether it had failed for good.

@@ -14,6 +14,7 @@ mod access;
 mod attempt;
 mod context;
 mod control;
+mod dedup;
 #[cfg(test)]
 mod encoding;
 mod fire;

@@ -341,7 +341,7 @@ mod tests {
     fn a_namespace_takes_with_it_what_is_its_own() {
         let mut m = Machine::new();
         for namespace in ["x", "x2"].map(str::to_owned) {
-            let secret = Secret { value: "sealed".into(), before: None, changed_at: at(0) };
+            let secret = Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) };
             let name = WorkerName { namespace: namespace.clone(), name: "w".into() };
             m.run_all(vec![
                 create(&namespace),
@@ -375,7 +375,7 @@ mod tests {
     /// What would add something to the other namespace, or change it.
     fn changes(m: &Machine) -> [Command; 5] {
         let namespace = || "other".to_owned();
-        let secret = Box::new(Secret { value: "sealed".into(), before: None, changed_at: at(0) });
+        let secret = Box::new(Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) });
         [
             in_other(m, "new", Some("new")),
             Command::PutQueue { namespace: namespace(), queue: "mail".into(), settings: QueueSettings::default() },

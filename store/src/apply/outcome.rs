@@ -63,7 +63,8 @@ impl Apply<'_> {
             // Its worker has stopped as it was asked to, in whatever way.
             Outcome::Retry { .. } | Outcome::Failed | Outcome::TimedOut if is_cancelled => (RunState::Cancelled, false),
             Outcome::Retry { after, .. } => {
-                self.retry_after(run, after)?;
+                self.leave_queue(&run)?;
+                self.wait_for_attempt(run, RunState::Retrying, after)?;
                 return Ok(RunState::Retrying);
             }
             Outcome::Succeeded => (RunState::Succeeded, false),
@@ -80,14 +81,14 @@ impl Apply<'_> {
         Ok(state)
     }
 
-    fn retry_after(&mut self, mut run: Run, delay: Millis) -> StoreResult<()> {
-        self.leave_queue(&run)?;
+    /// Makes a run that has left its queue wait in `state` until its next attempt is due.
+    pub fn wait_for_attempt(&mut self, mut run: Run, state: RunState, delay: Millis) -> StoreResult<()> {
         self.leave_flow(&mut run)?;
         if let Some(work) = &mut run.work {
             work.stage = Stage::Outside;
         }
         let wake_at = self.time.saturating_add(delay);
-        run.state = RunState::Retrying;
+        run.state = state;
         run.retry_at = Some(wake_at);
         self.announce(&run);
         tables::put_live_run(self.overlay, &run);

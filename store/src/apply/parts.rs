@@ -5,9 +5,10 @@
 //! an entry is bounded by the work it causes. How a part is done is nobody's business here.
 
 use campanile_model::{
-    AttemptLine, Carried, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, Fan, Followed, HANDLER_QUEUE, Json, Level,
-    Millis, Origin, Outcome, PARTS_AT_ONCE, Part, Ratio, Run, RunState, Schedule, Stage, TaskId, TaskSpec, TaskState,
-    Timestamp, Token, WorkerOrder, WorkerState, limits, read_node_worker, suits,
+    AttemptLine, Carried, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, Fan, Followed, HANDLER_QUEUE, Inherited, Json,
+    Level, Millis, Origin, Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, Ratio, Run, RunState, Schedule,
+    Stage, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState, limits,
+    read_node_worker, suits,
 };
 use campanile_seam::{bound, planted, sometimes};
 
@@ -16,7 +17,7 @@ use super::runs::Given;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::keys::{self, Beside, Left};
-use crate::tables;
+use crate::{lookups, tables};
 
 /// What is overdue by less fires: a part always does.
 const ALWAYS: CatchUp =
@@ -118,6 +119,10 @@ impl Apply<'_> {
             let index = if planted!(PartRepeated) { 0 } else { index };
             let part = Part { of: run.id, index, total };
             let mut spec = spec_of(part, &run, spec.clone(), own_payload.clone(), self.time);
+            if self.level() >= Level::V16 {
+                spec.carried.get_or_insert_default().inherited = self.inheritance(&run, &task);
+                spec.priority = run.flow.as_ref().map_or(spec.priority, |flow| flow.flow.priority);
+            }
             if let Some(worker) = for_worker {
                 spec.labels.insert("campanile/worker".to_owned(), worker.clone());
                 if spec.deadline.is_none() {
@@ -141,6 +146,66 @@ impl Apply<'_> {
             self.arm_parts(&run, self.time);
         }
         Ok(())
+    }
+
+    /// What the parts of a run, and its replays, take over from it.
+    pub fn inheritance(&self, run: &Run, task: &TaskState) -> Option<Box<Inherited>> {
+        let name = run.task_name(&task.display_name()).to_owned();
+        (self.level() >= Level::V16).then(|| Box::new(Inherited { task: name, scheduled_at: run.scheduled_for() }))
+    }
+
+    /// The receiver of a part has answered 410: pauses the task whose run it is a part of, as that run's own 410 would.
+    pub fn pause_task_of_whole(&mut self, part: &Run) -> Answer<()> {
+        let (id, version) = lookups::definition_of(&self.read(), part, self.level())?;
+        let is_current = |task: &TaskState| task.version == version && task.status == TaskStatus::Active;
+        if id != part.task
+            && let Some(mut task) = tables::task(&self.read(), id)?.filter(is_current)
+        {
+            self.set_paused(&mut task)?;
+            self.put(&task);
+        }
+        Ok(())
+    }
+
+    /// Gives the parts that a run has so far a new priority. There are at most [`limits::SHARDS`] of them.
+    pub fn prioritize_parts(&mut self, whole: &Run, priority: i8) -> Answer<()> {
+        let made = whole.parts().map_or(&[][..], |parts| &parts.tasks);
+        for id in made.iter().flat_map(|(first, count)| first.0..first.0 + u64::from(*count)) {
+            let Some(mut task) = tables::task(&self.read(), TaskId(id))? else { continue };
+            // The part may not have fired yet.
+            task.route.iter_mut().for_each(|route| route.priority = priority);
+            task.flow.iter_mut().for_each(|flow| flow.priority = priority);
+            self.put(&task);
+            for run in self.find_live_runs(&task, usize::MAX)? {
+                let run = tables::known_live_run(&self.read(), run)?;
+                self.change_priority(run, priority)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Before a part is replayed, gives its task the target and the policies that the task of the whole run has by now,
+    /// as the replay of any other run gets them. Other tasks are returned as they are.
+    pub fn refresh_part(&mut self, mut task: TaskState) -> Answer<TaskState> {
+        let Some(Fan::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
+        let read = self.read();
+        let whole = lookups::run(&read, part.of)?.filter(|_| self.level() >= Level::V16 && task.next.is_none());
+        let owner = whole.map(|whole| tables::task(&read, whole.task)).transpose()?.flatten();
+        let Some(owner) = owner.filter(|owner| owner.status != TaskStatus::Deleted) else { return Ok(task) };
+        let before = tables::known_spec(&read, task.id, task.version)?;
+        let TaskSpec { target, timeout, retry, delivery, .. } = tables::known_spec(&read, owner.id, owner.version)?;
+        let spec = TaskSpec { target, timeout, retry, delivery, ..before.clone() };
+        // A part of a broadcast is for one worker of one queue.
+        if spec == before || (spec.for_worker.is_some() && spec.target.queue() != before.target.queue()) {
+            return Ok(task);
+        }
+        let name = TaskName { namespace: task.namespace.clone(), name: String::new() };
+        let put =
+            PutTask { task: name, spec, mode: PutMode::Update, begins: task.status, idempotency: None, prepared: None };
+        let TaskState { since, spread, .. } = task;
+        let prepared = PreparedPut { expected: None, unchanged: false, since, next: None, period: None, spread };
+        self.update(&mut task, &put, &prepared)?;
+        Ok(task)
     }
 
     /// The workers that a run's parts are for, if each has its own; or why its next parts cannot be made now. There has to be room

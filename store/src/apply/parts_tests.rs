@@ -125,13 +125,15 @@ fn a_cancelled_run_ends_with_the_last_of_its_parts_that_has_time() {
 }
 
 #[test]
-fn who_cancels_a_run_in_parts_again_does_not_wait() {
+fn a_second_cancel_of_a_run_in_parts_waits_only_with_a_grace() {
     let mut m = Machine::new();
     let (whole, parts) = for_many_workers(&mut m);
     m.claim(claim_of("w", None, 2));
     m.run(stop(whole));
     go_on(&mut m, whole, AttemptAction::Parts);
     m.run(stop(whole));
+    assert_eq!(m.get_run(whole).state, RunState::Running);
+    m.run(Command::CancelRun { namespace: "default".into(), run: whole });
     assert_eq!(m.get_run(whole).state, RunState::Cancelled);
     go_on(&mut m, whole, AttemptAction::Parts);
     assert!(parts.iter().all(|part| m.get_run(*part).state == RunState::Cancelled));
@@ -358,7 +360,8 @@ fn a_part_is_done_as_its_whole_says_of_every_run() {
     m.create("a", of_whole, None);
     let whole = m.trigger("a");
     assert_eq!(go_on(&mut m, whole, AttemptAction::Parts), 1);
-    let carried = Carried { concurrency: Some("k".into()), rate: Some("r".into()), ..Carried::default() };
+    let inherited = Some(Box::new(campanile_model::Inherited { task: "a".into(), scheduled_at: m.now }));
+    let carried = Carried { concurrency: Some("k".into()), rate: Some("r".into()), inherited, ..Carried::default() };
     let expected = TaskSpec {
         schedules: vec![Schedule::At(m.now)],
         labels: [("campanile/part-of".to_owned(), whole.to_string())].into(),

@@ -627,7 +627,7 @@ fn the_clock_of_the_log_never_goes_back() {
 fn the_applier_says_how_much_it_holds() {
     let mut m = Machine::new();
     let written = m.applier.pending_bytes();
-    let role = Role { rights: vec![Right::Read] };
+    let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let commands = vec![Command::PutRole { name: "reader".into(), role }];
     m.applier.apply(m.index + 1, &Entry { time: m.now, commands }).unwrap();
     assert!(m.applier.pending_bytes() > written + "reader".len());

@@ -7,7 +7,7 @@ use campanile_model::{
 };
 use campanile_seam::{bound, planted};
 
-use super::context::{Answer, Apply, reject, task_reply};
+use super::context::{Answer, Apply, reject};
 use crate::tables;
 
 impl Apply<'_> {
@@ -42,13 +42,16 @@ impl Apply<'_> {
         }
         self.check_no_circle(put, current.as_ref().map(|task| task.id))?;
         let before = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
-        let (task, change) = match current {
-            Some(task) if prepared.unchanged => (task, TaskChange::Unchanged),
-            Some(task) => (self.update(task, put, prepared)?, TaskChange::Updated),
+        let (task, change, cancelled) = match current {
+            Some(task) if prepared.unchanged => (task, TaskChange::Unchanged, 0),
+            Some(mut task) => {
+                let cancelled = self.update(&mut task, put, prepared)?;
+                (task, TaskChange::Updated, cancelled)
+            }
             None => {
                 self.check_open(namespace)?;
                 self.check_quota(namespace, Counts { tasks: 1, ..Counts::default() })?;
-                (self.create(put, prepared), TaskChange::Created)
+                (self.create(put, prepared), TaskChange::Created, 0)
             }
         };
         if let Some(route) = task.route.as_ref().filter(|_| change != TaskChange::Unchanged) {
@@ -58,7 +61,7 @@ impl Apply<'_> {
             self.fill_line(&task, before.concurrency)?;
             self.ease_rate(&task, before.rate)?;
         }
-        let reply = task_reply(&task, change);
+        let reply = self.changed(&task, change, cancelled);
         self.remember(namespace, put.idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
@@ -104,20 +107,35 @@ impl Apply<'_> {
         task
     }
 
-    fn update(&mut self, mut task: TaskState, put: &PutTask, prepared: &PreparedPut) -> Answer<TaskState> {
-        self.check_settled(&task)?;
-        if prepared.next.is_some_and(|next| next.scheduled_at <= task.decided_until) {
-            return reject(Code::Conflict, format!("everything until {} is decided already", task.decided_until));
+    /// Gives the task a new version. Returns the number of buffered runs that this cancels.
+    pub fn update(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) -> Answer<u32> {
+        self.check_settled(task)?;
+        // A held occurrence stays if the times stay. Otherwise it is recorded as paused.
+        let (mut decided_until, mut skips_held) = (task.decided_until, false);
+        if let Some(held) = task.overdue_held(self.level(), self.time) {
+            let current = tables::known_spec(&self.read(), task.id, task.version)?;
+            skips_held = !current.has_same_times(&put.spec) || put.spec.remaining == Some(0);
+            if skips_held {
+                decided_until = held.scheduled_at;
+            } else if prepared.next.is_none_or(|next| next.scheduled_at != held.scheduled_at) {
+                return reject(Code::Conflict, "the task was paused while the write was prepared");
+            }
         }
-        self.discard_waiting(&mut task)?;
-        self.keep_one_shot_line(&mut task);
-        self.supersede_version(&mut task);
+        if prepared.next.is_some_and(|next| next.scheduled_at <= decided_until) {
+            return reject(Code::Conflict, format!("everything until {decided_until} is decided already"));
+        }
+        if skips_held {
+            self.skip_held(task)?;
+        }
+        let cancelled = self.discard_waiting(task)?;
+        self.keep_one_shot_line(task);
+        self.supersede_version(task);
         if put.spec.tracks_runs() && !task.tracks_runs() {
             // What is live counts from here on, whatever version fired it.
-            task.live = self.find_live_runs(&task, bound!(TrackedRuns, limits::TRACKED_RUNS))?;
+            task.live = self.find_live_runs(task, bound!(TrackedRuns, limits::TRACKED_RUNS))?;
         }
-        self.set_version(&mut task, put, prepared);
-        Ok(task)
+        self.set_version(task, put, prepared);
+        Ok(cancelled)
     }
 
     /// Writes the definition as the task's next version, and the task with what `apply` needs of it.

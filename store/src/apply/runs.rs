@@ -5,9 +5,9 @@
 
 use campanile_model::codec::Later;
 use campanile_model::{
-    AttemptRecord, AttemptResult, Carried, FINISHED_KEPT, Fan, Flow, Followed, Json, LedgerRow, Level, NodeId,
-    OnFinish, Origin, Overlap, Parts, Reason, Run, RunFlow, RunId, RunReply, RunState, Share, Stage, TaskState,
-    TaskStatus, Timestamp, Token, Work, WorkerName, limits,
+    AttemptRecord, AttemptResult, Carried, FINISHED_KEPT, Fan, Flow, Followed, Json, Level, NodeId, OnFinish, Origin,
+    Overlap, Parts, Reason, Run, RunFlow, RunId, RunReply, RunState, Share, Stage, TaskState, TaskStatus, Timestamp,
+    Token, Work, WorkerName, limits,
 };
 use campanile_seam::{bound, planted, sometimes};
 
@@ -15,7 +15,7 @@ use super::context::{Answer, Apply};
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::keys::Left;
-use crate::tables;
+use crate::{lookups, tables};
 
 /// What the overlap policy makes of an occurrence.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,29 +99,9 @@ impl Apply<'_> {
         Ok(run.waits_for_its_turn())
     }
 
-    /// The task's live runs in log order, at most `max`, the newest ones: found in its ledger, because only a task that
-    /// tracks its runs lists them. In all of it, if there are fewer: a run that is live for long holds back more lines than
-    /// are ever kept.
+    /// See [`lookups::live_runs_of`].
     pub fn find_live_runs(&self, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
-        let read = self.read();
-        let listed = tables::newest_ledger_rows(&read, task.id).filter_map(|row| match row {
-            Ok((_, LedgerRow::Fired { run })) => Some(Ok(run)),
-            Ok((_, LedgerRow::Range { .. })) => None,
-            Err(error) => Some(Err(error)),
-        });
-        let own = task.one_shot_run.map(|(_, run)| Ok(run));
-        let mut live = Vec::new();
-        for run in own.into_iter().chain(listed) {
-            if live.len() >= max {
-                break;
-            }
-            let run = run?;
-            if tables::is_live(&read, run)? {
-                live.push(run);
-            }
-        }
-        live.sort_unstable();
-        Ok(live)
+        lookups::live_runs_of(&self.read(), task, max)
     }
 
     /// Makes the run of an occurrence and its ledger line; the first attempt starts at once unless it is to wait.
@@ -168,9 +148,7 @@ impl Apply<'_> {
             retry_at: None,
             finished_at: None,
             attempts: Vec::new(),
-            work: route.map(|route| {
-                Box::new(Work { route, stage: Stage::Outside, checkpoint: false, released: None, begun: false })
-            }),
+            work: route.map(|route| Box::new(Work::new(route))),
             retry_of: given.retry_of,
             own_payload: given.payload.is_some(),
             flow: Later(flow),
@@ -179,7 +157,7 @@ impl Apply<'_> {
             tables::put_left(self.overlay, run.id, Left::Payload, payload);
         }
         let started = RunReply { run: run.id, occurrence: run.occurrence() };
-        self.take_key(&task.namespace, dedup.as_ref(), &started)?;
+        self.take_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
         self.count(&task.namespace, |counts| counts.live_runs += 1);
         sometimes!(RunNotListed, task.tracks_runs() && !has_room(task));
         if task.tracks_runs() && has_room(task) {
@@ -273,6 +251,10 @@ impl Apply<'_> {
         run.retry_at = None;
         run.finished_at = Some(self.time);
         self.enter_dead_letter(&run, namespace);
+        if run.never_began() && self.level() >= Level::V16 {
+            self.free_dedup_key(&run)?;
+            self.restore_dead_letter(&run, namespace)?;
+        }
         if planted!(FinishedRunStaysLive) {
             tables::put_live_run(self.overlay, &run);
         } else {
@@ -297,8 +279,9 @@ impl Apply<'_> {
         self.end(run, RunState::Cancelled, namespace)
     }
 
-    /// Cancels the runs that wait for their turn: they were fired, but will not start.
-    pub fn discard_waiting(&mut self, task: &mut TaskState) -> StoreResult<()> {
+    /// Cancels the runs that wait for their turn: they were fired, but will not start. Returns their number.
+    pub fn discard_waiting(&mut self, task: &mut TaskState) -> StoreResult<u32> {
+        let mut cancelled = 0;
         while let Some(id) = task.live.last() {
             let run = tables::known_live_run(&self.read(), *id)?;
             if !run.waits_for_its_turn() {
@@ -306,8 +289,9 @@ impl Apply<'_> {
             }
             task.live.pop();
             self.cancel(run, &task.namespace)?;
+            cancelled += 1;
         }
-        Ok(())
+        Ok(cancelled)
     }
 
     /// Lets the task know that its run has ended, if that concerns it. With `gone`, the receiver wants no more.
@@ -316,6 +300,9 @@ impl Apply<'_> {
             sometimes!(RunMissed);
             task.tally.add(Reason::NotStarted, 1);
             self.put(&task);
+        }
+        if gone {
+            self.pause_task_of_whole(run)?;
         }
         if !task.tracks_runs() && !gone {
             return Ok(());

@@ -115,6 +115,7 @@ fn beside_text(key: &[u8], value: &[u8]) -> String {
         Some(Beside::Line) => row_text::<Line>(value),
         Some(Beside::Token) => row_text::<AccessToken>(value),
         Some(Beside::Secret) => row_text::<Secret>(value),
+        Some(Beside::Replacement) => row_text::<campanile_model::Replacement>(value),
         Some(Beside::Role) => row_text::<Role>(value),
         Some(Beside::Audit) => row_text::<AuditRow>(value),
         Some(Beside::AuditCount) => row_text::<crate::tables::AuditCount>(value),
@@ -382,13 +383,20 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
     let (whole, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
     let parts = AttemptLine { run: whole, expected, action: AttemptAction::Parts };
     t.say("It gets its part", 5059, vec![Command::Attempts { lines: vec![parts] }]);
-    let role = Role { rights: vec![Right::Read] };
+    let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let put = |name: &str| Command::PutRole { name: name.into(), role: role.clone() };
     t.say("Roles are made", 5059, vec![put("reader"), put("follower")]);
     let grants = vec![Grant { role: "reader".into(), namespace: Some("default".into()), queues: Vec::new() }];
     let (created_at, expires_at) = (Timestamp::MIN, Some(at(9000)));
-    let token =
-        AccessToken { hash: [5; 32], grants, created_at, created_by: "file:admin".into(), expires_at, used_at: None };
+    let token = AccessToken {
+        makers: Vec::new(),
+        hash: [5; 32],
+        grants,
+        created_at,
+        created_by: "file:admin".into(),
+        expires_at,
+        used_at: None,
+    };
     let by = Actor {
         name: "file:admin".into(),
         from: Some("10.0.0.1".into()),
@@ -403,7 +411,7 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
     t.say("Another thing was refused to him", 5059, vec![Command::Audit { rows: vec![row] }]);
     let secret = |name: &str| {
         let before = Some(("sealed:k1:b2xk".to_owned(), at(9000)));
-        let secret = Secret { value: "sealed:k1:bmV3".into(), before, changed_at: at(5059) };
+        let secret = Secret { hosts: Vec::new(), value: "sealed:k1:bmV3".into(), before, changed_at: at(5059) };
         Command::PutSecret {
             namespace: "default".into(),
             name: name.into(),
@@ -429,6 +437,7 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
     let revoke = Command::RevokeToken { name: "ci".into() };
     t.say("It is revoked, and its role goes", 5059, vec![revoke, Command::DeleteRole { name: "reader".into() }]);
     let token = AccessToken {
+        makers: Vec::new(),
         hash: [6; 32],
         grants: vec![Grant { role: "viewer".into(), ..Grant::default() }],
         created_at: Timestamp::MIN,
@@ -437,6 +446,11 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
         used_at: None,
     };
     t.say("Another one is made", 5059, vec![Command::CreateToken { name: "new".into(), token: Box::new(token) }]);
+    let replace = Command::ReplaceFileToken { name: "admin".into(), retired: [1; 32].into(), current: [2; 32].into() };
+    t.say("The first token is replaced", 5059, vec![replace]);
+    let task = campanile_model::TaskName { namespace: "default".into(), name: "more".into() };
+    let resume = Command::ResumeSkipping(campanile_model::ResumeTask { task, if_version: None });
+    t.say("A task that does not exist is resumed", 5059, vec![resume]);
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 1, max_rows: 9 };
     t.say("Of what was written down the last stays", 5059, vec![trim]);
     [run(1), run(2)]
@@ -493,6 +507,7 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
             Some(Beside::Line) => add::<Line>(all, value),
             Some(Beside::Token) => add::<AccessToken>(all, value),
             Some(Beside::Secret) => add::<Secret>(all, value),
+            Some(Beside::Replacement) => add::<campanile_model::Replacement>(all, value),
             Some(Beside::Role) => add::<Role>(all, value),
             Some(Beside::Audit) => add::<AuditRow>(all, value),
             Some(Beside::AuditCount) => add::<crate::tables::AuditCount>(all, value),

@@ -340,13 +340,33 @@ impl Apply<'_> {
     /// A worker gives a run back, or never knew of it: its attempt does not count.
     pub fn give_back(&mut self, mut run: Run) -> StoreResult<()> {
         let since = run.lease().map_or(self.time, |lease| lease.waited_since);
-        self.leave_queue(&run)?;
+        self.undo_attempt(&mut run)?;
+        self.enqueue(&mut run, since);
+        tables::put_live_run(self.overlay, &run);
+        Ok(())
+    }
+
+    /// A worker has claimed a run and sent no heartbeat. The run goes back to its queue, after a delay if that keeps
+    /// happening: a worker that does the work and never sends a heartbeat would otherwise repeat it without a pause.
+    pub fn return_unconfirmed(&mut self, mut run: Run) -> StoreResult<()> {
+        let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.give_back(run) };
+        work.returns = work.returns.saturating_add(1);
+        let delay = work.return_delay();
+        if delay == Millis(0) {
+            return self.give_back(run);
+        }
+        self.undo_attempt(&mut run)?;
+        // `start_by` counts again, because the run has not begun.
+        self.arm_giving_up(&run);
+        self.wait_for_attempt(run, RunState::Pending, delay)
+    }
+
+    fn undo_attempt(&mut self, run: &mut Run) -> StoreResult<()> {
+        self.leave_queue(run)?;
         run.attempt -= u32::from(!planted!(ReleaseCharged));
         // Of the attempt before, if there was one: no token is given twice, so the one that is gone stays refused.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
         run.state = RunState::Pending;
-        self.enqueue(&mut run, since);
-        tables::put_live_run(self.overlay, &run);
         Ok(())
     }
 }

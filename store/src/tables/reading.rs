@@ -294,6 +294,10 @@ pub(crate) fn secret(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Secret>>
     get(read, keys::NAMES, key)
 }
 
+pub(crate) fn replacement(read: &dyn Read, key: &[u8]) -> StoreResult<Option<campanile_model::Replacement>> {
+    get(read, keys::NAMES, key)
+}
+
 pub(crate) fn role(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Role>> {
     get(read, keys::NAMES, key)
 }

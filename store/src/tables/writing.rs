@@ -181,6 +181,10 @@ pub(crate) fn put_secret(overlay: &mut Overlay, key: Vec<u8>, secret: &Secret) {
     put(overlay, keys::NAMES, key, secret);
 }
 
+pub(crate) fn put_replacement(overlay: &mut Overlay, key: Vec<u8>, row: &campanile_model::Replacement) {
+    put(overlay, keys::NAMES, key, row);
+}
+
 pub(crate) fn put_role(overlay: &mut Overlay, key: Vec<u8>, role: &Role) {
     put(overlay, keys::NAMES, key, role);
 }

@@ -143,7 +143,7 @@ impl View {
             let timer = TaskTimer::of(task, next);
             let timers = rows.timers.get(&Timer::Task(id)).map_or(&[][..], Vec::as_slice);
             let armed = timers.iter().any(|row| row.task == Some(timer) && row.key.wake_at >= next.due_at);
-            found.hold(armed, || format!("task {id}: nothing wakes {next:?}"));
+            found.hold(armed || task.is_held(self.level()), || format!("task {id}: nothing wakes {next:?}"));
         }
         let Some(spec) = rows.specs.get(&keys::version(id, task.version)) else {
             return found.hold(false, || format!("task {id} has no definition of its version"));
@@ -199,6 +199,7 @@ impl View {
         found.hold(in_time, || format!("run {id} was due at {} and fired at {}", run.due_at, run.fired_at));
         let waits_for_time = run.state == RunState::Retrying
             || (run.state == RunState::Pending && run.flow.as_ref().is_some_and(|flow| flow.is_paced));
+        let waits_for_time = waits_for_time || (run.state == RunState::Pending && run.returns() > 0);
         let has_time = run.retry_at.is_some();
         found.hold(if run.state == RunState::Retrying { has_time } else { !has_time || waits_for_time }, || {
             format!("run {id} is {:?} and is tried again at {:?}", run.state, run.retry_at)

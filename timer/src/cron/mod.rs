@@ -75,6 +75,17 @@ pub fn surprises(expression: &str) -> Vec<String> {
     surprises
 }
 
+/// The ranges of an expression that run over the end of their field, such as `22-2`.
+pub(crate) fn wrapping_ranges(expression: &str) -> Vec<String> {
+    syntax::fields(expression, 0).map(|fields| fields.wrapping).unwrap_or_default()
+}
+
+/// A warning if the zone that an expression begins with takes the place of another zone that was given beside it.
+pub fn overridden_zone(expression: &str, time_zone: &str) -> Option<String> {
+    let own = zone_in(expression).filter(|own| !zone::is_same(own, time_zone))?;
+    Some(format!("the expression says {own:?} and the time zone is {time_zone:?}: {own:?} applies"))
+}
+
 /// The zone that an expression begins with, if it does.
 pub fn zone_in(expression: &str) -> Option<&str> {
     syntax::split_zone(expression).0
@@ -97,7 +108,7 @@ pub(crate) fn split_zone<'e>(expression: &'e str, time_zone: &str) -> Result<(Ti
     let (prefix, expression) = syntax::split_zone(expression);
     let Some(name) = prefix else { return Ok((explicit, expression)) };
     let prefixed = zone::find(name).map_err(|rejection| rejection.with_field("cron"))?;
-    if explicit != TimeZone::UTC && explicit != prefixed {
+    if !zone::is_same(time_zone, "UTC") && !zone::is_same(time_zone, name) {
         let both = format!("the expression says {name:?} and time_zone says {time_zone:?}");
         return Err(syntax::invalid(both).with_field("cron"));
     }

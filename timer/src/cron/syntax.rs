@@ -76,6 +76,8 @@ pub(super) struct Fields {
     pub before_last: Vec<u32>,
     /// Steps that are wider than their field, as they were given. Only the first value is left of such an element.
     pub wide_steps: Vec<String>,
+    /// Ranges that end before they begin, as they were given.
+    pub wrapping: Vec<String>,
 }
 
 /// Many take the last of six for the year.
@@ -98,6 +100,7 @@ pub(super) fn fields(expression: &str, spread: u64) -> Result<Fields, Rejection>
         starred: [false; 7],
         before_last: Vec::new(),
         wide_steps: Vec::new(),
+        wrapping: Vec::new(),
     };
     let count = given.len();
     for (index, text) in (first..).zip(given) {
@@ -157,6 +160,10 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
             && !matches!(nth, "1" | "2" | "3" | "4" | "5" | "L")
         {
             return Err(at_fault(index, text, format!("{nth:?} after # is neither from 1 to 5 nor L")));
+        }
+        let mut ends = numbered.split(['/', '#']).next().unwrap_or_default().split('-').map(str::parse::<u16>);
+        if matches!((ends.next(), ends.next()), (Some(Ok(low)), Some(Ok(high))) if low > high) {
+            fields.wrapping.push(item.to_owned());
         }
         items.push(match numbered.split_once('~') {
             Some((low, high)) => spread_value(index, text, low, high, hash(spread, index, position))?,

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use campanile_model::ExecTarget;
 
+use super::pitfalls::{USERS, is_user_name};
+
 const SHELL: &str = "/bin/sh";
 /// For a crontab that names another shell. A node that runs lines of shell runs this, whatever programs it allows.
 const OTHER_SHELL: &str = r#"exec "$SHELL" -c "$1""#;
@@ -56,16 +58,18 @@ impl Surroundings {
         Ok(None)
     }
 
-    /// Takes the user off the front of a command. Where there should be none, `root` is one all the same: no program is
-    /// called so.
+    /// Takes the user off the front of a command. Where there should be none, a well-known user is refused: no program
+    /// has such a name.
     pub fn user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
         match command.split_once(|c: char| c.is_ascii_whitespace()) {
+            Some((user, _)) if self.names_users && !is_user_name(user) => {
+                Err(format!("{user:?} is not a user's name; --system is for crontabs that name the user in each line"))
+            }
             Some((user, rest)) if self.names_users => Ok((Some(user), rest.trim_start())),
             None if self.names_users => Err(format!("{command:?} has no command after its user")),
-            Some(("root", _)) => {
-                Err("root is a user, as in /etc/crontab: --system reads crontabs that name the user in each line"
-                    .into())
-            }
+            Some((user, _)) if USERS.contains(&user) => Err(format!(
+                "{user} is a user, as in /etc/crontab: --system reads crontabs that name the user in each line"
+            )),
             _ => Ok((None, command)),
         }
     }

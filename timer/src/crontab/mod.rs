@@ -13,6 +13,7 @@
 //! crontab(5) has it. This module reads text, not files, and makes no tasks: it says what they would be.
 
 mod command;
+mod pitfalls;
 
 use std::collections::BTreeMap;
 
@@ -27,10 +28,12 @@ use crate::{cron, zone};
 pub struct Entry {
     /// Counted from 1.
     pub line: usize,
-    /// What a `# name: …` comment on the line above says, else made from the line: the same text, the same name.
+    /// What a `# name: …` comment above it says, with only blank lines between; else made from the line: the same text, the same name.
     pub name: String,
     pub schedule: Schedule,
     pub job: Job,
+    /// Whether a `CRON_TZ=` line gives its time zone.
+    pub has_own_zone: bool,
     /// What it means, and somebody may not have meant.
     pub warnings: Vec<String>,
 }
@@ -80,15 +83,19 @@ fn read(
     dst: Dst,
     mut surroundings: Option<Surroundings>,
 ) -> Vec<Result<Entry, LineError>> {
-    let mut zone = time_zone.to_string();
+    let (mut zone, mut has_own_zone) = (time_zone.to_string(), false);
     // What lines have said of a task that has not come yet, and a name that none has come for.
     let (mut name, mut tz, mut unused) = (None, None, None);
     // Warnings of variables, for the next task.
     let mut above = Vec::new();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
     let mut results = Vec::new();
-    for (line, text) in (1..).zip(text.lines()) {
+    // A line ends with LF, CRLF or CR.
+    for (line, text) in (1..).zip(text.lines().flat_map(|text| text.split('\r'))) {
         let text = text.trim();
+        if text.is_empty() {
+            continue;
+        }
         let name_above = name.take();
         let read = Line::read(text);
         if !matches!(read, Line::Task) {
@@ -101,6 +108,7 @@ fn read(
                 continue;
             }
             Line::Zone(value) => {
+                has_own_zone = !value.is_empty();
                 let value = if value.is_empty() { time_zone } else { value };
                 match zone::find(value) {
                     Ok(_) => {
@@ -134,7 +142,8 @@ fn read(
                 warnings.push(format!("TZ={tz} is for commands, and this is due by {zone}: CRON_TZ= sets that"));
             }
             if let Some(name) = unused.take() {
-                warnings.push(format!("`# name: {name}` names nothing: it is not on the line right above a task's"));
+                warnings
+                    .push(format!("`# name: {name}` names nothing: only blank lines may stand between it and a task"));
             }
             let is_named = name_above.is_some();
             let name = name_above.unwrap_or_else(|| derived_name(&schedule, &job));
@@ -143,7 +152,7 @@ fn read(
                 Some(other) => Err(format!("line {other} says the same: `# name: NAME` above tells them apart")),
                 None => {
                     lines_by_name.insert(name.clone(), line);
-                    Ok(Entry { line, name, schedule, job, warnings })
+                    Ok(Entry { line, name, schedule, job, has_own_zone, warnings })
                 }
             }
         });
@@ -167,7 +176,7 @@ impl<'t> Line<'t> {
             return name.map_or(Self::Nothing, Self::Name);
         }
         let Some((variable, value)) = text.split_once('=') else {
-            return if text.is_empty() { Self::Nothing } else { Self::Task };
+            return Self::Task;
         };
         // An `=` further on belongs to a task's URL, or to its command. Only a name in quotes may have blanks in it.
         let variable = variable.trim_end();
@@ -208,14 +217,20 @@ fn task(text: &str, zone: &str, dst: Dst, surroundings: Option<&Surroundings>) -
     if expression.len() > limits::SCHEDULE_BYTES {
         return Err(format!("the fields are longer than {} bytes", limits::SCHEDULE_BYTES));
     }
+    pitfalls::check_no_sixth_field(command)?;
     cron::Cron::compile(&expression, zone, dst, 0).map_err(refused)?;
     let (user, command) = surroundings.map_or(Ok((None, command)), |surroundings| surroundings.user(command))?;
+    let mut warnings = cron::surprises(&expression);
+    warnings.extend(pitfalls::wrapping_ranges(&expression));
+    let command = pitfalls::without_flags(command, &mut warnings)?;
     let words: Vec<&str> = command.split_ascii_whitespace().collect();
     let job = match surroundings {
-        Some(surroundings) if !is_webhook(&words) => surroundings.job(command, user),
+        Some(surroundings) if !is_webhook(&words) => {
+            warnings.extend(pitfalls::of_command(command, user.is_some()));
+            surroundings.job(command, user)
+        }
         _ => webhook(&words).map(|(method, url)| Job::Webhook { method, url })?,
     };
-    let warnings = cron::surprises(&expression);
     Ok((Schedule::Cron { expression, time_zone: zone.into(), dst }, job, warnings))
 }
 
@@ -433,7 +448,7 @@ mod tests {
     fn a_name_is_for_the_next_line_only() {
         let entries = parse_utc("# name: a\n\n@hourly http://h/1\n# name: b\n@hourly http://h/2\n@hourly http://h/3\n");
         let names: Vec<String> = entries.into_iter().map(|entry| entry.unwrap().name).collect();
-        assert!(names[0].starts_with("h-1-") && names[1] == "b" && names[2].starts_with("h-3-"), "{names:?}");
+        assert!(names[0] == "a" && names[1] == "b" && names[2].starts_with("h-3-"), "{names:?}");
         let warned = parse_utc("# name: a\n\n@hourly http://h/1\n# name: b\n@hourly http://h/2\n");
         let warnings: Vec<Vec<String>> = warned.into_iter().map(|entry| entry.unwrap().warnings).collect();
         assert!(warnings[0][0].contains("`# name: a` names nothing") && warnings[1].is_empty(), "{warnings:?}");

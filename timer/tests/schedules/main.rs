@@ -1,4 +1,4 @@
-//! Schedules asked for their next times, through the crate's public face.
+//! Schedules and the timing wheel, through the crate's public interface.
 
 mod conformance;
 mod dst;
@@ -7,3 +7,4 @@ mod properties;
 mod refusals;
 mod repeats;
 mod support;
+mod wheel;

@@ -10,6 +10,12 @@ pub fn written(written: &TaskWritten) -> String {
     let next = match written.next {
         Some(_) if written.state == TaskStatus::Paused => "fires again when it is resumed".to_owned(),
         Some(next) => format!("next at {}", next.scheduled_at),
+        None if written.fired == Some(false) => "it had not fired".into(),
+        None if written.fired == Some(true) && written.live_runs.is_empty() => "it had fired; no run is live".into(),
+        None if written.fired == Some(true) => {
+            let live: Vec<String> = written.live_runs.iter().map(ToString::to_string).collect();
+            format!("it had fired; live runs: {}", live.join(" "))
+        }
         None => "no occurrence to come".into(),
     };
     format!(

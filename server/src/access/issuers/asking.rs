@@ -40,6 +40,13 @@ pub struct Looks {
     pub is_wanted: bool,
 }
 
+impl Looks {
+    /// Whether a first look is over.
+    pub fn has_ended(&self) -> bool {
+        self.ended > 0
+    }
+}
+
 impl Issuers {
     /// If the key of a token is not known, its issuer is asked at once: it may have a new one. A caller who may wait
     /// does so until the issuer has answered. The token is still to be judged.
@@ -132,7 +139,10 @@ impl Issuers {
 }
 
 async fn get(client: &Client<Connector, Body>, url: &str) -> Result<String, String> {
-    let request = Request::get(url).body(Body::empty()).map_err(|error| error.to_string())?;
+    let request = Request::get(url)
+        .header(http::header::USER_AGENT, concat!("campanile/", env!("CARGO_PKG_VERSION")))
+        .body(Body::empty())
+        .map_err(|error| error.to_string())?;
     let answer = client.request(request).await.map_err(|error| innermost(&error))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("it answers {}", answer.status()));

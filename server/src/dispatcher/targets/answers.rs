@@ -29,7 +29,7 @@ impl Receiver {
         let (node, listener) = (OneNode::start().await, seam::Listener::bind("127.0.0.1:0").await.unwrap());
         let leaving = (Reach::new(Networks::default(), node.replica.clone(), None), Egress::default());
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
-        let targets = Targets::new(node.clock.clone(), None, leaving, secrets, connections);
+        let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, leaving, secrets, connections);
         Self { node, listener, targets }
     }
 
@@ -110,11 +110,13 @@ async fn a_request_says_what_it_is_about() {
     assert!(requests[0].starts_with("POST /hook HTTP/1.1\r\n"), "{}", requests[0]);
     let run = &attempt.run;
     let occurrence = run.occurrence().to_string();
+    let cluster = receiver.node.replica.cluster_id().unwrap().to_string();
     for (name, value) in [
         ("user-agent", concat!("campanile/", env!("CARGO_PKG_VERSION")).to_owned()),
         ("content-type", "application/json".to_owned()),
         ("x-own", "yes".to_owned()),
-        ("webhook-id", occurrence.clone()),
+        ("webhook-id", format!("{occurrence}_{}", &cluster[..8])),
+        ("campanile-cluster-id", cluster),
         ("webhook-timestamp", "1000000020".to_owned()),
         ("campanile-occurrence-id", occurrence),
         ("campanile-run-id", run.id.to_string()),
@@ -205,7 +207,7 @@ async fn a_namespace_says_where_its_webhooks_go_and_through_whom() {
     let ended = receiver.targets.deliver(&attempt).await;
     assert_eq!(ended.how, later, "the secret may be put there yet");
     assert!(ended.error.contains("there is no secret \"word\""), "{}", ended.error);
-    let secret = Box::new(Secret { value: "word".into(), before: None, changed_at: Timestamp::MIN });
+    let secret = Box::new(Secret { hosts: Vec::new(), value: "word".into(), before: None, changed_at: Timestamp::MIN });
     let (namespace, name) = ("default".into(), "word".into());
     let put = Command::PutSecret { namespace, name, secret, instead_of: None };
     assert_eq!(receiver.node.write(put).await, Reply::Done);

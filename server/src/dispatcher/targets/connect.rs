@@ -195,7 +195,7 @@ impl Connector {
                 .map_err(|_| invalid("is not a name a certificate can have"))?;
             let connector = tokio_rustls::TlsConnector::from(self.egress.tls(bare(host)));
             match seam::timeout(CONNECT_WITHIN, connector.connect(name, stream)).await {
-                Some(stream) => Ok(TokioIo::new(Wire::new(stream?, &self.open))),
+                Some(stream) => Ok(TokioIo::new(Wire::new(stream.map_err(seam::tls::in_plain_words)?, &self.open))),
                 None => Err(io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time")),
             }
         }

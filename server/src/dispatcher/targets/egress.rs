@@ -17,16 +17,44 @@ use with_rustls::Believed;
 pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    /// As curl takes them from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+    /// The proxies of `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case. A proxy that cannot be
+    /// used is an error: webhooks must not bypass it, or send its password in the clear.
+    pub fn try_from_env() -> Result<Self, String> {
+        Self::from_variables(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
+    }
+
+    /// Like [`Self::try_from_env`], but does not check the variables. Prefer that function.
     pub fn from_env() -> Self {
         Self(Arc::new(Matcher::from_env()))
     }
 
+    fn from_variables(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let first_set = |names: &[&str]| {
+            let spellings = names.iter().flat_map(|name| [(*name).to_owned(), name.to_lowercase()]);
+            spellings
+                .filter_map(|name| Some((get(&name)?.trim().to_owned(), name)))
+                .find(|(value, _)| !value.is_empty())
+        };
+        let proxy = |own: &str| {
+            let Some((value, name)) = first_set(&[own, "ALL_PROXY"]) else { return Ok(String::new()) };
+            let url = if value.contains("://") { value } else { format!("http://{value}") };
+            Self::all(&url).map(|_| url).map_err(|why| format!("{name} cannot be used: {why}"))
+        };
+        let except = first_set(&["NO_PROXY"]).unwrap_or_default().0;
+        Ok(Self(Arc::new(
+            Matcher::builder().https(proxy("HTTPS_PROXY")?).http(proxy("HTTP_PROXY")?).no(except).build(),
+        )))
+    }
+
     /// One for everything.
     pub fn all(proxy: &str) -> Result<Self, String> {
-        let uri = proxy.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("http") && port(uri).is_some());
-        // Not repeated: there may be a password in it.
-        uri.ok_or("it is not the URL of a proxy, such as http://proxy.example:3128")?;
+        let has_host = |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && port(uri).is_some();
+        let uri = proxy
+            .parse::<Uri>()
+            .ok()
+            .filter(|uri| uri.scheme_str() == Some("http") && has_host(uri) && uri.path() == "/");
+        // The value is not repeated: there may be a password in it.
+        uri.ok_or("it is not the URL of an HTTP proxy, such as http://proxy.example:3128; https:// and SOCKS proxies are not supported")?;
         Ok(Self(Arc::new(Matcher::builder().all(proxy.to_owned()).build())))
     }
 
@@ -86,6 +114,7 @@ mod with_rustls {
     use std::collections::BTreeMap;
     use std::sync::{Arc, PoisonError, RwLock};
 
+    use campanile_seam::tls::{server_verifier, without_boms};
     use tokio_rustls::rustls::crypto::ring;
     use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -117,11 +146,13 @@ mod with_rustls {
         identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-        roots.add_parsable_certificates(authorities);
+        roots.add_parsable_certificates(authorities.iter().cloned());
+        let verifier = server_verifier(roots, authorities, "the `ca` of --receivers")?;
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
         Ok(Arc::new(match identity {
             Some((chain, key)) => config.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?,
             None => config.with_no_client_auth(),
@@ -129,8 +160,9 @@ mod with_rustls {
     }
 
     fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-        let found =
-            CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+        let found = CertificateDer::pem_slice_iter(&without_boms(pem))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| error.to_string())?;
         if found.is_empty() { Err("there is no certificate in it".into()) } else { Ok(found) }
     }
 
@@ -148,7 +180,8 @@ mod with_rustls {
                 let config = || {
                     let ca = receiver.ca.as_deref().map(certificates).transpose()?.unwrap_or_default();
                     let identity = receiver.identity.as_ref().map(|(chain, key)| {
-                        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| error.to_string())?;
+                        let key =
+                            PrivateKeyDer::from_pem_slice(&without_boms(key)).map_err(|error| error.to_string())?;
                         Ok::<_, String>((certificates(chain)?, key))
                     });
                     config(ca, identity.transpose()?)

@@ -12,13 +12,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use bytes::Bytes;
-use campanile_model::secrets::is_secret_header;
 use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
+use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock, planted};
 use futures::future::BoxFuture;
 use hmac::{Hmac, KeyInit, Mac};
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
-use http::{Extensions, HeaderMap, Request, StatusCode};
+use http::header::{
+    CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
+};
+use http::{Extensions, HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
@@ -63,6 +65,7 @@ pub(super) struct Http {
     clock: Clock,
     default_secret: Option<String>,
     secrets: Secrets,
+    replica: Replica,
 }
 
 /// The connections of those who may go to the same places. Clones are the same.
@@ -112,6 +115,7 @@ impl Deliver for Http {
 
 impl Http {
     pub fn new(
+        replica: Replica,
         clock: Clock,
         default_secret: Option<String>,
         (reach, egress): (Reach, Egress),
@@ -120,7 +124,7 @@ impl Http {
     ) -> Self {
         let clients = Clients::new(Connector::within(reach.clone(), egress.clone()));
         let own = Mutex::new(LruCache::new(NonZeroUsize::new(RULES).expect("it is not zero")));
-        Self { clients, own, reach, egress, most_open, clock, default_secret, secrets }
+        Self { clients, own, reach, egress, most_open, clock, default_secret, secrets, replica }
     }
 
     /// Those of a namespace that has rules of its own, or of a task that may go into denied networks.
@@ -230,7 +234,7 @@ impl Http {
     ) -> Result<(Option<Clients>, Request<Full<Bytes>>), Ended> {
         // A secret, or the key that opens it, may be put in its place yet.
         let later = |error| Ended { how: How::Failed { wait: None }, status: None, error };
-        let filled = self.secrets.fill_in(&attempt.namespace, &target.headers, is_secret_header).map_err(later)?;
+        let filled = self.secrets.fill_in_headers(&attempt.namespace, target).map_err(later)?;
         let signing = self.secrets.signing(&attempt.namespace, target, self.clock.now()).map_err(later)?;
         let clients = self.own_clients(&attempt.namespace, target.reach_denied).map_err(later)?;
         let never = |error| Ended { how: How::Refused, status: None, error };
@@ -252,7 +256,12 @@ impl Http {
             .uri(&target.url)
             .body(Full::new(body.clone()))
             .map_err(|error| format!("target cannot be called: {error}"))?;
+        let expects_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
         let headers = request.headers_mut();
+        if expects_body {
+            // hyper leaves it out for an empty body, and many front ends then answer 411.
+            headers.insert(CONTENT_LENGTH, body.len().into());
+        }
         headers.insert(USER_AGENT, HeaderValue::from_static(concat!("campanile/", env!("CARGO_PKG_VERSION"))));
         if attempt.spec.payload.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -262,7 +271,8 @@ impl Http {
             let value: HeaderValue = value.parse().map_err(|_| format!("header {name} cannot be sent"))?;
             headers.insert(name, value);
         }
-        let id = run.occurrence().to_string();
+        let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
+        let id = cluster.webhook_id(run.occurrence());
         let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
         if signing.is_empty() {
             signing.extend(self.default_secret.clone());
@@ -272,18 +282,20 @@ impl Http {
             let signatures = signing.iter().map(|secret| sign(secret, &id, stamped, &body));
             set(headers, SIGNATURE, &signatures.collect::<Result<Vec<_>, _>>()?.join(" "));
         }
-        if let Some(trace) = run.flow.as_ref().and_then(|flow| flow.flow.trace.as_ref()) {
-            set(headers, "traceparent", trace);
+        if let Some((parent, state)) = run.trace() {
+            set(headers, "traceparent", parent);
+            state.into_iter().for_each(|state| set(headers, "tracestate", state));
         }
         set(headers, "webhook-id", &id);
         set(headers, "webhook-timestamp", &timestamp);
-        set(headers, "campanile-occurrence-id", &id);
+        set(headers, "campanile-cluster-id", &cluster.to_string());
+        set(headers, "campanile-occurrence-id", &run.occurrence().to_string());
         set(headers, "campanile-run-id", &run.id.to_string());
-        set(headers, "campanile-task", &attempt.task_name);
+        set(headers, "campanile-task", run.task_name(&attempt.task_name));
         set(headers, "campanile-task-id", &run.task.to_string());
         set(headers, "campanile-attempt", &run.attempt.to_string());
         set(headers, "campanile-fencing-token", &run.token.to_string());
-        set(headers, "campanile-scheduled-at", &run.scheduled_at.to_string());
+        set(headers, "campanile-scheduled-at", &run.scheduled_for().to_string());
         if let Some(part) = run.part() {
             set(headers, "campanile-part-index", &part.index.to_string());
             set(headers, "campanile-part-total", &part.total.to_string());

@@ -11,6 +11,7 @@ mod redirect;
 use std::sync::Arc;
 
 use campanile_model::Target;
+use campanile_raft::Replica;
 use campanile_seam::Clock;
 use futures::future::BoxFuture;
 
@@ -39,13 +40,14 @@ pub(super) struct Targets {
 impl Targets {
     /// With `most_open` connections none is kept for the next attempt.
     pub fn new(
+        replica: Replica,
         clock: Clock,
         default_secret: Option<String>,
         leaving: (Reach, Egress),
         secrets: Secrets,
         most_open: usize,
     ) -> Self {
-        Self { http: Arc::new(http::Http::new(clock, default_secret, leaving, secrets, most_open)) }
+        Self { http: Arc::new(http::Http::new(replica, clock, default_secret, leaving, secrets, most_open)) }
     }
 
     fn of(&self, target: &Target) -> &dyn Deliver {

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::child::Simulator;
 use super::corpus::Corpus;
 use super::output::{Output, write_file};
-use super::{COMMIT, Case, End, names};
+use super::{Case, End, commit, names};
 use crate::report;
 use pool::{Done, Pool};
 use state::{Failure, Identity, State};
@@ -93,7 +93,7 @@ impl Sweep {
         let fingerprint = format!("{:016x}", xxh3_64(&serde_json::to_vec(&scenario)?));
         let identity = Identity {
             version: env!("CARGO_PKG_VERSION").into(),
-            commit: COMMIT.map(str::to_owned),
+            commit: commit(),
             scenario: fingerprint,
             planted: self.case.planted.clone(),
         };

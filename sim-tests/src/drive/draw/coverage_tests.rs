@@ -15,7 +15,7 @@ use crate::scenario;
 const SEEDS: u64 = 500;
 
 /// What no plan draws, and why.
-const NEVER_DRAWN: [(&str, &str); 42] = [
+const NEVER_DRAWN: [(&str, &str); 44] = [
     ("get /v1/namespaces/{ns}/secrets", "no checker asks for them"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "the porter's guests'"),
     ("delete /v1/namespaces/{ns}/secrets/{name}", "secrets go with their namespace"),
@@ -24,6 +24,8 @@ const NEVER_DRAWN: [(&str, &str); 42] = [
     ("post /v1/tokens", "the porter's"),
     ("get /v1/tokens/{name}", "no checker asks for one"),
     ("delete /v1/tokens/{name}", "the porter's"),
+    ("delete /v1/tokens", "revokes tokens one by one, as the route above does"),
+    ("post /v1/tokens/{name}/replace", "tried with real processes"),
     ("get /v1/roles", "no checker asks for them"),
     ("put /v1/roles/{name}", "the porter's staff"),
     ("delete /v1/roles/{name}", "as its put"),
@@ -45,7 +47,7 @@ const NEVER_DRAWN: [(&str, &str); 42] = [
     ("put /v1/namespaces/{ns}/queues/{name}", "the workshop's"),
     ("get /v1/namespaces/{ns}/queues/{name}", "answers a put of the workshop's"),
     ("get /v1/namespaces/{ns}/queues", "reads what a queue's own read does"),
-    ("delete /v1/namespaces/{ns}/queues/{name}", "queues go with the workshop's namespace"),
+    ("delete /v1/namespaces/{ns}/queues/{name}", "the workshop's"),
     ("get /v1/namespaces/{ns}/workers", "no checker knows when a worker was heard"),
     ("get /v1/namespaces/{ns}/runs/{id}/parts", "the workshop reads them as the tasks that they are"),
     ("get /v1/namespaces/{ns}/runs/{id}/logs", "simulated commands print nothing, and it is no part of the state"),
@@ -61,7 +63,10 @@ const NEVER_DRAWN: [(&str, &str); 42] = [
 ];
 
 /// Parameters that no plan draws, and why.
-const NEVER_ASKED: [(&str, &str, &str); 33] = [
+const NEVER_ASKED: [(&str, &str, &str); 36] = [
+    ("delete /v1/tokens", "made_by", "as the route"),
+    ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "as the route"),
+    ("post /v1/namespaces/{ns}/tasks/{name}/resume", "skip", "tried with real processes"),
     ("get /v1/namespaces/{ns}/secrets", "consistency", "as the route"),
     ("get /v1/tokens", "consistency", "as the route"),
     ("get /v1/tokens/{name}", "consistency", "as the route"),

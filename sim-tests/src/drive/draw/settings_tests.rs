@@ -28,7 +28,7 @@ const FAULTS: [(&str, &str); 4] =
     [("peer", "wrong_address"), ("join", "add_node"), ("max-level", "rolling_upgrade"), ("min-free-disk", "disk_full")];
 
 /// What the others are.
-const FIXED: [(&str, &str); 31] = [
+const FIXED: [(&str, &str); 32] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),
     ("listen", "each machine has its own"),
@@ -57,6 +57,7 @@ const FIXED: [(&str, &str); 31] = [
     ("exec-shell", "simulated programs are no shells"),
     ("webhook-proxy", "tried over real sockets"),
     ("receivers", "tried over real sockets"),
+    ("trusted-proxies", "tried over real sockets"),
     ("tls-cert", "tried over real sockets"),
     ("tls-key", "tried over real sockets"),
     ("client-ca", "tried over real sockets"),

@@ -14,7 +14,7 @@ use futures::future::join;
 
 use super::{NAMESPACE, UNKNOWN, audited, connect, guest, insist, tried};
 use crate::drive::recorder::Recorder;
-use crate::history::{Access, Event, Tried};
+use crate::history::{Access, Event, Tried, Work};
 
 /// A task, its queue, and how many runs it has: more than are cancelled together, where those are few.
 const PILE: &str = "pile";
@@ -34,6 +34,7 @@ pub(super) async fn work(nodes: &mut VecDeque<String>, stop: &AtomicBool, visit:
     if let Some(run) = pile_up(nodes, stop).await {
         overhear(nodes, stop, visit, recorder).await;
         peek(nodes, stop, (visit, run), recorder).await;
+        outlive(nodes, stop, visit, recorder).await;
         unseat(nodes, stop, visit, recorder).await;
         sweep(nodes, stop, visit, recorder).await;
     }
@@ -100,6 +101,20 @@ async fn overhear(nodes: &mut VecDeque<String>, stop: &AtomicBool, visit: &str, 
     if told.is_ok_and(|told| !told.runs.is_empty()) {
         recorder.record(Event::Access(Access::Elsewhere { token: name, asked, told: Tried::Done }));
     }
+}
+
+/// Uses a token well after it has expired.
+async fn outlive(nodes: &mut VecDeque<String>, stop: &AtomicBool, visit: &str, recorder: &Recorder) {
+    let grants = vec![Grant { role: "viewer".into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() }];
+    let create = &CreateToken { name: format!("{visit}-brief"), grants, expires_in: Some(campanile_model::Millis(1)) };
+    let since = recorder.now();
+    let Some(created) = insist(nodes, stop, |client| async move { client.create_token(create).await }).await else {
+        return;
+    };
+    // Longer than the clocks of healthy nodes differ.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let accepted = async { guest(&nodes[0], NAMESPACE, &created.secret)?.whoami().await }.await.is_ok();
+    recorder.record(Event::Work(Work::UsedExpired { since, accepted }));
 }
 
 /// Somebody may say which run goes first, and looks what else he is told.

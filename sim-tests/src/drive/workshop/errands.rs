@@ -50,6 +50,10 @@ const MILLS_MS: u64 = 5000;
 pub const PRESSES_MS: u64 = 2000;
 /// A command that no node can run.
 pub(super) const QUERN: &str = "quern";
+/// A command that exits with 3.
+const FAILING: &str = "failing";
+/// A queue that is created and deleted.
+const TEMPORARY: &str = "temporary";
 /// The task and the queue of workers that are processes of their own, where nodes are real ones.
 pub const FORGE: &str = "forge";
 /// Somebody has a webhook sent to a node of the cluster, which is not let go there. Of real nodes nobody here knows the addresses.
@@ -141,6 +145,13 @@ pub(super) fn tasks(locks: Option<&Path>) -> Vec<(&'static str, TaskSpec)> {
         (TURNING, turning()),
         (MILL, of_nodes(Target::Exec(milling(locks)))),
         (QUERN, grinding()),
+        (
+            FAILING,
+            TaskSpec {
+                target: Target::Exec(ExecTarget::new(["/bin/sleep", "0", "3"].map(String::from).into())),
+                ..grinding()
+            },
+        ),
         (PRESS, pressing()),
         (PRANK, pranking()),
         (HARVEST, TaskSpec { shards: Some(FIELDS), success_ratio: Some(Ratio(600)), ..pressing() }),
@@ -170,9 +181,11 @@ pub(super) async fn open(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Rec
     }
     if are_there && cfg!(madsim) {
         // The first thing that any node is to do here is for all of them. Then comes what takes longest, and what none can do.
-        for task in [DRILL, PATROL, MILL, QUERN] {
+        for task in [DRILL, PATROL, MILL, QUERN, FAILING] {
             let _ = nodes.insist(|client| async move { client.trigger_task(task, None).await.map(drop) }).await;
         }
+        let _ = nodes.ask(|client| async move { client.put_queue(TEMPORARY, &Default::default()).await }).await;
+        let _ = nodes.ask(|client| async move { client.delete_queue(TEMPORARY).await }).await;
     }
 }
 
@@ -361,6 +374,26 @@ pub(super) async fn tell_webhooks(nodes: &mut Nodes, dared: &[TaskId], recorder:
     for task in failed {
         let is_dead = dead.iter().any(|dead| dead.task_id == task);
         recorder.record(Event::Work(Work::Dared { task, is_dead }));
+    }
+    Ok(())
+}
+
+/// Records how each attempt of the commands with a known exit code ended.
+pub(super) async fn tell_commands(nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
+    for (task, takes_ms, should_succeed) in [(MILL, MILLS_MS, true), (FAILING, 0, false)] {
+        for run in super::runs_of(nodes, task).await? {
+            // Whether a node has the program is for another checker.
+            for attempt in run.attempts.iter().filter(|attempt| !attempt.error.starts_with(UNABLE)) {
+                let succeeded = attempt.result == campanile_model::AttemptResult::Succeeded;
+                recorder.record(Event::Work(Work::Attempted {
+                    run: run.id,
+                    ended: attempt.ended_at,
+                    takes_ms,
+                    succeeded,
+                    should_succeed,
+                }));
+            }
+        }
     }
     Ok(())
 }

@@ -314,7 +314,8 @@ impl Worker {
         }
         let retry = match self.rng.random_range(0..10) {
             0 => RetryAsked::Never,
-            1..4 => RetryAsked::After(Millis(self.rng.random_range(1..1000))),
+            1 => RetryAsked::After(Millis::from_secs(5)),
+            2..4 => RetryAsked::After(Millis(self.rng.random_range(1..1000))),
             _ => RetryAsked::Auto,
         };
         let retry = (result == WorkResult::Fail).then_some(retry);
@@ -330,6 +331,7 @@ impl Worker {
             error: retry.map(|_| "no luck".to_owned()),
             retry,
         };
+        let first_asked = self.recorder.now();
         for _ in 0..TRIES {
             let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(line).collect() };
             let asked = self.recorder.now();
@@ -349,6 +351,9 @@ impl Worker {
                 Err(_) => vec![Taken::Unknown; runs.len()],
             };
             for (Held { run, token }, told) in runs.iter().copied().zip(told) {
+                if let (Some(RetryAsked::After(Millis(wait_ms))), Taken::Accepted) = (retry, &told) {
+                    self.record(Work::Deferred { run, token, asked: first_asked, wait_ms });
+                }
                 self.record(Work::Completed { run, token, asked, said: result, told, output });
             }
             if answer.is_ok() {

@@ -61,6 +61,8 @@ fn a_write_is_answered_with_what_it_wrote() {
         let script =
             script.at(2000).entry(4).task_is(4, 1, TaskStatus::Paused).entry(5).task_is(5, 1, TaskStatus::Active);
         let mut task = TaskWritten {
+            fired: None,
+            live_runs: Vec::new(),
             id: TASK,
             namespace: "default".into(),
             name: name(),

@@ -231,7 +231,8 @@ async fn what_a_program_leaves_behind_goes_with_it() {
         (1021, "setsid sleep 60.1 & sleep 0.2; exit 0"),
         (1023, "env -i setsid sleep 60.1 & sleep 0.2; exit 0"),
     ] {
-        assert_eq!(ended(shell(line), mark, LONG, MINUTE).await.0, End::Exited(0), "{line}");
+        let end = ended(shell(line), mark, LONG, MINUTE).await.0;
+        assert!(matches!(&end, End::ExitedLeaving(0, killed) if killed.contains("sleep")), "{line}: {end:?}");
         assert_eq!((marked(mark), processes("cmdline", "60.1")), (0, 0), "{line}");
     }
     // One that closes its streams lives on until it ends.
@@ -275,17 +276,17 @@ async fn a_program_has_a_cgroup_of_its_own() {
         eprintln!("SKIPPED: no program can have a cgroup here: commands are limited {means}");
         return;
     };
-    let line = "(env -i setsid sleep 60.2 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
+    let line = "(env -i setsid sleep 60.7 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
     let (mut running, printed) = start(&commands, program(shell(line), 1050, LONG), MINUTE);
     while printed.lock().unwrap().0.is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let (mut other, _) = start(&commands, program(shell("true"), 1051, LONG), MINUTE);
     assert_eq!(other.ended().await, End::Exited(0));
-    assert_eq!(processes("cmdline", "60.2"), 1, "it does not show whose it is, but is not the other's");
-    running.stop(Instant::now() + MINUTE);
+    assert_eq!(processes("cmdline", "60.7"), 1, "it does not show whose it is, but is not the other's");
+    running.stop(Instant::now() + Duration::from_secs(1));
     assert_eq!(running.ended().await, End::Stopped);
-    assert_eq!(processes("cmdline", "60.2"), 0, "it ends with its program");
+    assert_eq!(processes("cmdline", "60.7"), 0, "it ends with its program");
     let name = Path::new(&cgroup).file_name().unwrap().to_string_lossy().into_owned();
     let printed = printed.lock().unwrap().0.clone();
     assert!(printed.contains(&format!("/{name}/1\n")), "{printed}");

@@ -95,6 +95,7 @@ impl Queue {
             let scheduled_at = Timestamp::from_millis(0);
             state.waiting.push_back(ClaimedRun {
                 traceparent: Some(TRACE.into()),
+                tracestate: None,
                 part: None,
                 run: id,
                 token: Token(0),

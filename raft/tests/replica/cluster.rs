@@ -1,18 +1,16 @@
 //! Three replicas in one process: election, proposals, failover, reads.
 
-mod common;
-
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use crate::common::*;
 use campanile_model::{Command, NodeId, Rejection, TaskChange, TaskId, Timestamp};
 use campanile_raft::{Lane, Prepare, Prepared, Replica};
 use campanile_store::View;
 use campanile_store::engine::{Disk, Engine, Family, Purpose, Space};
-use common::*;
 use futures::FutureExt;
 
 #[tokio::test(flavor = "multi_thread")]

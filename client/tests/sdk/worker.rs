@@ -1,19 +1,18 @@
 //! The worker against a queue in memory: what it claims, when it lets go, and what it says of its runs.
 
 #[allow(dead_code, reason = "its main function")]
-#[path = "../examples/worker.rs"]
+#[path = "../../examples/worker.rs"]
 mod example;
-mod queue;
 
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::queue::{Queue, TRACE};
 use campanile_client::model::api::{RetryAsked, WorkResult};
 use campanile_client::model::{Json, Millis, WorkerOrder};
 use campanile_client::{Job, JobError, Worker, WorkerBuilder, WorkerHandle};
-use queue::{Queue, TRACE};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -184,7 +183,7 @@ async fn what_is_too_large_costs_no_other_run() {
         Ok(payload)
     });
     let (_handle, _running) = start(worker);
-    let have_ended = |state: &queue::State| runs.iter().all(|run| state.ends.iter().any(|end| end.run == *run));
+    let have_ended = |state: &crate::queue::State| runs.iter().all(|run| state.ends.iter().any(|end| end.run == *run));
     queue.until("all have ended", have_ended).await;
     for end in &queue.state.borrow().ends {
         let (result, retry) = match end.run == runs[1] {
@@ -216,7 +215,7 @@ async fn the_example_finishes_what_it_can_when_its_process_is_told_to_end_and_gi
     let queue = Queue::start(LONG).await;
     let (short, long) = (queue.add(vec!["ann"; 3]), queue.add(vec!["bob"; 1000]));
     let tell_to_end = async {
-        let is_sent = |state: &queue::State| state.leased.values().any(|run| run.checkpoint.is_some());
+        let is_sent = |state: &crate::queue::State| state.leased.values().any(|run| run.checkpoint.is_some());
         queue.until("a mail was sent", is_sent).await;
         let line = format!("kill -TERM {}", std::process::id());
         assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());

@@ -1,15 +1,13 @@
 //! What must not get in: other clusters, other protocols, garbage; and what must stop a node.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
-mod common;
-
 use std::time::Duration;
 
+use crate::common::*;
 use bytes::Bytes;
 use campanile_model::{NodeId, TaskChange};
 use campanile_raft::{Lane, ProposeError};
 use campanile_seam::{self as seam};
-use common::*;
 use http::Request;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;

@@ -555,7 +555,8 @@ fn a_dry_run_finds_no_change_where_an_import_makes_none() {
     let mut hook = imported("hook", 1);
     hook["target"]["http"]["url"] = json!("http://a/");
     let answers = || vec![(200, job.clone()), (200, hook.clone()), (200, json!({"items": []}))];
-    let dry_run = ["import", "crontab", "--source", "crontab", "--exec", "--dry-run", file.to_str().unwrap()];
+    let dry_run =
+        ["import", "crontab", "--source", "crontab", "--tz", "UTC", "--exec", "--dry-run", file.to_str().unwrap()];
     let lines = Api::start(answers()).succeeds(&[&dry_run[..], &["--json"]].concat());
     let lines: Value = serde_json::from_str(&lines).unwrap();
     assert_eq!((&lines[0]["result"], &lines[1]["result"]), (&json!("unchanged"), &json!("unchanged")), "{lines}");

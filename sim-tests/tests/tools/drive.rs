@@ -50,7 +50,7 @@ fn scenario(folder: &Path, name: &str) -> PathBuf {
 /// The same with nothing left to draw: 6 faults and 40 operations.
 fn written_out(folder: &Path, name: &str) -> PathBuf {
     let file = scenario(folder, name);
-    let plan = serde_json::from_str(include_str!("fake/plan.json")).unwrap();
+    let plan = serde_json::from_str(include_str!("../fake/plan.json")).unwrap();
     let planned = campanile_sim::scenario::read(&file).unwrap().with_plan(&plan);
     std::fs::write(&file, planned.text().unwrap()).unwrap();
     file

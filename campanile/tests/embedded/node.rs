@@ -1,10 +1,10 @@
 //! Nodes as guests of a service: the examples, and what a service may do to them.
 
 #[allow(dead_code, reason = "its main function")]
-#[path = "../examples/outbox.rs"]
+#[path = "../../examples/outbox.rs"]
 mod outbox;
 #[allow(dead_code, reason = "its main function")]
-#[path = "../examples/service.rs"]
+#[path = "../../examples/service.rs"]
 mod service;
 
 use std::path::Path;

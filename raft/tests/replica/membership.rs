@@ -1,14 +1,12 @@
 //! Members come and go: snapshots for those far behind, learners, removal, transfer, formation.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::common::*;
 use campanile_model::{Command, Level, NodeId, TaskChange};
 use campanile_raft::{Lane, MembershipError, ProposeError, ReadError, ReplicaConfig, Role, StartError};
-use common::*;
 
 fn keep_few(config: &mut ReplicaConfig) {
     (config.snapshots.keep_bytes, config.snapshots.keep_bytes_needed) = (0, 0);
@@ -126,7 +124,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     // Its id is not used again, although nobody ever said that node 1 is up, and the disk is empty.
     let address = free_addresses(1).remove(&NodeId(1)).unwrap();
     addresses.insert(NodeId(1), address.clone());
-    let mut wiped = common::host(1, &addresses);
+    let mut wiped = crate::common::host(1, &addresses);
     wiped.config.join = true;
     wiped.start().await;
     until("the wiped node knows the cluster", || wiped.replica().cluster_id().is_some()).await;

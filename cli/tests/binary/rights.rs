@@ -69,6 +69,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("token show", "a"),
     ("token create", "a --role viewer"),
     ("token revoke", "a"),
+    ("token replace", "a"),
     ("secret list", ""),
     ("secret set", "a"),
     ("secret delete", "a"),
@@ -142,7 +143,7 @@ fn table(found: &BTreeMap<&str, BTreeSet<Right>>) -> String {
 
 #[test]
 fn every_command_is_tried() {
-    let reference = include_str!("../../docs/reference/cli.md");
+    let reference = include_str!("../../../docs/reference/cli.md");
     let headings = reference.lines().filter_map(|line| line.strip_prefix("## `campanile ")?.strip_suffix('`'));
     let headings: Vec<&str> = headings.collect();
     let is_group = |name: &&&str| headings.iter().any(|other| other.starts_with(&format!("{name} ")));

@@ -1,12 +1,10 @@
 //! The client against scripted nodes: which endpoint is asked, what is repeated, and what an error says.
 
-mod node;
-
 use std::time::Duration;
 
+use crate::node::{Answer, Node, problem};
 use campanile_client::model::{Millis, RunId, TaskSpec};
 use campanile_client::{Client, ClientBuilder, Condition, DeleteTask, ErrorKind, EventQuery, NamedTask, TaskQuery};
-use node::{Answer, Node, problem};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 

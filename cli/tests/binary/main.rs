@@ -1,0 +1,10 @@
+//! The `campanile` binary, run as its users run it.
+
+mod commands;
+mod crash;
+mod demo;
+mod offline;
+mod online;
+mod rights;
+mod secure;
+mod work;

@@ -1,0 +1,35 @@
+//! Text from outside, made safe to store and to read.
+
+/// Shortens a text to at most `max` bytes. A longer text keeps its head and its tail, with a note between them that
+/// says how much was cut: a traceback has its cause at the end.
+pub fn shorten(text: String, max: usize) -> String {
+    if text.len() <= max {
+        return text;
+    }
+    let note = |cut: usize| format!(" [... {cut} bytes cut ...] ");
+    let kept = max.saturating_sub(note(text.len()).len());
+    let head = text.floor_char_boundary(kept / 2);
+    let tail = text.ceil_char_boundary(text.len() - (kept - head));
+    [&text[..head], &note(tail - head), &text[tail..]].concat()
+}
+
+/// A file's text without the byte order mark that some editors put first.
+pub fn without_bom(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_keeps_its_head_and_tail_within_the_limit() {
+        let text = format!("Traceback{}ValueError", "é".repeat(5000));
+        for max in 100..110 {
+            let short = shorten(text.clone(), max);
+            assert!(short.len() <= max && short.starts_with("Traceback") && short.ends_with("ValueError"), "{short}");
+            assert!(short.contains("bytes cut"), "{short}");
+            assert_eq!(shorten(short.clone(), max), short);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Replicas in this process, used through the public interface of the crate.
+
+mod cluster;
+mod common;
+mod membership;
+mod refusals;
+mod runtime;

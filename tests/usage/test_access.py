@@ -1,0 +1,104 @@
+"""Tokens that are retired or made by other tokens, and secrets that are restricted to hosts."""
+
+import base64
+import json
+import shutil
+import subprocess
+
+from harness import DEFAULT, HOST
+
+from support import QUEUE, Case
+
+
+class Access(Case):
+    def test_a_replaced_first_token_works_on_no_node(self):
+        self.start(count=3)
+        keys = self.directory / "keys"
+        keys.mkdir()
+        shutil.copy(self.directory / "tokens.toml", keys)
+        self.cli("token", "replace", "--keys", str(keys))
+        new = (keys / "admin.token").read_text().strip()
+        self.assertNotEqual((keys / "tokens.toml").read_text(), (self.directory / "tokens.toml").read_text())
+        for node in self.nodes:
+            self.assertEqual(node.send("PUT", f"{DEFAULT}/tasks/a", {"target": QUEUE})[0], 401)
+            node.token = new
+            node.call("PUT", f"{DEFAULT}/tasks/a", {"target": QUEUE})
+
+    def make(self, maker, name, role, **fields):
+        status, answer = self.send_as(maker, "POST", "/v1/tokens", {"name": name, "grants": [{"role": role}], **fields})
+        return answer["secret"] if status == 201 else status
+
+    def test_a_role_forbids_tokens_that_outlive_their_maker(self):
+        self.start()
+        self.cli("role", "set", "open", "access")
+        self.cli("role", "set", "brief", "access", "--tokens-expire-with-maker")
+        maker = self.make(self.token, "ci", "brief", expires_in="1h")
+        self.assertEqual(self.make(maker, "a", "brief"), 403)
+        self.assertEqual(self.make(maker, "a", "open", expires_in="1m"), 403)
+        lifted = {"rights": ["access"], "tokens_expire_with_maker": False}
+        self.assertEqual(self.send_as(maker, "PUT", "/v1/roles/brief", lifted)[0], 403)
+        self.assertIsInstance(self.make(maker, "a", "brief", expires_in="1m"), str)
+
+    def test_revoking_by_maker_takes_all_descendants(self):
+        self.start()
+        token = self.token
+        for name in ("root", "ci", "child", "grandchild"):
+            token = self.make(token, name, "admin")
+        self.cli("token", "revoke", "child")
+        self.cli("token", "revoke", "--made-by", "token:ci")
+        self.assertEqual([token["name"] for token in self.node.get("/v1/tokens")["items"]], ["ci", "root"])
+
+    def test_a_secret_goes_only_to_its_hosts(self):
+        self.start("--exec-shell")
+        target, received = self.receiver()
+        headers = {"authorization": "{{ secrets.db }}", "x-jwt": "hush"}
+        self.put("a", {"http": {**target, "headers": headers}}, retry={"max_attempts": 1})
+        self.assertNotIn("hush", str(self.node.get(f"{DEFAULT}/tasks/a")))
+        self.assertIn("use_secret", self.cli("audit", "--to", "db"))
+        self.cli("secret", "set", "db", "--host", "db.example", stdin="old")
+        self.cli("secret", "set", "db", stdin="rotated")
+        self.assertIn("may only go to db.example", str(self.ended("a", "failed")))
+        self.cli("secret", "set", "db", "--host", HOST, stdin="\ufeffvalue\r\n")
+        self.ended("a", "succeeded")
+        sent = received.get(timeout=60)
+        self.assertEqual((sent["authorization"], sent["x-jwt"]), ("value", "hush"))
+        command = {"argv": ["true"], "shell": True, "env": {"DB": "{{ secrets.db }}"}}
+        self.put("b", {"exec": command}, retry={"max_attempts": 1})
+        self.assertIn("not to a command", str(self.ended("b", "failed")))
+
+
+def base64url(data):
+    return base64.urlsafe_b64encode(data).decode()
+
+
+class Issuers(Case):
+    def openssl(self, arguments):
+        return subprocess.run(
+            ["openssl", *arguments.split()], cwd=self.directory, capture_output=True, check=True
+        ).stdout
+
+    def jwt(self, **claims):
+        parts = ({"alg": "EdDSA", "kid": "k"}, {"iss": "i", "sub": "anna", "exp": 4_000_000_000, **claims})
+        signed = ".".join(base64url(json.dumps(part).encode()).rstrip("=") for part in parts)
+        (self.directory / "signed").write_text(signed)
+        return f"{signed}.{base64url(self.openssl('pkeyutl -sign -inkey key.pem -rawin -in signed')).rstrip('=')}"
+
+    def test_claims_and_keys_as_issuers_write_them(self):
+        self.openssl("genpkey -algorithm ed25519 -out key.pem")
+        padded = base64url(self.openssl("pkey -in key.pem -pubout -outform DER")[-32:])
+        key = {"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": padded}
+        (self.directory / "keys.json").write_text(json.dumps({"keys": [key, key]}))
+        (self.directory / "issuers.toml").write_text(
+            "[corp]\nissuer = 'i'\nkeys = 'keys.json'\naudience = 'app'\naudience_claim = 'client_id'\n"
+            "groups = 'https://corp.example/groups'\nrequire.repository = 'corp/*'\ngrants.ops = [{ role = 'viewer' }]\n"
+        )
+        self.start("--issuers", "issuers.toml")
+        claims = {"client_id": "app", "repository": "corp/app", "https://corp.example/groups": ["ops"]}
+        for change, status, says in (
+            ({}, 200, "leader"),
+            ({"repository": "other/app"}, 401, "repository"),
+            ({"client_id": "other"}, 401, "not for"),
+            ({"https://corp.example/groups": ["dev"]}, 403, "has grants"),
+        ):
+            answer = self.send_as(self.jwt(**{**claims, **change}), "GET", "/v1/cluster")
+            self.assertEqual((answer[0], says in str(answer[1])), (status, True), answer)

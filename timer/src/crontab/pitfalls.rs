@@ -1,0 +1,153 @@
+//! Lines that would not do here what they do under cron, or what their author meant. Each is refused or gets a warning.
+
+use campanile_model::limits;
+
+use crate::cron;
+
+/// Users that most systems have, and no program is named after.
+pub const USERS: [&str; 6] = ["root", "nobody", "www-data", "daemon", "ubuntu", "ec2-user"];
+/// Programs whose first argument is commonly a path or another command. Any other bare word in that place may be a user.
+const TAKE_PATHS: &str = "bash sh dash zsh ksh python perl php ruby node java nice ionice nohup env exec time timeout flock \
+    chronic cronic sudo doas cd test source find rm mv cp ls cat touch mkdir rmdir chmod du df sync rsync scp gzip xz \
+    tail head echo logger logrotate run-parts tmpwatch fstrim";
+/// Programs that need to gain privileges, which commands cannot.
+const SETUID: [&str; 4] = ["sudo", "su", "doas", "pkexec"];
+const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+pub fn is_user_name(word: &str) -> bool {
+    word.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-@$".contains(c))
+}
+
+/// Refuses a command that begins with another time field: the line has a field for seconds, which crontabs lack.
+pub fn check_no_sixth_field(command: &str) -> Result<(), String> {
+    let word = command.split_ascii_whitespace().next().unwrap_or_default();
+    let is_value = |value: &str| {
+        let value = value.strip_suffix('l').unwrap_or(value);
+        matches!(value, "*" | "?") || value.parse::<u32>().is_ok() || WEEKDAYS.contains(&value)
+    };
+    if word.to_ascii_lowercase().split([',', '-', '/', '#']).all(is_value) {
+        return Err(format!(
+            "{word:?} is a sixth time field, and a crontab has five; `campanile task create --cron` takes seconds"
+        ));
+    }
+    Ok(())
+}
+
+/// A warning for each range that runs over the end of its field.
+pub fn wrapping_ranges(expression: &str) -> impl Iterator<Item = String> {
+    cron::wrapping_ranges(expression).into_iter().map(|range| {
+        format!("the range {range:?} wraps around here; most crons refuse it, or never run the line for it")
+    })
+}
+
+/// Takes the flags of cronie and the BSDs off the front of a command.
+pub fn without_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Result<&'c str, String> {
+    while let Some(rest) = command.strip_prefix('-') {
+        let (flags, rest) = rest.split_once(|c: char| c.is_ascii_whitespace()).unwrap_or((rest, ""));
+        // -n and -q only concern cron's mail and its log.
+        if flags.is_empty() || !flags.chars().all(|flag| "nqs".contains(flag)) || rest.is_empty() {
+            return Err(format!(
+                "\"-{flags}\" is not a command, nor one of cron's flags -n, -q and -s before a command"
+            ));
+        }
+        if flags.contains('s') {
+            warnings.push("-s is not applied; `campanile task update NAME --overlap skip` does that for a task".into());
+        }
+        command = rest.trim_start();
+    }
+    Ok(command)
+}
+
+/// Warnings about a shell command. `has_user` says that the line's user column has been read.
+pub fn of_command(command: &str, has_user: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut words = command.split_ascii_whitespace();
+    if let (Some(first), Some(second)) = (words.next(), words.next()) {
+        let program = first.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+        let is_known = TAKE_PATHS.split_ascii_whitespace().any(|known| known == program);
+        let is_command =
+            second.starts_with(['/', '[']) || TAKE_PATHS.split_ascii_whitespace().any(|known| known == second);
+        if !has_user && is_user_name(first) && !is_known && is_command {
+            warnings.push(format!("{first:?} is run as a program; if it is a user, as in /etc/crontab, use --system"));
+        }
+    }
+    let programs = command.split(|c: char| c.is_ascii_whitespace() || ";&|(`\"'".contains(c));
+    if let Some(program) = programs.filter_map(|word| word.rsplit('/').next()).find(|name| SETUID.contains(name)) {
+        warnings.push(format!(
+            "commands cannot gain privileges, so {program} fails unless the command runs as root; name the user instead"
+        ));
+    }
+    let code = command.split(" #").next().unwrap_or_default().trim_end_matches(|c: char| c.is_whitespace() || c == ')');
+    if code.ends_with('&') && !code.ends_with(r"\&") {
+        warnings.push(format!(
+            "remove the & at the end: what runs in the background is killed {} after the shell has exited",
+            limits::BACKGROUND_GRACE
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::Dst;
+
+    use crate::crontab::{Entry, Job, parse, parse_system};
+
+    fn one(line: &str) -> Result<Entry, String> {
+        let mut entries = parse(line, "UTC", Dst::default(), true);
+        assert_eq!(entries.len(), 1, "{line:?}");
+        entries.remove(0).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn lines_that_cron_would_not_read_are_refused() {
+        for (line, cause) in [
+            ("0 30 2 * * * /bin/job", "sixth time field"),
+            ("0 30 2 * * 1-5 /bin/job", "sixth time field"),
+            ("0 30 2 * * MON-FRI http://a.example/", "sixth time field"),
+            ("* * * * * -x /bin/job", "cron's flags"),
+            ("* * * * * www-data /bin/job", "--system"),
+        ] {
+            let refused = one(line).unwrap_err();
+            assert!(refused.contains(cause), "{line}: {refused}");
+        }
+        let without_user = parse_system("* * * * * /bin/job now", "UTC", Dst::default()).remove(0);
+        assert!(without_user.unwrap_err().message.contains("not a user's name"));
+    }
+
+    #[test]
+    fn lines_that_behave_differently_get_a_warning() {
+        for (line, cause) in [
+            ("* * * * * deploy /srv/job", "--system"),
+            ("* * * * * deploy cd /srv && ./job", "--system"),
+            ("* * * * * cd /srv && /usr/bin/sudo -u app ./job", "privileges"),
+            ("* * * * * /bin/job >/dev/null 2>&1 &", "background"),
+            ("0 22-2 * * * /bin/job", "wraps around"),
+            ("0 0 * * fri-mon /bin/job", "wraps around"),
+            ("* * * * * -s /bin/job", "--overlap skip"),
+        ] {
+            let warnings = one(line).unwrap().warnings;
+            assert!(matches!(&warnings[..], [warning] if warning.contains(cause)), "{line}: {warnings:?}");
+        }
+        for line in ["* * * * * python3.11 /srv/job.py 2>&1", "0 0 * * mon-sun 7z a b", "* * * * * cd /srv && ./job"] {
+            assert_eq!(one(line).unwrap().warnings, [""; 0], "{line}");
+        }
+    }
+
+    #[test]
+    fn the_flag_for_mail_is_not_part_of_the_command() {
+        let Job::Command { exec, .. } = one("* * * * * -n /bin/job").unwrap().job else { panic!("it is a command") };
+        assert_eq!(exec.argv, ["/bin/job"]);
+    }
+
+    #[test]
+    fn every_line_end_gives_the_same_tasks_and_a_name_holds_across_blank_lines() {
+        let text = "# jobs\n# name: first\n\n1 * * * * /bin/a\n2 * * * * /bin/b\n";
+        let read = |end: &str| parse(&text.replace('\n', end), "UTC", Dst::default(), true);
+        assert_eq!(read("\n").len(), 2);
+        assert_eq!(read("\n")[0].as_ref().map(|entry| (entry.name.as_str(), entry.line)), Ok(("first", 4)));
+        assert_eq!(read("\r"), read("\n"));
+        assert_eq!(read("\r\n"), read("\n"));
+    }
+}
