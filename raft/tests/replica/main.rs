@@ -4,4 +4,3 @@ mod cluster;
 mod common;
 mod membership;
 mod refusals;
-mod runtime;

@@ -346,6 +346,7 @@ fn a_cancelled_run_ends_at_the_latest_when_its_worker_was_to_end_it() {
     assert!(!m.attempt(runs[0], claimed[0].token, AttemptAction::Cancel));
     m.now = at(11);
     assert!(m.attempt(runs[0], claimed[0].token, AttemptAction::Cancel));
+    assert!(m.attempt(runs[1], claimed[1].token, AttemptAction::Cancel));
     assert_eq!(states(&m), [RunState::Cancelled; 3]);
 }
 

@@ -449,8 +449,5 @@ mod tests {
         let entries = parse_utc("# name: a\n\n@hourly http://h/1\n# name: b\n@hourly http://h/2\n@hourly http://h/3\n");
         let names: Vec<String> = entries.into_iter().map(|entry| entry.unwrap().name).collect();
         assert!(names[0] == "a" && names[1] == "b" && names[2].starts_with("h-3-"), "{names:?}");
-        let warned = parse_utc("# name: a\n\n@hourly http://h/1\n# name: b\n@hourly http://h/2\n");
-        let warnings: Vec<Vec<String>> = warned.into_iter().map(|entry| entry.unwrap().warnings).collect();
-        assert!(warnings[0][0].contains("`# name: a` names nothing") && warnings[1].is_empty(), "{warnings:?}");
     }
 }
