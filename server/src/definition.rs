@@ -70,7 +70,7 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     // Whether an occurrence has to be left of it, the leader knows: of a task that has finished, none has.
     Plan::of_known(&spec, Anchors::new(now, 0))?;
     let mut warnings = warnings(&spec);
-    warnings.extend(warnings::overridden_zones(&spec, schedules));
+    warnings.extend(warnings::overridden_zones(schedules));
     Ok(Definition { name, id, spec, begins, decided_until, warnings })
 }
 

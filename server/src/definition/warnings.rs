@@ -22,15 +22,15 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
 
 /// Warns where `CRON_TZ=` takes the place of a `time_zone`. Only the schedules as `written` tell an explicit UTC from the
 /// default.
-pub(super) fn overridden_zones(spec: &TaskSpec, written: Option<Text<'_>>) -> Vec<Warning> {
-    let warning = |(position, schedule): (usize, &Schedule)| {
-        let Schedule::Cron { expression, .. } = schedule else { return None };
-        campanile_timer::zone_in(expression)?;
-        let time_zone: String = written?.items()?.get(position)?.fields()?.get("time_zone")?.read().ok()?;
-        let message = campanile_timer::overridden_zone(expression, &time_zone)?;
+pub(super) fn overridden_zones(written: Option<Text<'_>>) -> Vec<Warning> {
+    let warning = |(position, schedule): (usize, Text<'_>)| {
+        let fields = schedule.fields()?;
+        let text = |name: &str| fields.get(name)?.read::<String>().ok();
+        let message = campanile_timer::overridden_zone(&text("cron")?, &text("time_zone")?)?;
         Some(Warning::new("zone_overridden", message).with_field(format!("schedules[{position}].time_zone")))
     };
-    spec.schedules.iter().enumerate().filter_map(warning).collect()
+    let schedules = written.filter(|text| text.as_str().contains("TZ=")).and_then(Text::items);
+    schedules.into_iter().flatten().enumerate().filter_map(warning).collect()
 }
 
 /// Instants of a definition that were in the past when it was written, and what of it decides what becomes of them.

@@ -29,9 +29,10 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use self::clerk::Clerk;
-pub use self::clerk::{COUNTER, DESK, FRANKED_APART, GOOD_FOR, SCALES};
+pub use self::clerk::{COUNTER, DESK, FRANKED_APART, GOOD_FOR, SCALES, TICKET_MISSED_AFTER};
 pub use self::errands::{
-    BARE, COMPLAINTS, EAST, FORGE, LETTERS_APART, LINED, PRESS, PRESSES_MS, TURNING, WING, has_mill, pressed_ago, wing,
+    BARE, COMPLAINTS, EAST, FORGE, LETTERS_APART, LINED, PRESS, PRESSES_MS, STOCKTAKING, TURNING, WING, has_mill,
+    pressed_ago, wing,
 };
 use self::gatekeeper::Gatekeeper;
 pub use self::papers::RACK;

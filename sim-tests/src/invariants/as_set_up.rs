@@ -6,7 +6,7 @@ use campanile_model::RunState;
 use super::index::Facts;
 use super::report::Report;
 use super::tenures::Tenures;
-use crate::drive::workshop::MAX_ATTEMPTS;
+use crate::drive::workshop::{FEW, MAX_ATTEMPTS};
 use crate::history::{Event, Work};
 use crate::verdict::Finding;
 
@@ -37,7 +37,9 @@ pub fn check(facts: &Facts) -> Finding {
                 report.hold(!is_early, timed.t, || {
                     format!("run {run} was retried before the {wait_ms} ms that its worker asked for")
                 });
-                let is_given_up = next.is_none() && tenures.left.get(&run) == Some(&RunState::Failed);
+                // That task is delivered at most once.
+                let is_given_up =
+                    failed.it.task != FEW && next.is_none() && tenures.left.get(&run) == Some(&RunState::Failed);
                 report.hold(
                     !is_given_up || failed.it.attempt >= MAX_ATTEMPTS || failed.it.part_of.is_some(),
                     timed.t,

@@ -167,10 +167,17 @@ pub fn expected(
     let found = expect::occurrences(spec, story.anchors(version, spec), after, until)?;
     let certain = version.since.iter().all(|since| since.certain);
     let expected = |at: Timestamp| {
-        let due = due(story, version, spec, at);
+        let mut due = due(story, version, spec, at);
+        // A paused one-shot is held: it is due when it is resumed, or passes to the next version.
+        let is_held = spec.is_one_shot() && version.is_paused;
+        if let Some(resumed_at) = version.resumed_at.filter(|at| spec.is_one_shot() && *at < Timestamp::LAST) {
+            due.1 = due.1.max(resumed_at);
+        } else if spec.is_one_shot() && version.resumed_at.is_some() {
+            due.1 = due.1.max(story.decisions.iter().filter_map(|decision| decision.due_at).max().unwrap_or(due.1));
+        }
         // What is due is decided before a definition changes; what jitter still holds back is the next one's, if that has
         // the same schedules, and gone with the definition otherwise.
-        let over = at <= version.decided_until || version.ended_at.is_some_and(|end| due.1 <= end);
+        let over = at <= version.decided_until || (!is_held && version.ended_at.is_some_and(|end| due.1 <= end));
         Expected { at, due, required: over && (certain || at > version.at) }
     };
     Ok(found.into_iter().map(expected).collect())

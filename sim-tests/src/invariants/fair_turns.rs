@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Some((token, tenure)) = by_token.first_key_value() else { continue };
         let claimed = tenure.first();
         // Not every worker can do those, and they have no key of their own; nor have the parts of a run, which have no names.
-        if claimed.it.task == TURNING || claimed.it.task.parse::<TaskId>().is_ok() {
+        if claimed.it.task == TURNING || claimed.it.part_of.is_some() || claimed.it.task.parse::<TaskId>().is_ok() {
             continue;
         }
         if tenures.lined.contains(claimed.it.queue.as_str()) || tenures.prioritized.contains(run) {
@@ -52,7 +52,9 @@ pub fn check(facts: &Facts) -> Finding {
         let before = own.partition_point(|claim| claim.0 < token.0).checked_sub(1).map_or(0, |last| own[last].0);
         // Since then it was the first of its task in the queue.
         let since = before.max(run.0);
-        for (other, places) in of_queue.iter().filter(|(task, _)| ![claimed.it.task.as_str(), TURNING].contains(task)) {
+        for (other, places) in of_queue.iter().filter(|(task, _)| {
+            ![claimed.it.task.as_str(), TURNING, crate::drive::workshop::STOCKTAKING].contains(task)
+        }) {
             let passed =
                 places.partition_point(|claim| claim.0 <= since)..places.partition_point(|claim| claim.0 < token.0);
             // One that is given back keeps its place, and may go again.

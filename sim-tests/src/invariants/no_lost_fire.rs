@@ -87,6 +87,10 @@ fn undecided(history: &History, story: &Story, until: Timestamp) -> Option<Viola
     if story.last.status == TaskStatus::Deleted || version.spent || version.over {
         return None;
     }
+    // A paused one-shot is held.
+    if version.is_paused && version.specs.iter().any(|spec| spec.is_one_shot()) {
+        return None;
+    }
     // The final state was read at some moment, and says nothing of what came after.
     let seen = Timestamp::from_millis(history.wall_ms(story.last.t) - history.header.lateness_bound_ms);
     let until = if story.from_log { until } else { until.min(seen) };

@@ -28,7 +28,10 @@ pub fn check(facts: &Facts) -> Finding {
             let by_itself = before.version == after.version
                 && (after.status == TaskStatus::Finished || failures.contains(&(*id, after.index)));
             let (Some(next), Some(time)) = (before.next, facts.stamp(after.index)) else { continue };
-            report.hold(!is_change || by_itself || next.due_at > time, change[1].t, || {
+            // A paused one-shot is held.
+            let is_held = before.status == TaskStatus::Paused
+                && facts.spec(*id, before.version).is_none_or(|spec| spec.is_one_shot());
+            report.hold(!is_change || by_itself || is_held || next.due_at > time, change[1].t, || {
                 format!("task {id} was changed at {time}, and {} was due at {}", next.scheduled_at, next.due_at)
             });
         }

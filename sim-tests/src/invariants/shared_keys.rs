@@ -79,7 +79,9 @@ fn tickets(facts: &Facts, report: &mut Report) {
             _ => {}
         }
         let since = if is_extended { shown } else { sold };
-        last.insert(is_extended, (run, since.saturating_add(GOOD_FOR)));
+        // No worker takes a ticket, and a run that is missed frees its key.
+        let missed = sold.saturating_add(crate::drive::workshop::TICKET_MISSED_AFTER);
+        last.insert(is_extended, (run, since.saturating_add(GOOD_FOR).min(missed)));
     }
 }
 

@@ -49,6 +49,9 @@ pub struct Version<'h> {
     pub next: Option<Timestamp>,
     /// When the next version, or the deletion of the task, ended it.
     pub ended_at: Option<Timestamp>,
+    /// Whether its last row is paused, and when it was last resumed. A one-shot is held until then.
+    pub is_paused: bool,
+    pub resumed_at: Option<Timestamp>,
 }
 
 /// See [`Anchors::since`].
@@ -159,11 +162,17 @@ pub fn tell(history: &History) -> Vec<Story<'_>> {
                         over: newest == 0 && row.status == TaskStatus::Finished,
                         next: row.next.map(|next| next.scheduled_at),
                         ended_at: None,
+                        is_paused: false,
+                        resumed_at: None,
                     });
                 }
                 if let Some(version) = story.versions.iter_mut().rev().find(|version| version.number == row.version) {
                     version.decided_until = version.decided_until.max(row.decided_until);
                     version.spent |= row.remaining == Some(0);
+                    if version.is_paused && row.status != TaskStatus::Paused {
+                        version.resumed_at = Some(time);
+                    }
+                    version.is_paused = row.status == TaskStatus::Paused;
                     if row.status == TaskStatus::Deleted {
                         version.ended_at.get_or_insert(time);
                     }
@@ -276,6 +285,9 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> Story<'
             over: is_over,
             next: view.next.map(|next| next.scheduled_at),
             ended_at: None,
+            is_paused: view.state == TaskStatus::Paused,
+            // Without a log, it may have been resumed at any time.
+            resumed_at: Some(Timestamp::LAST),
         }],
         decisions: decisions.into_iter().filter(|decision| decision.last > judged_after).collect(),
         triggered: ledger.tally.triggered,

@@ -39,7 +39,7 @@ use campanile_store::keys::{Beside, NAMES};
 use self::stored::{State, Stored};
 
 /// Builds before this level did some things otherwise, and so does this one beside them.
-const JUDGED_FROM: Level = Level::GRACE;
+const JUDGED_FROM: Level = Level::V16;
 
 /// The rows, as the log has left them so far.
 #[derive(Default)]

@@ -27,6 +27,8 @@ const TO_COME: Millis = Millis::from_days(1);
 pub const DESK: &str = "desk";
 const STAMP: &str = "stamp";
 const STAMPED_WITHIN: Millis = Millis(300);
+/// The run of a ticket is missed after this time, which frees its key.
+pub const TICKET_MISSED_AFTER: Millis = Millis::from_secs(10);
 
 /// Where letters are franked, so far apart. Nobody fetches them, and soon they are not worth it any more.
 pub const COUNTER: &str = "counter";
@@ -61,7 +63,8 @@ pub(super) fn bench() -> (&'static str, TaskSpec) {
 }
 
 pub(super) fn tickets() -> [(&'static str, TaskSpec); 3] {
-    let (ticket, pass) = ((TICKET, DedupMode::Reject, STAMPED_WITHIN), (PASS, DedupMode::Extend, STAMPED_WITHIN));
+    let (ticket, pass) =
+        ((TICKET, DedupMode::Reject, TICKET_MISSED_AFTER), (PASS, DedupMode::Extend, TICKET_MISSED_AFTER));
     [ticket, pass, (SEAT, DedupMode::Replace, SEATED_WITHIN)].map(|(name, mode, within)| {
         let dedup = Some(Dedup { key: name.into(), ttl: GOOD_FOR, mode });
         (name, TaskSpec { dedup, start_by: Some(within), ..spec(Vec::new(), BOOTH, None) })

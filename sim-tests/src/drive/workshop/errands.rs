@@ -71,7 +71,7 @@ const FIELDS: u32 = 3;
 /// Why the first of them is refused.
 pub const BARE: &str = "the first field is bare";
 /// What every worker does once, what every node does, and what the nodes of one wing do.
-const STOCKTAKING: &str = "stocktaking";
+pub const STOCKTAKING: &str = "stocktaking";
 const DRILL: &str = "drill";
 const PATROL: &str = "patrol";
 /// What any node of the other wing does.
