@@ -122,7 +122,11 @@ fn lease_is_over(step: &Step, action: AttemptAction, (before, lease): (&Run, &Le
         AttemptAction::Return if lease.confirmed => {
             ("what was begun does not go back as if it were not", run == before)
         }
-        AttemptAction::Return => ("it goes back", run.is_in_queue() && run.attempt + 1 == before.attempt),
+        AttemptAction::Return => {
+            // From its second return on, it waits before it can be claimed again.
+            let is_back = run.is_in_queue() || (run.returns() > 1 && !run.state.is_finished() && run.lease().is_none());
+            ("it goes back", is_back && run.attempt + 1 == before.attempt)
+        }
         AttemptAction::Extend => ("its lease is renewed", run.lease().is_some_and(|it| it.renewed_at == step.time)),
         AttemptAction::Repeat => ("it waits for its next attempt", is_unknown && run.state == RunState::Pending),
         AttemptAction::GiveUp => ("it has failed", is_unknown && run.state == RunState::Failed),

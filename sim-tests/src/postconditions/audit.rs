@@ -19,7 +19,7 @@ pub(super) fn judge(step: &Step) {
             step.hold_all([("all are counted", step.counts(rows.len()))]);
             rows.clone()
         }
-        _ => Vec::from_iter(row_of(step)),
+        _ => row_of(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
     };
     let is_as_wanted = |((key, row), wanted): (&(&[u8], AuditRow), &AuditRow)| {
         keys::read_audit(key) == Some(step.time) && *row == with_names(step, wanted.clone())
@@ -31,6 +31,16 @@ pub(super) fn judge(step: &Step) {
         Command::TrimAudit { before, kept, max_rows } => trimmed(step, &removed, (*before, *kept as usize, *max_rows)),
         _ => step.hold_all([("the audit loses nothing", removed.is_empty())]),
     }
+}
+
+/// A row, and after it a row for each secret that the written task names.
+fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
+    let mut rows = vec![row.clone()];
+    if let (Command::PutTask(put), Some(_)) = (step.command, row.version) {
+        let used = |secret| AuditRow { did: "use_secret".into(), to: format!("{secret} ({})", row.to), ..row.clone() };
+        rows.extend(put.spec.named_secrets().into_iter().map(used));
+    }
+    rows
 }
 
 /// What is to be written down of the command itself.

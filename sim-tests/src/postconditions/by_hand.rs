@@ -39,7 +39,10 @@ fn of_task(step: &Step, reply: &TaskReply) {
     if let Some(before) = step.before.tasks.get(&task.id) {
         let if_version = step.task_meant().and_then(|(_, version)| version);
         step.hold_all([
-            ("nothing was due that it would overtake", before.next.is_none_or(|next| next.due_at > step.time)),
+            (
+                "nothing was due that it would overtake",
+                before.is_held(super::JUDGED_FROM) || before.next.is_none_or(|next| next.due_at > step.time),
+            ),
             ("it had the version that was asked for", if_version.is_none_or(|version| version == before.version)),
         ]);
     }
@@ -100,9 +103,11 @@ fn changed(step: &Step, before: &Run, run: &Run) {
     let is_cancelled = run.state == RunState::Cancelled;
     let condition = match step.command {
         Command::CancelRun { .. } => ("it is cancelled", is_cancelled),
+        Command::StopRun { within, .. } if *within > Millis(0) && cancelled_by(before).is_some() => {
+            ("a repeated request keeps the grace", run == before)
+        }
         Command::StopRun { within, .. } => {
-            // Who asks a second time does not wait any more.
-            let may_wait = *within > Millis(0) && cancelled_by(before).is_none();
+            let may_wait = *within > Millis(0);
             let is_asked = !is_cancelled && cancelled_by(run) == Some(step.time.saturating_add(*within));
             let has_parts = before.shards().is_some() && before.state == RunState::Running && !before.has_parts_to_go();
             match may_wait && (before.lease().is_some() || has_parts) {
