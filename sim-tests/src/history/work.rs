@@ -103,6 +103,8 @@ pub enum Work {
     Attempted { run: RunId, ended: Timestamp, takes_ms: u64, succeeded: bool, should_succeed: bool },
     /// A worker failed this attempt at `asked`, and asked for a retry after `wait_ms`. The answer said that it was accepted.
     Deferred { run: RunId, token: Token, asked: u64, wait_ms: u64 },
+    /// An operator is about to end a run's wait for its next attempt.
+    Hurried { run: RunId },
     /// A token that was created at `since` was used well after its expiry.
     UsedExpired { since: u64, accepted: bool },
     /// How a webhook has ended, and whether it is a dead letter.

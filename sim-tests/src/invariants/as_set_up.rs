@@ -13,6 +13,11 @@ use crate::verdict::Finding;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("as_set_up");
     let tenures = Tenures::new(facts);
+    let hurried = facts.history.events.iter().filter_map(|timed| match timed.event {
+        Event::Work(Work::Hurried { run }) => Some(run),
+        _ => None,
+    });
+    let hurried: Vec<_> = hurried.collect();
     for timed in &facts.history.events {
         match timed.event {
             Event::Work(Work::Attempted { run, ended, takes_ms, succeeded, should_succeed }) => {
@@ -26,6 +31,12 @@ pub fn check(facts: &Facts) -> Finding {
             }
             Event::Work(Work::Deferred { run, token, asked, wait_ms }) => {
                 let Some(attempts) = tenures.runs.get(&run) else { continue };
+                // A worker may report twice, and only its first report counts.
+                let is_repeated =
+                    attempts.get(&token).is_some_and(|it| it.endings.iter().any(|ending| ending.asked < asked));
+                if is_repeated || hurried.contains(&run) {
+                    continue;
+                }
                 let mut attempts = attempts.range(token..).map(|(_, tenure)| tenure.first());
                 let Some(failed) = attempts.next() else { continue };
                 let next = attempts.next();

@@ -272,7 +272,7 @@ impl<'h> Tenures<'h> {
             Work::Refused { .. } | Work::Copied { .. } | Work::Explained { .. } | Work::Counted { .. } => {}
             Work::Reported { .. } | Work::ToStop { .. } => {}
             // See [`super::as_set_up`].
-            Work::Attempted { .. } | Work::Deferred { .. } | Work::UsedExpired { .. } => {}
+            Work::Attempted { .. } | Work::Deferred { .. } | Work::Hurried { .. } | Work::UsedExpired { .. } => {}
             Work::Closed => self.closed = Some(t),
         }
     }

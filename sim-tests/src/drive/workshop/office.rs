@@ -67,6 +67,7 @@ pub(super) async fn look_in(
         }
         6 => {
             let Some(run) = known else { return };
+            recorder.record(Event::Work(Work::Hurried { run }));
             // Few wait for another attempt just then.
             let _ = nodes.ask(|client| async move { client.retry_run_now(run).await }).await;
             Vec::new()
