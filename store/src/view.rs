@@ -244,7 +244,10 @@ impl View {
     pub fn is_pending(&self, row: &TimerRow, task: Option<&TaskState>) -> StoreResult<bool> {
         Ok(match row.key.timer {
             Timer::Task(_) => task.is_some_and(|state| {
-                row.task.is_some_and(|timer| state.version == timer.version && state.next == Some(timer.next))
+                let is_current =
+                    |timer: crate::TaskTimer| state.version == timer.version && state.next == Some(timer.next);
+                // A held one-shot gets a new row when it is resumed.
+                row.task.is_some_and(is_current) && !state.is_held(self.level())
             }),
             Timer::Retry(run) => match self.run(run)?.filter(|run| Some(run.token) == row.token) {
                 Some(run) => {

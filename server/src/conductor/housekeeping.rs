@@ -477,6 +477,17 @@ mod tests {
         node.stop().await;
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_paused_one_shot_does_not_block_the_trimming_of_timers() {
+        let node = OneNode::start().await;
+        node.put("held", webhook(vec![Schedule::At(at(10))])).await;
+        node.write(Command::PauseTask(PauseTask { task: named("held"), if_version: None })).await;
+        node.clock.shift(25_000);
+        node.put("by-hand", webhook(Vec::new())).await;
+        assert!(decided(&conducting(&node), &node.replica.store().view(), 25) >= at(25));
+        node.stop().await;
+    }
+
     #[test]
     fn a_definition_that_this_build_cannot_use_holds_up_no_timer() {
         use campanile_model::{Entry, Partition, PreparedPut, PutMode, PutTask, TaskStatus};
