@@ -30,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
             let (Some(next), Some(time)) = (before.next, facts.stamp(after.index)) else { continue };
             // A paused one-shot is held.
             let is_held = before.status == TaskStatus::Paused
-                && facts.spec(*id, before.version).is_none_or(|spec| spec.is_one_shot());
+                && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
             report.hold(!is_change || by_itself || is_held || next.due_at > time, change[1].t, || {
                 format!("task {id} was changed at {time}, and {} was due at {}", next.scheduled_at, next.due_at)
             });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Actor, AuditRow, Code, Command, NamespaceChange, Reply, Right, TaskChange, TaskId, Timestamp, limits,
+    Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, TaskChange, TaskId, Timestamp, limits,
 };
 use campanile_store::keys::{self, Beside, NAMES};
 
@@ -36,7 +36,9 @@ pub(super) fn judge(step: &Step) {
 /// A row, and after it a row for each secret that the written task names.
 fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
     let mut rows = vec![row.clone()];
-    if let (Command::PutTask(put), Some(_)) = (step.command, row.version) {
+    if let (Command::PutTask(put), Some(_)) = (step.command, row.version)
+        && step.level >= Level::V16
+    {
         let used = |secret| AuditRow { did: "use_secret".into(), to: format!("{secret} ({})", row.to), ..row.clone() };
         rows.extend(put.spec.named_secrets().into_iter().map(used));
     }

@@ -1,8 +1,8 @@
 //! What somebody asks of a task or a run by hand is done, and answered as it was done.
 
 use campanile_model::{
-    Carried, Command, Millis, Origin, PutMode, Reply, Run, RunId, RunState, Started, TaskChange, TaskId, TaskReply,
-    TaskStatus,
+    Carried, Command, Level, Millis, Origin, PutMode, Reply, Run, RunId, RunState, Started, TaskChange, TaskId,
+    TaskReply, TaskStatus,
 };
 
 use campanile_store::Left;
@@ -41,7 +41,7 @@ fn of_task(step: &Step, reply: &TaskReply) {
         step.hold_all([
             (
                 "nothing was due that it would overtake",
-                before.is_held(super::JUDGED_FROM) || before.next.is_none_or(|next| next.due_at > step.time),
+                before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
             ),
             ("it had the version that was asked for", if_version.is_none_or(|version| version == before.version)),
         ]);
@@ -103,11 +103,13 @@ fn changed(step: &Step, before: &Run, run: &Run) {
     let is_cancelled = run.state == RunState::Cancelled;
     let condition = match step.command {
         Command::CancelRun { .. } => ("it is cancelled", is_cancelled),
-        Command::StopRun { within, .. } if *within > Millis(0) && cancelled_by(before).is_some() => {
+        Command::StopRun { within, .. }
+            if step.level >= Level::V16 && *within > Millis(0) && cancelled_by(before).is_some() =>
+        {
             ("a repeated request keeps the grace", run == before)
         }
         Command::StopRun { within, .. } => {
-            let may_wait = *within > Millis(0);
+            let may_wait = *within > Millis(0) && cancelled_by(before).is_none();
             let is_asked = !is_cancelled && cancelled_by(run) == Some(step.time.saturating_add(*within));
             let has_parts = before.shards().is_some() && before.state == RunState::Running && !before.has_parts_to_go();
             match may_wait && (before.lease().is_some() || has_parts) {

@@ -83,7 +83,7 @@ fn of_task(step: &Step, before: Option<&TaskState>, task: &TaskState) {
     });
     let is_told = match (task.status, task.next.map(|next| next.due_at.max(step.time))) {
         (TaskStatus::Active, due) => armed == due,
-        (TaskStatus::Paused, Some(_)) if task.one_shot => armed.is_none(),
+        (TaskStatus::Paused, Some(_)) if task.is_held(step.level) => armed.is_none(),
         (TaskStatus::Paused, due) => due.is_none_or(|due| armed.is_some_and(|at| is_look(step, task, due, at))),
         (TaskStatus::Finished | TaskStatus::Deleted, _) => hints.contains(&Hint::TaskDisarmed(task.id)),
     };

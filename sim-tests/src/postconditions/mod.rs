@@ -39,12 +39,13 @@ use campanile_store::keys::{Beside, NAMES};
 use self::stored::{State, Stored};
 
 /// Builds before this level did some things otherwise, and so does this one beside them.
-const JUDGED_FROM: Level = Level::V16;
+const JUDGED_FROM: Level = Level::GRACE;
 
 /// The rows, as the log has left them so far.
 #[derive(Default)]
 pub struct Known {
-    is_judged: bool,
+    /// The feature level, once it is one that is judged.
+    level: Option<Level>,
     tasks: BTreeMap<TaskId, TaskState>,
     specs: BTreeMap<(TaskId, u32), TaskSpec>,
     /// Those that are live, or whose parts are; and all for workers, who may still speak of them.
@@ -81,6 +82,7 @@ struct Written {
 struct Step<'a> {
     index: u64,
     time: Timestamp,
+    level: Level,
     command: &'a Command,
     /// Who is behind it, if it says so.
     by: Option<&'a Actor>,
@@ -98,11 +100,16 @@ impl Known {
             let by = if let Command::By(acting) = command { Some(&acting.by) } else { None };
             let (command, mut written) = (command.itself(), Written::by_one(&mut rows));
             written.stored.keep_changes_of(&self.stored);
-            if self.is_judged {
+            if let Some(level) = self.level {
                 let time = entry.time;
-                Step { index, time, command, by, reply, before: self, written: &written, judged: &judged }.judge();
+                Step { index, time, level, command, by, reply, before: self, written: &written, judged: &judged }
+                    .judge();
             }
-            self.is_judged |= matches!(command, Command::RaiseLevel { to } if *to >= JUDGED_FROM);
+            if let Command::RaiseLevel { to } = command
+                && *to >= JUDGED_FROM
+            {
+                self.level = self.level.max(Some(*to));
+            }
             self.take_in(written);
         }
         judged.into_inner()

@@ -42,7 +42,7 @@ fn settled(step: &Step) {
     if let Some(before) = step.before.tasks.get(&reply.id).filter(|_| reply.change != TaskChange::Unchanged) {
         step.hold_all([(
             "what was due is decided first",
-            before.is_held(super::JUDGED_FROM) || before.next.is_none_or(|next| next.due_at > step.time),
+            before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
         )]);
     }
 }

@@ -161,7 +161,7 @@ fn complete(token: Token) -> Done {
 /// What is unmet when that is done to this run.
 fn unmet(before: Run, Done { command, reply, run, hints, others }: Done) -> Vec<String> {
     let (runs, workers) = ([(before.id, before)].into(), [(worker(), worker_row())].into());
-    let mut known = Known { is_judged: true, runs, workers, ..Known::default() };
+    let mut known = Known { level: Some(Level::NEWEST), runs, workers, ..Known::default() };
     let queue = Queue { waiting: 1, ..Queue::new(NOW, QueueSettings::default()) };
     known.stored.write(NAMES, key_of(Beside::Queue, "default", "mail"), Some(codec::encode(&queue, Level::NEWEST)));
     let details = hints.into_iter().map(Detail::Hint).chain(others).chain([Detail::Answered]).map(Row::Detail);
@@ -292,7 +292,7 @@ fn the_parts_of_a_cancelled_run_are_taken_back() {
         let runs = [(before.id, before), (part.id, part)].into();
         let entry = Entry { time: NOW, commands: vec![Command::Attempts { lines }] };
         let rows = vec![Row::Detail(Detail::Ended(Box::new(whole(Vec::new()))))];
-        let mut known = Known { is_judged: true, runs, ..Known::default() };
+        let mut known = Known { level: Some(Level::NEWEST), runs, ..Known::default() };
         assert_eq!(known.judge(INDEX, &entry, &[Reply::Lines { done: 1 }], rows).unmet.len(), unmet);
     }
 }

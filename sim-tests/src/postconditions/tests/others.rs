@@ -11,7 +11,7 @@ use super::{INDEX, NOW, after, place, stored};
 
 /// What is unmet when a command is answered so where these rows are, and writes those.
 fn unmet(before: &[Detail], (command, reply): (&Command, Reply), written: &[Detail]) -> Vec<String> {
-    let mut known = Known { is_judged: true, ..Known::default() };
+    let mut known = Known { level: Some(Level::NEWEST), ..Known::default() };
     for row in before.iter().cloned() {
         let Detail::Stored(family, key, value) = row else { panic!("{row:?}") };
         known.stored.write(Family(family), key, value);
