@@ -26,6 +26,9 @@
 //! With [`NodeBuilder::peers`] several services, or nodes of `campanile serve` among them, are one cluster: a task's run
 //! is done by one of those that have its handler. [`testing`] has clusters for tests, whose time you set.
 //!
+//! Later releases add fields to structs and variants to enums. Build values with their constructors or
+//! `..Default::default()`, and end each `match` with a `_` arm.
+//!
 //! A node inside a service is its guest: it never ends the process, handles no signals, and sets no allocator, no
 //! subscriber for `tracing` and no provider for cryptography. What is fatal to it is the value of [`Node::failed`].
 
@@ -43,8 +46,8 @@ pub use campanile_server::{HandlerContext, HandlerError, NodeConfig, NodeError};
 pub use campanile_raft::{SnapshotPolicy, Timing};
 pub use campanile_seam::tls::{Tls, TlsError, TlsFiles};
 pub use campanile_server::{
-    CommandsConfig, DENIED_NETWORKS, Egress, FileToken, FileTokens, Issuer, Issuers, Networks, Proxies, ReceiverTls,
-    Rules, Vault, VaultError, VaultKeys, new_token, read_token,
+    CommandsConfig, DENIED_NETWORKS, Egress, FileToken, FileTokens, Issuer, IssuerConfig, Issuers, Networks, Proxies,
+    ReceiverTls, Rules, Vault, VaultError, VaultKeys, new_token, read_token,
 };
 
 pub use builder::{Listen, NodeBuilder, StartError};

@@ -35,7 +35,7 @@ mod vault;
 mod wear;
 mod words;
 
-pub use access::{FileToken, FileTokens, Issuer, Issuers, hide_tokens, new_token, read_token};
+pub use access::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
 pub use campanile_runner::Rules;
 pub use definition::unify_urls;
 pub use dispatcher::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};

@@ -29,10 +29,11 @@ const NAME_BYTES: usize = 256;
 /// Begins the names of these callers in the audit.
 const ISSUED: &str = "jwt:";
 
-/// What the nodes' files say of an issuer.
+/// An issuer, as the file of `--issuers` describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Issuer {
+#[non_exhaustive]
+pub struct IssuerConfig {
     /// What its tokens have as `iss`.
     pub issuer: String,
     /// What has to be in their `audience_claim`.
@@ -55,6 +56,39 @@ pub struct Issuer {
     pub grants: BTreeMap<String, Vec<Grant>>,
 }
 
+/// An [`IssuerConfig`] without its optional checks. The fields have the same meaning.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Issuer {
+    pub issuer: String,
+    pub audience: String,
+    pub keys: String,
+    #[serde(default = "default_name")]
+    pub name: String,
+    #[serde(default = "default_groups")]
+    pub groups: String,
+    pub grants: BTreeMap<String, Vec<Grant>>,
+}
+
+impl Issuer {
+    /// See [`IssuerConfig::is_asked`].
+    pub fn is_asked(&self) -> bool {
+        IssuerConfig::from(self.clone()).is_asked()
+    }
+
+    /// See [`IssuerConfig::check`].
+    pub fn check(&self) -> Result<(), String> {
+        IssuerConfig::from(self.clone()).check()
+    }
+}
+
+impl From<Issuer> for IssuerConfig {
+    fn from(Issuer { issuer, audience, keys, name, groups, grants }: Issuer) -> Self {
+        let (audience_claim, require) = (default_audience_claim(), BTreeMap::new());
+        Self { issuer, audience, audience_claim, require, keys, name, groups, grants }
+    }
+}
+
 fn default_audience_claim() -> String {
     "aud".into()
 }
@@ -67,7 +101,7 @@ fn default_groups() -> String {
     "groups".into()
 }
 
-impl Issuer {
+impl IssuerConfig {
     /// Whether a node asks for its keys by itself.
     pub fn is_asked(&self) -> bool {
         self.keys.starts_with("https://") || self.keys.starts_with("http://")
@@ -98,7 +132,7 @@ struct Inner {
 }
 
 struct Known {
-    issuer: Issuer,
+    issuer: IssuerConfig,
     /// Nothing before they were read for the first time. An issuer that cannot be reached keeps those it had.
     keys: Keys,
 }
@@ -113,8 +147,13 @@ pub struct Issued {
 }
 
 impl Issuers {
-    /// Whether they were others before.
+    /// Like [`Self::configure`], for issuers without optional checks.
     pub fn replace(&self, issuers: BTreeMap<String, Issuer>) -> bool {
+        self.configure(issuers.into_iter().map(|(name, issuer)| (name, issuer.into())).collect())
+    }
+
+    /// Replaces all issuers. Returns whether anything changed.
+    pub fn configure(&self, issuers: BTreeMap<String, IssuerConfig>) -> bool {
         let mut known = self.0.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() == issuers.len()
             && issuers.iter().all(|(name, new)| known.get(name).is_some_and(|old| old.issuer == *new))
@@ -122,7 +161,7 @@ impl Issuers {
             return false;
         }
         let mut before = std::mem::take(&mut *known);
-        let with_keys = |(name, issuer): (String, Issuer)| {
+        let with_keys = |(name, issuer): (String, IssuerConfig)| {
             let keys = before.remove(&name).filter(|old| old.issuer.keys == issuer.keys).map(|old| old.keys);
             (name, Known { issuer, keys: keys.unwrap_or_default() })
         };
@@ -200,7 +239,7 @@ impl Issuers {
     }
 }
 
-impl Issuer {
+impl IssuerConfig {
     /// What is to be known of a caller, from claims that hold.
     fn issued(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<Issued, String> {
         if !claims::texts(claims, &self.audience_claim).contains(&self.audience.as_str()) {
@@ -265,8 +304,6 @@ mod tests {
         let grant = |role: &str| vec![Grant { role: role.into(), ..Grant::default() }];
         let grants = [("platform".to_owned(), grant("admin")), ("*".to_owned(), grant("viewer"))].into();
         Issuer {
-            audience_claim: "aud".into(),
-            require: Default::default(),
             issuer: "https://login.example".into(),
             audience: audience.into(),
             keys: "keys.json".into(),

@@ -34,7 +34,7 @@ use crate::metrics::Metrics;
 use crate::refusal::{Answer, Refusal};
 use guesses::Guesses;
 use issuers::Issued;
-pub use issuers::{Issuer, Issuers};
+pub use issuers::{Issuer, IssuerConfig, Issuers};
 pub use principal::{Principal, check_given};
 pub use refusals::Refused;
 use refusals::{NOBODY, Refusals};

@@ -50,8 +50,6 @@ fn desk() -> Issuers {
     };
     let visitors = ("visitors".to_owned(), grant("operator", Some(porter::NAMESPACE)));
     let desk = Issuer {
-        audience_claim: "aud".into(),
-        require: Default::default(),
         issuer: "desk".into(),
         audience: "sim".into(),
         keys: "desk.json".into(),

@@ -181,7 +181,9 @@ mod tests {
                 }
                 counts.fetch_add(1, Ordering::Relaxed);
                 let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", set.len());
-                let _ = stream.read(&mut [0; 1024]).await;
+                let mut request = [0; 1024];
+                let length = stream.read(&mut request).await.unwrap();
+                assert!(String::from_utf8_lossy(&request[..length]).contains("user-agent: campanile/"));
                 stream.write_all((head + &set).as_bytes()).await.unwrap();
                 stream.flush().await.unwrap();
             }
