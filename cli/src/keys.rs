@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use campanile_seam::tls::{Tls, TlsError};
-use campanile_server::{Egress, FileTokens, Issuer, Issuers, ReceiverTls, Vault, VaultKeys};
+use campanile_server::{Egress, FileTokens, IssuerConfig, Issuers, ReceiverTls, Vault, VaultKeys};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::Signal;
@@ -141,7 +141,7 @@ impl Keys {
 
 /// Issuers, and the keys of those that have them in files. Of each file whether it had changed.
 fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
-    let all: BTreeMap<String, Issuer> = match read_toml(path) {
+    let all: BTreeMap<String, IssuerConfig> = match read_toml(path) {
         Ok(all) => all,
         Err(error) => return vec![Err(error)],
     };
@@ -151,7 +151,7 @@ fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
     }
     let in_files = all.iter().filter(|(_, issuer)| !issuer.is_asked());
     let in_files: Vec<_> = in_files.map(|(name, issuer)| (name.clone(), issuer.keys.clone())).collect();
-    let changed = issuers.replace(all);
+    let changed = issuers.configure(all);
     let learn = |(name, source): (String, String)| {
         let keys = path.parent().unwrap_or(Path::new("")).join(&source);
         let text = read_text(&keys).map_err(|error| unusable(&keys, &error))?;

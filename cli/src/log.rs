@@ -108,8 +108,12 @@ mod tests {
                 tracing::warn!("node 2 cannot be reached");
             }
             tracing::warn!("something else");
-            let left_out = repeats.left_out();
-            assert_eq!(left_out.iter().map(|(_, lines)| *lines).collect::<Vec<_>>(), [7]);
+            for _ in 0..4 {
+                tracing::warn!(target: "openraft::core", "a heartbeat failed");
+            }
+            let mut left_out: Vec<_> = repeats.left_out().into_iter().map(|(_, lines)| lines).collect();
+            left_out.sort_unstable();
+            assert_eq!(left_out, [3, 7]);
             assert!(repeats.left_out().is_empty());
         });
     }

@@ -23,6 +23,9 @@
 //!
 //! A [`Worker`] does the runs that wait in queues.
 //!
+//! Later releases add fields to structs and variants to enums. Build values with their constructors or
+//! `..Default::default()`, and end each `match` with a `_` arm.
+//!
 //! It runs on tokio and under the simulator alike, and must never start threads or read the system clock itself.
 
 mod access;

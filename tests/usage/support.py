@@ -54,13 +54,18 @@ class Case(unittest.TestCase):
         self.node.wait_for_run(DEFAULT, run_id, state)
         return self.node.get(f"{DEFAULT}/runs/{run_id}")
 
+    def fail_next(self):
+        """Claims the next run of the queue and fails it."""
+        leases = wait_for("a run to claim", lambda: self.node.claim(DEFAULT, "q", "w"))
+        self.node.complete(DEFAULT, "w", leases, {"result": "fail", "error": "boom"})
+
     def runs(self, task):
         return self.node.items(f"{DEFAULT}/tasks/{task}/runs")
 
     def send_as(self, token, method, path, body=None):
         return self.node.send(method, path, body, {"authorization": f"Bearer {token}"})
 
-    def receiver(self, tls=None):
+    def receiver(self, tls=None, status=204):
         """Returns a webhook target, and a queue of the headers of the requests that it gets."""
         received = queue.Queue()
 
@@ -68,7 +73,7 @@ class Case(unittest.TestCase):
             def do_POST(self):
                 self.rfile.read(int(self.headers.get("content-length", 0)))
                 received.put(self.headers)
-                self.send_response(204)
+                self.send_response(status)
                 self.end_headers()
 
             def log_message(self, *_):

@@ -1,5 +1,8 @@
 """Commands that nodes run, and their logs."""
 
+import os
+import unittest
+
 from harness import DEFAULT, wait_for
 
 from support import Case
@@ -43,3 +46,14 @@ class Commands(Case):
     def test_much_output_ends_in_the_log(self):
         run = self.shell("yes | head -c 30000000; echo the-end", "succeeded")
         self.assertIn("the-end", self.cli("run", "logs", run["id"]))
+
+
+@unittest.skipUnless(os.geteuid() == 0, "only root can run a command as another user")
+class OtherUser(Case):
+    def test_standard_streams_can_be_opened_by_name(self):
+        self.directory.chmod(0o755)
+        self.start("--exec-shell", "--exec-users", "nobody")
+        line = "id -un > /dev/stdout && echo to-stderr > /dev/stderr"
+        self.put("a", {"exec": {"argv": [line], "shell": True}}, retry={"max_attempts": 1})
+        printed = self.cli("run", "logs", self.ended("a", "succeeded")["id"])
+        self.assertEqual(sorted(printed.split()), ["nobody", "to-stderr"])

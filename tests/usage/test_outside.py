@@ -1,10 +1,13 @@
 """Receivers, proxies, certificates and files as they really are."""
 
 import http.client
+import re
 import shutil
 import signal
 import ssl
 import subprocess
+import time
+import urllib.request
 
 from harness import DEFAULT, HOST, environment, free_ports, run, wait_for
 
@@ -57,6 +60,12 @@ class Http(Case):
         self.node.complete(DEFAULT, "w", self.node.claim(DEFAULT, "q", "w"), {"result": "fail", "error": "\x1b[2Jboom"})
         for verb in ("get", "why"):
             self.assertNotIn("\x1b", self.cli("run", verb, run_id))
+        self.assertIn("[2Jboom", self.cli("run", "get", run_id))
+
+    def test_the_client_sends_a_length_without_a_body(self):
+        target, received = self.receiver()
+        run(BINARY, ["-e", target["url"].rstrip("/"), "task", "pause", "a"])
+        self.assertEqual(received.get(timeout=60)["content-length"], "0")
 
     def test_large_input_is_bounded_and_zones_are_compared(self):
         self.start()
@@ -108,6 +117,32 @@ class Files(Case):
         receivers.write_text(f"['{HOST}']\nca = 'listed.pem'\n")
         wait_for("the reload", lambda: "were read again" in self.node.log.read_text())
         self.ended("a", "succeeded")
+
+    def certificate(self, name, days, issuer=None, is_ca="FALSE"):
+        """Writes `name.pem` and `name.key`, and returns the certificate."""
+        request = f"openssl req -x509 -newkey rsa:2048 -nodes -days {days} -subj /CN={name} -keyout {name}.key"
+        request += f" -out {name}.pem -addext basicConstraints=CA:{is_ca} -addext subjectAltName=IP:{HOST}"
+        request += f" -CA {issuer}.pem -CAkey {issuer}.key" if issuer else ""
+        subprocess.run(request.split(), cwd=self.directory, capture_output=True, check=True)
+        return (self.directory / f"{name}.pem").read_text()
+
+    def test_a_chain_is_due_for_renewal_in_the_last_fifth_of_its_shortest_life(self):
+        self.certificate("root", 3650, is_ca="TRUE")
+        intermediate = self.certificate("intermediate", 1, "root", is_ca="TRUE")
+        (self.directory / "chain.pem").write_text(self.certificate("leaf", 365, "intermediate") + intermediate)
+        ports = free_ports(2)
+        own = ["--node", "1", "--data", "data", "--cluster", f"1={HOST}:{ports[1]}"]
+        self.spawn([*own, "--tls-cert", "chain.pem", "--tls-key", "leaf.key"], ports)
+        trust = ssl.create_default_context(cafile=self.directory / "root.pem")
+        doctor = ["-e", f"https://{HOST}:{ports[0]}", "--ca", self.directory / "root.pem", "doctor"]
+        wait_for("doctor", lambda: run(BINARY, doctor).returncode == 0)
+        self.assertNotIn("expires", run(BINARY, doctor).stdout)
+        with urllib.request.urlopen(f"https://{HOST}:{ports[0]}/metrics", context=trust) as answer:
+            gauges = dict(
+                re.findall(r"^campanile_certificate_(\w+)_timestamp\S+ (\d+)", answer.read().decode(), re.MULTILINE)
+            )
+        self.assertLessEqual(int(gauges["expiry"]), time.time() + 86400)
+        self.assertEqual(int(gauges["expiry"]) - int(gauges["renewal"]), 86400 // 5)
 
     def test_init_on_one_machine_with_host_names(self):
         ports, keys = free_ports(4), self.directory / "keys"

@@ -282,6 +282,17 @@ mod tests {
     }
 
     #[test]
+    fn a_pending_membership_change_is_a_problem() {
+        let findings = |pending: bool| {
+            let cluster = serde_json::json!({"cluster_id": "", "node": 1, "leader": 1, "term": 1, "applied": 1, "tzdb": "",
+            "version": "", "level": 1, "nodes": [], "tasks": 0, "live_runs": 0, "membership_pending": pending});
+            describe(&of_cluster(&serde_json::from_value(cluster).unwrap()), 0)
+        };
+        assert!(findings(true).contains(MEMBERSHIP_PENDING));
+        assert!(!findings(false).contains(MEMBERSHIP_PENDING));
+    }
+
+    #[test]
     fn a_node_without_tokens_is_a_problem_where_others_have_them() {
         let of = |asks: [Option<bool>; 3]| {
             let node = |(place, asks_callers): (usize, Option<bool>)| {

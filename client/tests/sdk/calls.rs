@@ -280,3 +280,18 @@ async fn a_batch_goes_and_comes_as_lines() {
     let sent: Vec<&str> = seen[0].body.lines().collect();
     assert!(sent.len() == 2 && sent[0].contains(r#""name":"a""#) && !sent[1].contains("name"), "{sent:?}");
 }
+
+#[tokio::test]
+async fn a_token_source_is_asked_for_each_request() {
+    let node = Node::start(vec![written(), written()]).await;
+    let issued = std::sync::atomic::AtomicU32::new(0);
+    let source = move || {
+        let number = issued.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        async move { Ok::<_, std::io::Error>(format!("token-{number}")) }
+    };
+    let client = client(&[&node]).token_source(source).build().unwrap();
+    for expected in ["Bearer token-0", "Bearer token-1"] {
+        client.put_task("a", &spec(), Condition::None).await.unwrap();
+        assert_eq!(node.seen().last().unwrap().header("authorization"), Some(expected));
+    }
+}
