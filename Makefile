@@ -139,7 +139,7 @@ scenarios: sim-build
 
 # The scenarios in which `hunt` plants bugs must hold without them.
 regressions: sim-build
-	"$(SIMULATOR)" play $(wildcard sim-tests/scenarios/returned/*.toml)
+	"$(SIMULATOR)" play $(wildcard sim-tests/scenarios/regressions/*.toml)
 
 hunt: sim-build
 	"$(SIMULATOR)" hunt --max-seeds 30 --corpus sim-tests/corpus.toml

@@ -143,7 +143,7 @@ impl Beats {
             silence: parts.silence,
             state: Mutex::default(),
             drains: watch::Sender::new(false),
-            is_behind: watch::Sender::new(is_behind && !planted!(ShardsWhileBehind)),
+            is_behind: watch::Sender::new(is_behind),
             offer: watch::Sender::default(),
             left: AtomicBool::new(false),
             beats_sent: AtomicU64::new(0),
@@ -158,7 +158,7 @@ impl Beats {
 
     /// The leader hears at once, and from now on, that this node is about to stop.
     pub fn drain(&self) {
-        self.inner.drains.send_replace(!planted!(DrainNotTold));
+        self.inner.drains.send_replace(true);
     }
 
     /// Leader: another node is to lead. This one delivers nothing as the leader from here on, whatever becomes of it:
@@ -325,8 +325,7 @@ impl Beats {
         let offer = offer.as_deref().copied().unwrap_or_default();
         let measured = measured.filter(|measured| measured.term == leadership.term).and_then(|measured| {
             let at = inner.origin.checked_add(Duration::from_micros(measured.answered_us))?;
-            let (old, late) = (planted!(OldMeasurementTold), planted!(LateBeatCounts));
-            Some((measured.ahead_us, if old || late { now } else { at }))
+            Some((measured.ahead_us, at))
         });
         let (ahead_us, measured_at) = (measured.map(|(ahead_us, _)| ahead_us), measured.map_or(now, |(_, at)| at));
         let (matched, last) = inner.replicated_to(node);
@@ -440,14 +439,14 @@ impl Inner {
     fn is_taken_out(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let is_voter = metrics.borrow_watched().membership_config.voter_ids().any(|voter| voter == self.node.0);
-        !is_voter && !planted!(RemovedLeaderDelivers)
+        !is_voter
     }
 
     /// `span` after the last time a quorum confirmed this leader.
     fn confirmed_until(&self, span: Duration, now: Instant) -> Instant {
         // Openraft notes a quorum's word only when another node answers. A node that is to be elected without this one has
         // applied, on this node, that there are others.
-        if self.is_alone() && !planted!(LoneLeaderUnconfirmed) {
+        if self.is_alone() {
             return now + span;
         }
         let metrics = self.raft.data_metrics();
@@ -471,9 +470,7 @@ impl Inner {
         let (sent, sent_us) = (self.clock.instant(), self.clock.now_us());
         let answer = channel.call(wire::BEAT, &message, self.timing.election_min).await;
         let Ok(BeatAnswer::Leader { term, clock, lease }) = answer else {
-            if !planted!(OldMeasurementTold) {
-                self.state().presence.measured = None;
-            }
+            self.state().presence.measured = None;
             return;
         };
         // Half the round trip on the monotonic clock: the wall clock may have jumped meanwhile.
@@ -502,10 +499,8 @@ impl Inner {
 
     async fn hand_over(&self, to: NodeId) -> Result<(), Fatal<TypeConfig>> {
         let term = self.leadership.borrow().term;
-        if !planted!(ResignedGoesOn) {
-            self.state().leases.resign(term);
-            granted!(node: self.node, incarnation: self.incarnation, term: term, lasts: Duration::ZERO);
-        }
+        self.state().leases.resign(term);
+        granted!(node: self.node, incarnation: self.incarnation, term: term, lasts: Duration::ZERO);
         self.raft.trigger().transfer_leader(to.0).await
     }
 }

@@ -8,8 +8,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use campanile_seam::planted;
-
 /// The time is doubled so many times at most.
 const DOUBLED: u32 = 2;
 
@@ -61,7 +59,7 @@ impl Elections {
     /// Whether the last election is to have its time before this node stands for another. After the first one of a row
     /// openraft's own time-outs are enough.
     pub fn must_wait(&self, usual: Duration, now: Instant) -> bool {
-        self.last().is_some_and(|vote| planted!(StandsOnce) || (vote.of > 1 && now < vote.counts_until(usual)))
+        self.last().is_some_and(|vote| vote.of > 1 && now < vote.counts_until(usual))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::identity::Identity;
 use crate::log_store::LogStore;
 use crate::metrics::Metrics;
 use crate::state_machine::Raft;
-use campanile_seam::{Clock, planted};
+use campanile_seam::Clock;
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_secs(2);
@@ -103,7 +103,6 @@ pub async fn run(
         written.note(bytes, last.map_or(0, |last| last.index), policy.keep_bytes / GRAIN);
         let upto = snapshot.and_then(|snapshot| written.purge(&policy, snapshot.index, needed.unwrap_or(u64::MAX)));
         if let Some(upto) = upto.filter(|upto| purged.is_none_or(|purged| *upto > purged.index))
-            && !planted!(LogStays)
             && raft.trigger().purge_log(upto).await.is_err()
         {
             return Ok(());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use campanile_model::NodeId;
-use campanile_seam::{filled, planted};
+use campanile_seam::filled;
 
 /// A lease is used up to this long before its end, so that what starts under it has left before it ends.
 const LEASE_MARGIN: Duration = Duration::from_millis(100);
@@ -79,9 +79,6 @@ impl Leases {
 
 /// Whether a delivery may start under a lease that ends `until`.
 pub fn may_start(now: Instant, until: Instant) -> bool {
-    if planted!(MarginAdded) {
-        return now < until + LEASE_MARGIN;
-    }
     now + LEASE_MARGIN < until
 }
 

@@ -298,9 +298,6 @@ impl Inner {
             // First, so that it is remembered whatever happens to this leader in between.
             self.remember(node).await?;
         }
-        if planted!(RemovalNotMade) {
-            return Ok(());
-        }
         let change = if self.is_voter(node) {
             ChangeMembers::RemoveVoters(BTreeSet::from([node.0]))
         } else {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use campanile_model::{Level, NodeId};
-use campanile_seam::planted;
 
 use crate::network::wire::{Measured, Offer};
 
@@ -123,7 +122,7 @@ impl Presence {
         let before = self.heard.get(&node).copied();
         let is_known =
             before.is_some_and(|before| before.incarnation == heard.incarnation && before.number >= heard.number);
-        if is_known && !planted!(LateBeatCounts) {
+        if is_known {
             return None;
         }
         let is_member = before.is_some_and(|before| before.is_member);

@@ -63,9 +63,8 @@ impl Reads {
     /// Waits until this node's state is current.
     pub async fn barrier(&self) -> Result<(), ReadError> {
         let at = self.round().await?;
-        let wanted = if planted!(LastWriteUnread) { at.index.saturating_sub(1) } else { at.index };
         let mut position = self.inner.position.clone();
-        let applied = position.wait_for(|position| position.applied.is_some() && position.index() >= wanted);
+        let applied = position.wait_for(|position| position.applied.is_some() && position.index() >= at.index);
         match seam::timeout(APPLY, applied).await {
             Some(Ok(_)) => {
                 self.inner.metrics.reads.add(1);

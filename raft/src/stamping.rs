@@ -37,8 +37,7 @@ struct State {
 impl Stamping {
     pub fn new(clock: Clock, max_skew: Duration, remeasure: Duration) -> Self {
         let anchor = (clock.instant(), clock.now_us());
-        let compared = planted!(NewClockTrusted).then_some(true);
-        let state = Mutex::new(State { compared, is_early: false, anchor, distrusted_until: None });
+        let state = Mutex::new(State { compared: None, is_early: false, anchor, distrusted_until: None });
         Self { inner: Arc::new(Inner { clock, max_skew, remeasure, state }) }
     }
 
@@ -92,7 +91,7 @@ impl Stamping {
         let mut state = inner.state();
         // Should nothing be compared after this, it must not begin to count when the distrust ends.
         let is_early = state.distrusted_until.is_some_and(|until| inner.clock.instant() < until);
-        state.is_early = is_early && !planted!(EarlyComparisonCounts);
+        state.is_early = is_early;
         if !distrusted || !state.is_early {
             state.anchor = (inner.clock.instant(), inner.clock.now_us());
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use campanile_model::{NodeId, Timestamp};
-use campanile_seam::planted;
 use openraft::async_runtime::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 
@@ -144,7 +143,7 @@ impl Running {
             voted_for: NodeId(*metrics.vote.leader_id().node_id()),
             elected: metrics.vote.is_committed(),
             applied: index(metrics.last_applied),
-            committed: if planted!(CommitNotTold) { 0 } else { index(metrics.local_committed) },
+            committed: index(metrics.local_committed),
             last_log,
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),

@@ -80,8 +80,7 @@ impl Supervisor {
                 Ok(()) => "ended, though the node goes on".to_owned(),
                 Err(panic) => format!("panicked: {}", panic_message(panic.as_ref())),
             };
-            #[cfg(madsim)]
-            if breaks::is_unwatched(part) {
+            if planted!(PartsUnwatched) {
                 return;
             }
             supervisor.fail(Failure::Part { part, how });
@@ -100,7 +99,7 @@ impl Supervisor {
 
     fn fail(&self, failure: Failure) {
         self.failure.send_if_modified(|current| {
-            if current.is_some() || planted!(FailureOverlooked) {
+            if current.is_some() {
                 return false;
             }
             tracing::error!(reason = %failure, "the node must stop");
@@ -134,21 +133,6 @@ pub mod breaks {
     use madsim::task::NodeId;
     use tokio::sync::oneshot;
 
-    use crate::sim::{Bug, is_planted};
-
-    /// The parts without which a node is worse than none, and the sabotage of each: nobody is told of its end.
-    const UNWATCHED: [(&str, Bug); 9] = [
-        ("the conductor", Bug::ConductorUnwatched),
-        ("the dispatcher", Bug::DispatcherUnwatched),
-        ("the batcher", Bug::BatcherUnwatched),
-        ("beats", Bug::BeatsUnwatched),
-        ("the log's writer", Bug::LogWriterUnwatched),
-        ("the state's writer", Bug::StateWriterUnwatched),
-        ("leadership", Bug::LeadershipUnwatched),
-        ("flushes", Bug::FlushesUnwatched),
-        ("the peer server", Bug::PeerServerUnwatched),
-    ];
-
     /// What such a panic says after the name of its part.
     pub const ON_PURPOSE: &str = " panics on purpose";
 
@@ -165,12 +149,6 @@ pub mod breaks {
             Ok(()) = asked => panic!("{part}{ON_PURPOSE}"),
             () = running => {}
         }
-    }
-
-    /// Whether nobody is told that a part has ended.
-    pub(super) fn is_unwatched(part: &str) -> bool {
-        let own = UNWATCHED.iter().find(|(name, _)| *name == part);
-        is_planted(Bug::PartsUnwatched) || own.is_some_and(|(_, bug)| is_planted(*bug))
     }
 
     /// The parts that run on a machine.

@@ -12,7 +12,6 @@ use campanile_model::{
     Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId, TaskSpec,
     TaskStatus, Timestamp, limits,
 };
-use campanile_seam::planted;
 use campanile_timer::{Anchors, Plan, unify_zone};
 
 use crate::access::check_no_token;
@@ -185,8 +184,7 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
         at_most("payload", "the payload's length in bytes", payload.len(), limits::PAYLOAD_BYTES)?;
     }
     check_labels("labels", &spec.labels)?;
-    let lowest = if planted!(NegativePriorityRefused) { 0 } else { -100 };
-    if !(lowest..=100).contains(&spec.priority) {
+    if !(-100..=100).contains(&spec.priority) {
         return Err(limit("priority", format!("{} is not between -100 and 100", spec.priority)));
     }
     within("timeout", spec.timeout, Millis(1), longest)?;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::api::EventId;
 use campanile_raft::{Delivery, EffectStream, Told};
-use campanile_seam::{bound, filled, planted};
+use campanile_seam::{bound, filled};
 use campanile_store::{Effect, RunChange};
 use tokio::sync::watch;
 
@@ -66,7 +66,6 @@ impl RunEvents {
             match delivery {
                 Delivery::Effects(effects) => {
                     let changes = effects.list.iter().filter_map(|effect| match effect {
-                        Effect::RunChanged(change) if planted!(EndsUntold) && change.state.is_finished() => None,
                         Effect::RunChanged(change) => Some(*change),
                         _ => None,
                     });
@@ -122,9 +121,7 @@ impl Past {
     /// Some were missed, up to this index.
     fn forget(&mut self, until: u64) {
         self.events.clear();
-        if !planted!(MissedUntold) {
-            self.complete_after = EventId::last_of(until);
-        }
+        self.complete_after = EventId::last_of(until);
     }
 
     fn add(&mut self, changes: impl Iterator<Item = RunChange>) {

@@ -13,7 +13,7 @@ use axum::{Extension, Router};
 use campanile_model::{Labels, Millis, limits};
 use campanile_raft::{AboutRun, Asked, Replica, ReplicaConfig, StartError};
 use campanile_seam::tls::Tls;
-use campanile_seam::{self as seam, Clock, Failure, OwnThreads, Supervisor, Threads, bound, planted};
+use campanile_seam::{self as seam, Clock, Failure, OwnThreads, Supervisor, Threads, bound};
 use campanile_store::StoreError;
 use campanile_store::engine::Disk;
 use futures::future::BoxFuture;
@@ -485,13 +485,13 @@ impl Node {
             }
             access.tell_the_last(&replica).await;
             // It may have been elected while it drained.
-            if !all_stop(&replica) && !planted!(LeadsIntoItsEnd) {
+            if !all_stop(&replica) {
                 hand_over(&replica).await;
             }
         };
         tokio::select! {
             biased;
-            failure = replica.failed(), if !planted!(DrainIgnoresFailure) => return Err(failure.into()),
+            failure = replica.failed() => return Err(failure.into()),
             () = drained => {}
         }
         drop(door);

@@ -56,7 +56,7 @@ impl Preparer {
     fn put(&self, work: &mut Work<'_>, put: &mut PutTask) -> Result<(), Rejection> {
         let current = if put.task.name.is_empty() { None } else { work.view.find_task(&put.task).map_err(storage)? };
         let (time, level) = (work.time, work.view.level());
-        let restored = put.prepared.take().filter(|_| !planted!(DecidedAgain));
+        let restored = put.prepared.take();
         if was_answered(work, &put.task.namespace, put.idempotency.as_ref())? {
             return Ok(());
         }
@@ -110,7 +110,7 @@ impl Preparer {
         // Of schedules that stay as they were, nothing may be left.
         let is_known = put.spec.schedules == planned.spec.schedules;
         let plan = if is_known { Plan::of_known(&put.spec, anchors) } else { Plan::compile(&put.spec, anchors) }?;
-        let is_over = stays_over(&current, &planned.spec, &put.spec, &work.lines) && !planted!(DelayBeginsAnew);
+        let is_over = stays_over(&current, &planned.spec, &put.spec, &work.lines);
         let (next, period) = (plan.first(decided_until).filter(|_| !is_over), plan.period());
         put.prepared = Some(PreparedPut { expected, unchanged: false, since, next, period, spread });
         Ok(())
@@ -234,7 +234,7 @@ impl Prepare for Preparer {
             let prepared = allowed.and_then(|()| self.fill_in(&mut work, &mut command));
             match prepared {
                 Ok(()) => ready.push(command),
-                Err(rejection) if is_alone || planted!(RefusalShared) => return Err(rejection),
+                Err(rejection) if is_alone => return Err(rejection),
                 // The others of a batch stand for themselves.
                 Err(rejection) => refused.push((place, rejection)),
             }
@@ -294,12 +294,12 @@ fn claim_finds_something(work: &Work<'_>, claim: &Claim) -> Result<(), Rejection
     if id.as_ref().is_some_and(|id| known.as_ref().is_some_and(|row| row.claims.contains(id))) {
         return Ok(());
     }
-    let is_to_work = known.is_none_or(|row| row.order == WorkerOrder::Work) || planted!(OrderIgnored);
+    let is_to_work = known.is_none_or(|row| row.order == WorkerOrder::Work);
     for queue in queues.iter().filter(|_| is_to_work) {
         let row = work.view.claimed_queue(&worker.namespace, queue).map_err(storage)?;
         // Of one that is not there, `apply` says so.
         let is_open = |row: Queue| {
-            let waiting = if planted!(LabelsIgnored) { row.waiting } else { row.waiting_for(&about.labels) };
+            let waiting = row.waiting_for(&about.labels);
             waiting > 0 && row.allows(work.time) > 0
         };
         if row.is_none_or(is_open) {
@@ -314,7 +314,6 @@ fn claim_finds_something(work: &Work<'_>, claim: &Claim) -> Result<(), Rejection
 /// never fire. By other schedules nothing of it is left, as of all that was to come.
 fn held_back(task: &TaskState, old: &Planned, new: &TaskSpec, decided_until: Timestamp) -> Option<Timestamp> {
     let lives = matches!(task.status, TaskStatus::Active | TaskStatus::Paused) && task.next.is_some();
-    let lives = lives && !planted!(HeldBackForgotten);
     let same = old.spec.schedules == new.schedules && old.spec.start_at == new.start_at;
     if lives && same { old.plan.next_after(decided_until) } else { None }
 }
@@ -323,7 +322,7 @@ fn held_back(task: &TaskState, old: &Planned, new: &TaskSpec, decided_until: Tim
 /// task that was finished although more was to come, all begins anew.
 fn delays_since(task: &TaskState, old: &Planned, new: &TaskSpec, decided_until: Timestamp) -> Option<Timestamp> {
     let has_delay = new.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_)));
-    if !has_delay || !old.spec.has_same_times(new) || planted!(DelayBeginsAnew) {
+    if !has_delay || !old.spec.has_same_times(new) {
         return None;
     }
     let goes_on = task.next.is_some() || old.plan.next_after(decided_until).is_none();

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use campanile_model::api::Held;
 use campanile_model::{AboutWorker, Labels, WorkerName, limits, read_own_queue, suits};
 use campanile_raft::{Delivery, EffectStream, Leadership};
-use campanile_seam::{Clock, planted};
+use campanile_seam::Clock;
 use campanile_store::Effect;
 use tokio::sync::{Notify, watch};
 
@@ -131,9 +131,6 @@ impl Places {
                 guest.bell.notify_one();
                 return;
             }
-        }
-        if planted!(CallLost) {
-            return;
         }
         while let Some(guest) = first(looking).and_then(|number| looking.remove(&number)) {
             if !std::mem::replace(&mut guest.state().again, true) {

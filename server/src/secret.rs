@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use campanile_model::secrets::names_secrets;
 use campanile_model::{Code, ExecTarget, Level, Rejection, Target, TaskSpec};
-use campanile_seam::planted;
 use http::Uri;
 
 /// What a secret reads as.
@@ -47,7 +46,7 @@ pub fn keep(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Rejec
         given_to[place] != were_given_to[place]
     };
     match kept.into_iter().find(is_elsewhere) {
-        Some(field) if !planted!(SecretsFollow) => {
+        Some(field) => {
             let why = "whsec_*** is not given to another scheme, host or port, nor to a command that has changed: write \
                        the secret whole";
             refused(field, why)

@@ -2,7 +2,6 @@
 //! for `view`, which reads them.
 
 use campanile_model::{HTTP_QUEUE, Level, QueueSettings, Run, RunState, Timestamp};
-use campanile_seam::planted;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
@@ -25,7 +24,7 @@ pub(crate) fn is_kept(
     now: Timestamp,
 ) -> StoreResult<bool> {
     let ended = run.finished_at.unwrap_or(Timestamp::MIN);
-    let is_young = settings.retention.is_some_and(|kept| ended.saturating_add(kept) > now && !planted!(LetterGoes));
+    let is_young = settings.retention.is_some_and(|kept| ended.saturating_add(kept) > now);
     // Somebody may have started it again, or purged it.
     Ok(is_young && read.get(keys::NAMES, &keys::dead(queue, run.id))?.is_some())
 }

@@ -2,7 +2,7 @@
 //! the state answer it alike.
 
 use campanile_model::{AttemptResult, CompleteLine, Completing, Completion, Run, RunState};
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
@@ -41,7 +41,7 @@ fn differs(read: &dyn Read, line: &CompleteLine) -> StoreResult<bool> {
     let Completion::Succeeded { output } = &line.result else { return Ok(false) };
     let taken = tables::left(read, line.run, Left::Output)?;
     Ok(match (output, &taken) {
-        (Some(said), Some(taken)) if !planted!(OutputAsText) => !said.means(taken),
+        (Some(said), Some(taken)) => !said.means(taken),
         _ => *output != taken,
     })
 }

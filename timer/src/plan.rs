@@ -3,7 +3,6 @@
 //! Pure arithmetic over a definition and its anchors: every node that compiles the same version gets the same instants.
 
 use campanile_model::{Code, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits};
-use campanile_seam::planted;
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -211,16 +210,13 @@ fn every_after(first: Timestamp, period: Millis, after: Timestamp) -> Option<Tim
     }
     let passed = i128::from(after.as_millis()) - i128::from(first.as_millis());
     let period = i128::from(period.0);
-    let step = if planted!(OccurrenceSkipped) && passed % 11 == 0 { 2 } else { 1 };
-    let next = i128::from(first.as_millis()) + (passed / period + step) * period;
+    let next = i128::from(first.as_millis()) + (passed / period + 1) * period;
     i64::try_from(next).ok().map(Timestamp::from_millis)
 }
 
 /// The occurrence after this one, of a plan whose occurrences are a period apart ([`Plan::period`]).
 pub fn following(occurrence: Next, period: Millis) -> Option<Next> {
-    let step = if planted!(OccurrenceSkipped) && occurrence.scheduled_at.as_millis() % 11 == 0 { 2 } else { 1 };
-    let further = Millis(period.0.saturating_mul(step));
-    let scheduled_at = occurrence.scheduled_at.saturating_add(further);
+    let scheduled_at = occurrence.scheduled_at.saturating_add(period);
     // The jitter, because none of these was scheduled before its version was written.
     let jitter = occurrence.due_at.since(occurrence.scheduled_at);
     let next = Next { scheduled_at, due_at: scheduled_at.saturating_add(jitter) };

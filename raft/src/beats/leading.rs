@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use campanile_model::NodeId;
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 use openraft::async_runtime::WatchReceiver;
 
-use super::{HAND_OVER_EVERY, Inner, MEASURED_BEATS, REMEASURE_BEATS, State, UNHEARD_BEATS};
+use super::{HAND_OVER_EVERY, Inner, MEASURED_BEATS, State, UNHEARD_BEATS};
 use crate::leadership::Leadership;
 use crate::presence::{Verdict, judge};
 
@@ -50,7 +50,7 @@ impl Inner {
         {
             let mut state = self.state();
             let heard = state.presence.count_heard(&others, unheard_after, now);
-            if is_quorum(1 + heard, 1 + others.len()) || state.given_up == Some(term) || planted!(UnheardLeaderStays) {
+            if is_quorum(1 + heard, 1 + others.len()) || state.given_up == Some(term) {
                 return;
             }
             state.given_up = Some(term);
@@ -78,11 +78,10 @@ impl Inner {
     /// what was said before goes on to count, and nothing can be committed anyway. `None` as well where the first to say
     /// something to a new leader disagree with it: who of them is wrong, those that are still to be heard will tell.
     fn judge(&self, state: &State, now: Instant) -> Option<Verdict> {
-        let beats = if planted!(LateBeatCounts) { REMEASURE_BEATS + 1 } else { MEASURED_BEATS };
-        let measured_within = self.timing.beat * beats;
+        let measured_within = self.timing.beat * MEASURED_BEATS;
         let others = self.other_voters();
         let ahead = state.presence.clocks(&others, measured_within, now);
-        if ahead.is_empty() && !others.is_empty() && !planted!(UnheardClockTrusted) {
+        if ahead.is_empty() && !others.is_empty() {
             return None;
         }
         let verdict = judge(&ahead, self.max_skew_us);

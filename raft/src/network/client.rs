@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use campanile_model::NodeId;
-use campanile_seam::{self as seam, clock, planted};
+use campanile_seam::{self as seam, clock};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
@@ -244,9 +244,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Err(error) => {
                     // openraft backs off where it makes requests, and none was asked for: without a pause here it
                     // would try again at once, and a dead follower would cost its leader a core.
-                    if !planted!(DeadPeerWithoutPause) {
-                        clock::sleep(APPEND_AGAIN).await;
-                    }
+                    clock::sleep(APPEND_AGAIN).await;
                     return Err(rpc_error(error));
                 }
             };
@@ -364,9 +362,7 @@ impl Answers {
                 }
                 Err(error) if error.kind() == io::ErrorKind::TimedOut && !owed_before => {}
                 Err(error) => {
-                    if !planted!(OldConnectionKept) {
-                        self.channel.reconnect();
-                    }
+                    self.channel.reconnect();
                     return Err(error);
                 }
             }

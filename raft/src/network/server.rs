@@ -233,7 +233,7 @@ impl Server {
         let Ok(from) = header(HEADER_FROM).parse::<u64>() else {
             return Err(Refusal::new(StatusCode::BAD_REQUEST, "the sender does not say which node it is"));
         };
-        if !shown.is_of(&node_name(from)) && !planted!(PeerUncertified) {
+        if !shown.is_of(&node_name(from)) {
             let whose = shown.names();
             let reason = format!("the sender says that it is node {from}, and its certificate is for {whose}");
             return Err(Refusal::new(StatusCode::FORBIDDEN, reason));
@@ -338,7 +338,7 @@ impl Server {
         let mut request = VoteRequest::new(message.vote.into(), message.last.map(Into::into));
         request.leadership_transfer = message.leadership_transfer;
         let raft = &self.node.raft;
-        if pre_vote && !planted!(VotesForTheUnreachable) {
+        if pre_vote {
             self.must_reach(NodeId(message.vote.node)).await?;
         }
         let answer = if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };

@@ -170,9 +170,6 @@ impl Forwarder {
         jobs: &[Job],
         call: Call,
     ) -> Result<Vec<Answer>, Answer> {
-        if planted!(CallsNotForwarded) && lane == Lane::Api {
-            return Err(Answer::NotLeader);
-        }
         let address = address_of(&self.raft, leader).ok_or(Answer::NotLeader)?;
         let count = jobs.len() as u64;
         self.metrics.proposals_forwarded.add(count);

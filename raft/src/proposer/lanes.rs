@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use campanile_model::{Command, Rejection, Reply, codec};
-use campanile_seam::{filled, planted, sometimes};
+use campanile_seam::{filled, sometimes};
 use tokio::sync::{Notify, oneshot};
 
 use crate::config::Limits;
@@ -114,7 +114,7 @@ fn signature_bytes(commands: &[Command]) -> usize {
 /// The namespace that commands are about: all of a proposal are about one. What only the cluster itself does is about none.
 fn namespace_of(commands: &[Command]) -> Arc<str> {
     let namespace = commands.first().and_then(Command::deed).and_then(|deed| deed.namespace);
-    namespace.filter(|_| !planted!(WritesInOneLine)).unwrap_or_default().into()
+    namespace.unwrap_or_default().into()
 }
 
 impl Job {

@@ -297,7 +297,7 @@ async fn wait_in(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, bytes: usi
     lanes.push(job);
     let answer = match seam::timeout(lane.patience(), &mut waiting.answer).await {
         // What is withdrawn was never appended.
-        None if !planted!(DecisionWaitsForEver) && waiting.withdraw() => return None,
+        None if waiting.withdraw() => return None,
         None => seam::timeout(OUTCOME - lane.patience(), waiting.answer).await,
         answer => answer,
     };

@@ -1,7 +1,6 @@
 //! What is refused of a proposal before it is made. The others of a batch stand for themselves.
 
 use campanile_model::{Command, Rejection, Reply};
-use campanile_seam::planted;
 
 /// Commands that a proposal goes on without: the place of each, and why.
 pub struct Refused(Vec<(usize, Rejection)>);
@@ -21,7 +20,7 @@ impl Refused {
             passes
         });
         match refused.first() {
-            Some((_, first)) if commands.is_empty() || planted!(RefusalShared) => Err(first.clone()),
+            Some((_, first)) if commands.is_empty() => Err(first.clone()),
             _ => Ok(Self(refused)),
         }
     }

@@ -35,9 +35,6 @@ fn open_state(disk: Arc<dyn Disk>, build: &Build, log: &LogStore) -> Result<Stor
     // not the end of the log. openraft closes that hole by purging the log up to the state.
     if mark.is_some() && log.last_index().is_none_or(|last| last < applied) {
         sometimes!(StateAheadOfLog);
-        if planted!(StateAheadRefused) {
-            return Err(StartError::Config("the state is ahead of the log".to_owned()));
-        }
         tracing::warn!(applied, last = ?log.last_index(), "the state is ahead of the log, which begins after it");
     }
     Ok(store)
@@ -60,7 +57,7 @@ pub(super) fn check(config: &ReplicaConfig) -> Result<(), StartError> {
 pub(super) fn raft_config(config: &ReplicaConfig) -> Result<Config, StartError> {
     let timing = &config.timing;
     let millis = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let patience = if planted!(StandsLate) { 5 } else { 1 };
+    let patience = 1;
     Config {
         cluster_name: "campanile".into(),
         heartbeat_interval: millis(timing.heartbeat),

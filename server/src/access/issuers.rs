@@ -12,7 +12,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use campanile_model::{Actor, Grant, Millis, Timestamp};
-use campanile_seam::planted;
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -209,9 +208,6 @@ impl Issuers {
         let name = name.replace("%3A", ":").replace("%25", "%");
         let known = self.known();
         let grants = &known.get(&name)?.issuer.grants;
-        if planted!(GroupsIgnored) {
-            return Some(grants.values().flatten().cloned().collect());
-        }
         let all = actor.groups.iter().map(String::as_str).chain(["*"]).filter_map(|group| grants.get(group));
         Some(all.flatten().cloned().collect())
     }

@@ -168,9 +168,7 @@ impl Access {
         let rights = rights?;
         principal::check(&rights, deed.right, deed.namespace)?;
         for right in command.takes_beside() {
-            if right != Right::Reach || !planted!(ReachUnasked) {
-                principal::check(&rights, right, deed.namespace)?;
-            }
+            principal::check(&rights, right, deed.namespace)?;
         }
         check_asked(view, &rights, command)
     }
@@ -346,7 +344,7 @@ impl Guard {
     /// ago. Callers who have sent many wrong ones do not wait for that, nor does anybody where many do. All others who come
     /// meanwhile share one question to the leader.
     async fn hears_more(&self, replica: &Replica, token: &str, from: Option<IpAddr>, now: Instant) -> Answer<bool> {
-        if secret::read(token).is_none() || self.guesses.are_many(from, now) || planted!(NewTokenUnheard) {
+        if secret::read(token).is_none() || self.guesses.are_many(from, now) {
             return Ok(false);
         }
         let Ok(_place) = self.strangers.try_acquire() else { return Ok(false) };
@@ -404,7 +402,7 @@ impl Guard {
     /// By what came with a command.
     fn named(&self, view: &View, by: &Actor) -> Result<Option<Owner>, StoreError> {
         // A node of an older build does not say which secret it was.
-        let is_it = |owner: &Owner| by.groups.is_empty() || owner.by.groups == by.groups || planted!(SuccessorTrusted);
+        let is_it = |owner: &Owner| by.groups.is_empty() || owner.by.groups == by.groups;
         if let Some(name) = by.name.strip_prefix(FILED) {
             return Ok(self.file_token(view, name)?.map(|known| filed(name, known)).filter(is_it));
         }

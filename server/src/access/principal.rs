@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use campanile_model::{Actor, Code, Grant, Rejection, Right, Rights, Timestamp};
-use campanile_seam::planted;
 
 use crate::refusal::{Answer, Refusal};
 
@@ -81,7 +80,7 @@ impl Principal {
 
     /// Whether he may see what is in a namespace. Who may only change something there is not told more of it in the answer.
     pub fn may_read(&self, namespace: &str) -> bool {
-        self.0.rights.may(Right::Read, Some(namespace)) || planted!(UnreadShown)
+        self.0.rights.may(Right::Read, Some(namespace))
     }
 
     /// Refuses a queue that he may not work for.

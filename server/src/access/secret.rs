@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use campanile_model::{Code, Rejection, SecretHash};
-use campanile_seam::{self as seam, planted};
+use campanile_seam::{self as seam};
 use rand::Rng;
 use sha2::{Digest, Sha256};
 
@@ -49,7 +49,7 @@ pub fn hide(text: &str) -> String {
 /// Refuses a token where a name belongs: it would stand in the log, and in the audit for all who may read that.
 pub fn check_no_token(name: &str) -> Result<(), Rejection> {
     let shown = hide(name);
-    if shown == name || planted!(TokensWrittenDown) {
+    if shown == name {
         return Ok(());
     }
     Err(Rejection::new(Code::InvalidField, format!("{shown:?} is a token with its secret, and no name")))

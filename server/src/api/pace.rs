@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use campanile_model::{Code, NodeId, NodeState, Right, limits};
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use crate::service::Refusal;
 
@@ -85,9 +85,7 @@ impl Paces {
     /// Refuses what comes too fast from somebody.
     pub fn check_caller(&self, caller: &str, class: Class, now: Instant) -> Result<(), Refusal> {
         match self.per_caller.map(|allowed| class.rate(allowed)) {
-            Some(allowed)
-                if !self.callers[class as usize].takes(caller, allowed, now) && !planted!(CallerPaceIgnored) =>
-            {
+            Some(allowed) if !self.callers[class as usize].takes(caller, allowed, now) => {
                 sometimes!(CallerPaced);
                 let message =
                     format!("{caller} has sent more than {allowed} requests a second, which this node allows");
@@ -106,7 +104,7 @@ impl Paces {
         now: Instant,
     ) -> Result<(), Refusal> {
         let (allowed, own) = (class.rate(allowed), class.rate(own));
-        if self.namespaces[class as usize].takes(name, own, now) || planted!(PaceIgnored) {
+        if self.namespaces[class as usize].takes(name, own, now) {
             return Ok(());
         }
         sometimes!(PaceKept);
@@ -119,9 +117,6 @@ impl Paces {
 /// What a node answers of the requests that a namespace may get in a second. Those that are up share them evenly, the
 /// first ones what is left over, and each may always answer one. So they need not ask each other.
 pub fn share(allowed: u32, nodes: &[NodeState], own: NodeId) -> u32 {
-    if planted!(PaceUnshared) {
-        return allowed;
-    }
     let others: Vec<NodeId> = nodes.iter().filter(|node| node.up && node.id != own).map(|node| node.id).collect();
     let (count, before) = (others.len() as u32 + 1, others.iter().filter(|node| **node < own).count() as u32);
     (allowed / count + u32::from(before < allowed % count)).max(allowed.min(1))

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use campanile_model::{AttemptLine, Command, FireLine, Millis, Partition, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 use campanile_store::{StoreError, TimerKey, View};
 
 use super::proposals::{Of, Proposals, Undecided};
@@ -200,9 +200,6 @@ impl Backlog {
         let rate = i64::from(self.rate_per_second);
         // At most a quarter of a second's worth is saved up.
         self.allowance_milli = (self.allowance_milli + rate * elapsed_ms).min(rate * 250);
-        if planted!(CatchUpUnbounded) {
-            self.allowance_milli = 1_000_000_000;
-        }
         let idle = self.after.is_none() && self.late.is_empty() && self.looks.first_due().is_none();
         if idle || self.proposals_in_flight > 0 || self.allowance_milli < 1000 {
             return Ok(());
@@ -333,7 +330,7 @@ fn is_expiry(armed: &Armed) -> bool {
 
 /// Where to stop reading, so that the timer that rang last is read as well.
 fn behind(last: Timestamp) -> Timestamp {
-    if planted!(SpillForgetsTheLast) { last } else { last.saturating_add(Millis(1)) }
+    last.saturating_add(Millis(1))
 }
 
 #[cfg(test)]

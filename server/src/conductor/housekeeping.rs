@@ -57,7 +57,7 @@ impl Housekeeping {
     /// Starts a job if one is due. `undecided_since` is the earliest instant whose timers may not have rung yet.
     pub fn tick(&mut self, context: &Arc<Context>, undecided_since: Timestamp) {
         let now = context.clock.now();
-        let every = if planted!(HousekeepingRestless) { Millis(0) } else { bound!(HousekeepingEvery, EVERY) };
+        let every = bound!(HousekeepingEvery, EVERY);
         let due = self.looked_at.is_none_or(|then| now.since(then) >= every || now < then);
         if (!due && self.tasks.is_empty()) || self.busy.swap(true, Ordering::AcqRel) {
             return;
@@ -84,7 +84,7 @@ async fn job(context: &Arc<Context>, tasks: BTreeSet<TaskId>, undecided_since: O
     let removed = bound!(RemovedPerEntry, REMOVED_PER_ENTRY);
     for task in tasks {
         while let Some((before, lines)) = trim(&context.replica.store().view(), task, context.clock.now())? {
-            let max_lines = if planted!(RangeTakesRuns) { removed } else { lines.min(removed) };
+            let max_lines = lines.min(removed);
             let done = propose(context, Command::TrimLedger { task, before, max_lines }).await;
             if done < removed {
                 break;
@@ -142,8 +142,7 @@ fn trim(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Option<(Timest
     if beyond_last == 0 {
         return Ok(None);
     }
-    let age = Millis(retention.age.0 * if planted!(AgeTripled) { 3 } else { 1 });
-    let too_old = if planted!(TrimsTheYoung) { now } else { now.saturating_sub(age) };
+    let too_old = now.saturating_sub(retention.age);
     // What lies beyond so many is for a later look.
     let oldest = view.oldest_ledger_rows(task, beyond_last.min(limits::LEDGER_LINES) as usize)?;
     // So many of the last runs are kept, however many lines of what did not fire stand between them.

@@ -26,7 +26,7 @@ mod window;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use campanile_model::{Command, Millis, NodeId, Timestamp, read_own_queue};
+use campanile_model::{Command, NodeId, Timestamp, read_own_queue};
 use campanile_raft::{Delivery, EffectStream, Lane, Replica};
 use campanile_seam::{Clock, bound, planted, sometimes};
 use campanile_store::{Effect, Effects, StoreError};
@@ -220,10 +220,7 @@ impl Reign {
     /// What is decided by a clock that jumped may be committed when it is right again: an occurrence that was not late
     /// would have lapsed, or a timer be taken for one that is not due. So nothing is decided by a clock in doubt.
     fn may_decide(&self) -> bool {
-        // A lane that nobody leaves can hold decisions only where they are made by a clock in doubt.
-        let (doubted, waits) = (planted!(DecidedByDoubtedClock), planted!(DecisionWaitsForEver));
-        let clock_counts = self.context.replica.stamping_allowed() || doubted || waits;
-        self.placement.every_shard_has_an_owner() && clock_counts
+        self.placement.every_shard_has_an_owner() && self.context.replica.stamping_allowed()
     }
 
     /// Decides timers that are due, as many as there is room for. The others wait for their decision, so that it is
@@ -308,9 +305,7 @@ impl Reign {
             Delivery::Lagged { .. } => {
                 tracing::warn!("conductor fell behind the log; reading the tables again");
                 self.read_again();
-                if !planted!(MissedLossIgnored) {
-                    self.orphans.look_again();
-                }
+                self.orphans.look_again();
             }
         }
         Ok(())
@@ -331,17 +326,10 @@ impl Reign {
             match effect {
                 Effect::TaskArmed { task, .. } if planted!(EffectDropped) && task.0 % 5 == 0 => {}
                 Effect::TaskArmed { task, wake_at, timer } => self.window.arm_task(*task, *wake_at, *timer),
-                Effect::RetryArmed { .. } if planted!(RetryForgotten) => {}
-                Effect::RetryArmed { run, token, wake_at } if planted!(RetryTooEarly) => {
-                    self.window.arm_retry(*run, wake_at.saturating_sub(Millis(250)), *token);
-                }
                 Effect::RetryArmed { run, token, wake_at } => self.window.arm_retry(*run, *wake_at, *token),
-                Effect::ExpiryArmed { .. } if planted!(ExpiryForgotten) => {}
                 Effect::ExpiryArmed { task, wake_at } => self.window.arm_expiry(*task, *wake_at),
-                Effect::LeasesArmed { .. } if planted!(LeasesForgotten) => {}
                 Effect::LeasesArmed { place, wake_at } => self.window.arm_leases(*place, *wake_at),
                 Effect::TrimDue { task } => self.housekeeping.trim(*task),
-                Effect::NodeFenced { .. } if planted!(OrphansForgotten) => {}
                 Effect::NodeFenced { .. } => {
                     self.orphans.look_again();
                     // What that node had has waited for the end of its lease: not for the next tick as well.
@@ -349,7 +337,6 @@ impl Reign {
                         self.orphans.tick(&self.context);
                     }
                 }
-                Effect::LimitEased if planted!(EasedUnheard) => {}
                 Effect::LimitEased => self.orphans.look_again(),
                 Effect::QueueReady { queue, .. } if self.is_in_vain(queue) => self.orphans.look_again(),
                 Effect::ShardsMoved => self.placement.shards_moved(),

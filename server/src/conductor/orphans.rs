@@ -20,7 +20,7 @@ use campanile_model::{
     Timestamp, Token, read_node_worker, read_own_queue,
 };
 use campanile_raft::Lane;
-use campanile_seam::{self as seam, bound, planted, sometimes};
+use campanile_seam::{self as seam, bound, sometimes};
 use campanile_store::{StoreResult, View};
 use rand::Rng;
 
@@ -176,7 +176,7 @@ fn look(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<Found>
                 found.is_early = true;
                 continue;
             }
-            let after = if unowned && knows_nobodys && !planted!(NobodysCounts) { after_none } else { after_loss };
+            let after = if unowned && knows_nobodys { after_none } else { after_loss };
             let spec = view.spec(run.task, run.version)?;
             found.lost.push(line(spec.map_or(AttemptAction::GiveUp, |spec| after(run, &spec, now))));
         } else if queue.is_some_and(|queue| is_in_vain(&queue, &nodes)) {

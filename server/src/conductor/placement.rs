@@ -246,7 +246,7 @@ impl Placement {
         }
         let is_lost = |node: NodeId| {
             let never_heard = heard.get(&node).is_none_or(|heard| heard.incarnation == 0);
-            let led_before = Some(node) == self.previous_leader && (never_heard || planted!(LeaderBeforeLostAgain));
+            let led_before = Some(node) == self.previous_leader && never_heard;
             self.silent(heard, node, now) > if led_before { PREVIOUS_LEADER_GRACE } else { lost_after }
         };
         self.nodes.iter().filter(|node| node.up).map(|node| node.id).find(|node| is_lost(*node))

@@ -154,7 +154,7 @@ fn take<T>(gathered: &mut VecDeque<Gathered<T>>, now: Instant, of: impl Fn(&T) -
         return Some(Taken::Stale(undecided.collect()));
     }
     // Those that were made anew are in front of others that have waited longer: these are not to go with them.
-    let goes = |it: &&Gathered<T>| is_fresh(it.decided_at, now) || planted!(OldGoAlong);
+    let goes = |it: &&Gathered<T>| is_fresh(it.decided_at, now);
     let fresh = gathered.iter().take(bound!(FireLines, LINES)).take_while(goes);
     let (count, decided_at) = fresh.fold((0, decided_at), |(count, oldest), it| (count + 1, oldest.min(it.decided_at)));
     let (lines, dues): (Vec<T>, Vec<Timestamp>) = gathered.drain(..count).map(|it| (it.line, it.due)).unzip();
@@ -229,8 +229,7 @@ impl Proposals {
     pub fn has_room(&self, first: bool) -> bool {
         filled!("conductor lines", self.fires.len() + self.attempts.len(), 3 * WAITING_LINES);
         let lines = bound!(WaitingLines, WAITING_LINES) * if first { 2 } else { 1 };
-        let is_held_up = planted!(FireBehindRemovals) && self.room_for_expiries() == 0;
-        self.fires.len() + self.attempts.len() < lines && !is_held_up
+        self.fires.len() + self.attempts.len() < lines
     }
 
     /// How many more tasks may wait to be removed.

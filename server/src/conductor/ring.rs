@@ -222,7 +222,7 @@ fn is_current(state: &TaskState, timer: Option<&TaskTimer>) -> bool {
 /// A timer that rang and is not due any more, because the clock has gone back, is to ring again. Others are stale.
 pub(crate) fn arm_again(state: &TaskState, timer: Option<&TaskTimer>, now: Timestamp, window: &mut Window) {
     let next = state.next.filter(|next| next.due_at > now && is_current(state, timer));
-    if let Some(next) = next.filter(|_| !planted!(TimerForgottenByClock)) {
+    if let Some(next) = next {
         window.arm_task(state.id, next.due_at, TaskTimer::of(state, next));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use campanile_model::Timestamp;
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::pace::Pace;
 pub(crate) use super::window::Rang;
@@ -58,7 +58,7 @@ impl Rung {
         due.sort_by_key(|(_, armed)| matches!(armed, Armed::Task(_, timer) if timer.paused));
         if self.is_empty() {
             self.flood.extend(due);
-        } else if !planted!(RungMeanwhileLost) {
+        } else {
             self.since.extend(due);
         }
     }

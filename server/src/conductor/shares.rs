@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use campanile_model::{NodeId, ShardId, ShardTable};
 use campanile_raft::Offer;
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 /// A node that has not kept up for so long is relieved of a quarter of its share.
 const STRAINED_FOR: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ impl Relief {
             |(node, burden): (&NodeId, &Burden)| (*node, u64::from(offers[node].weight) * u64::from(burden.quarters));
         let shares: Shares = self.0.iter().map(share).collect();
         let offers_nothing = shares.values().all(|share| *share == 0);
-        if offers_nothing || planted!(SharesIgnored) { shares.keys().map(|node| (*node, 1)).collect() } else { shares }
+        if offers_nothing { shares.keys().map(|node| (*node, 1)).collect() } else { shares }
     }
 
     /// Changes the share of one node at most.

@@ -62,9 +62,8 @@ impl Window {
 
     /// How long until a timer is due, or the edge is reached; of what was left on disk too, if that is wanted.
     pub fn until_due(&self, now: Timestamp, gaps: bool) -> Duration {
-        let late = Millis(if planted!(TimersLate) { 500 } else { 0 });
         let due = if gaps { self.first_due() } else { self.first_in_memory() };
-        due.saturating_add(late).since(now).to_std().min(IDLE)
+        due.since(now).to_std().min(IDLE)
     }
 
     /// No timer before this instant has yet to ring, but for those of the backlog.
@@ -79,7 +78,6 @@ impl Window {
 
     pub fn advance(&mut self, now: Timestamp) -> Vec<(Timestamp, Armed)> {
         let now = if planted!(EarlyFire) { now.saturating_add(Millis(120)) } else { now };
-        let now = if planted!(TimersLate) { now.saturating_sub(Millis(500)) } else { now };
         let mut due = Vec::new();
         self.wheel.advance(now, &mut due);
         due
@@ -199,7 +197,6 @@ impl Window {
                 self.edge = Some(left.map_or(last.key, |until| TimerKey::before(view.partition(), until)));
             }
             _ => {
-                let until = if planted!(WindowEdgeLost) { until.saturating_add(Millis(5000)) } else { until };
                 self.edge = Some(TimerKey::before(view.partition(), until));
                 self.filled_until = until;
             }

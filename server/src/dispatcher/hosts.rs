@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use campanile_model::{Outcome, RunId, Timestamp, Token, as_if_since};
-use campanile_seam::{filled, planted, sometimes};
+use campanile_seam::{filled, sometimes};
 
 use super::Attempt;
 
@@ -195,7 +195,6 @@ impl Hosts {
         self.runs.insert(attempt.run.id, Queued { token, until });
         self.timed.extend(until.map(|(at, _)| (at, attempt.run.id)));
         let since = attempt.run.attempts.last().map_or(attempt.run.fired_at, |last| last.ended_at);
-        let since = if planted!(HostAgeIgnored) { Timestamp::from_millis(0) } else { since };
         let priority = attempt.run.priority().unwrap_or(attempt.spec.priority);
         let place = (as_if_since(priority, since), self.pushed);
         let (run, token, bytes) = (attempt.run.id, attempt.run.token, attempt.spec.bytes());
@@ -228,7 +227,7 @@ impl Hosts {
     fn give_turn(&mut self, namespace: &Arc<str>) {
         let allowed = self.allowed_to(namespace);
         let Some(tenant) = self.tenants.get_mut(namespace) else { return };
-        let may_send = tenant.in_flight < allowed || planted!(WebhookQuotaIgnored);
+        let may_send = tenant.in_flight < allowed;
         sometimes!(WebhooksHeldBack, !may_send && !tenant.ready.is_empty());
         if !tenant.listed && !tenant.ready.is_empty() && may_send {
             tenant.listed = true;
@@ -313,7 +312,7 @@ impl Hosts {
             };
             self.in_flight += 1;
             if let Some(host) = self.hosts.get_mut(&receiver.host) {
-                host.in_flight += usize::from(!planted!(PlacesNotCounted));
+                host.in_flight += 1;
             }
             if let Some(tenant) = self.tenants.get_mut(&namespace) {
                 tenant.in_flight += 1;
@@ -340,7 +339,7 @@ impl Hosts {
         let allowed = self.allowed_to(namespace);
         let tenant = self.tenants.get_mut(namespace)?;
         tenant.listed = false;
-        if tenant.in_flight >= allowed && !planted!(WebhookQuotaIgnored) {
+        if tenant.in_flight >= allowed {
             // It may have less by now than when it got its turn. It has the next one when a place of its own is free.
             return None;
         }
@@ -360,10 +359,7 @@ impl Hosts {
 
     /// The next of a queue that has not ended meanwhile. Without one, nothing waits there.
     fn next_of(&mut self, receiver: &Receiver) -> Option<Waiting> {
-        let first = |queue: &mut Queue| {
-            if planted!(LastLeavesFirst) { queue.waiting.pop_last() } else { queue.waiting.pop_first() }
-        };
-        while let Some((_, waiting)) = first(self.queues.get_mut(receiver)?) {
+        while let Some((_, waiting)) = self.queues.get_mut(receiver)?.waiting.pop_first() {
             self.queued -= 1;
             self.bytes -= waiting.bytes;
             if self.take(waiting.run, waiting.token) {
@@ -396,7 +392,7 @@ impl Hosts {
         self.pinched.remove(name);
         if self.bounds.takes(self.in_flight, host.in_flight) {
             let held = std::mem::take(&mut host.held);
-            if host.in_flight == 0 && !planted!(HostsStay) {
+            if host.in_flight == 0 {
                 self.hosts.remove(name);
             }
             held.into_iter().for_each(|receiver| self.list(receiver));

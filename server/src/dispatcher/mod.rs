@@ -224,9 +224,7 @@ impl Dispatcher {
                 event = self.effects.next() => match event {
                     Some(event) => {
                         self.follow(event)?;
-                        if !planted!(SendsLate) {
-                            self.send()?;
-                        }
+                        self.send()?;
                     }
                     None => break,
                 },
@@ -306,8 +304,7 @@ impl Dispatcher {
         for effect in &effects.list {
             match effect {
                 Effect::AttemptReady { run }
-                    if (run.owner == self.config.node || planted!(SendsForOthers))
-                        && self.serving.is_some_and(|fence| run.token >= fence) =>
+                    if run.owner == self.config.node && self.serving.is_some_and(|fence| run.token >= fence) =>
                 {
                     ready.push(Run::clone(run));
                 }
@@ -390,9 +387,6 @@ impl Dispatcher {
 
     /// Reports attempts that are too late to be sent, as far as there is room for reports: their runs do not wait for a connection.
     fn give_up_late(&mut self) {
-        if planted!(LateStillWaits) {
-            return;
-        }
         let now = self.clock.instant();
         while let Some(place) = self.reports.place()
             && let Some((run, token, result)) = self.hosts.next_late(now)

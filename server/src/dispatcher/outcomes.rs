@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use campanile_model::{Command, OutcomeLine, Reply};
 use campanile_raft::{Lane, ProposeError, Replica};
-use campanile_seam::{Clock, bound, filled, planted};
+use campanile_seam::{Clock, bound, filled};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::metrics::Metrics;
@@ -78,9 +78,6 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeLine>, replica: Replica, clock: Cl
 
 async fn commit(lines: Vec<OutcomeLine>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
     let command = Command::Outcomes { lines };
-    if planted!(ReportsLate) {
-        clock.sleep(Duration::from_millis(100)).await;
-    }
     loop {
         match replica.propose(Lane::Outcome, vec![command.clone()]).await {
             Ok(replies) => {
@@ -93,7 +90,6 @@ async fn commit(lines: Vec<OutcomeLine>, replica: &Replica, clock: &Clock, metri
                 return;
             }
             Err(ProposeError::ShuttingDown) => return,
-            Err(_) if planted!(OutcomeDropped) => return,
             Err(error) => {
                 tracing::debug!(%error, "outcomes were not committed; trying again");
                 clock.sleep(REPEAT_AFTER).await;

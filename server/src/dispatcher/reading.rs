@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use campanile_model::{Level, Run, RunId, RunState, TaskSpec, Token};
-use campanile_seam::{filled, planted, sometimes};
+use campanile_seam::{filled, sometimes};
 use campanile_store::{Left, StoreError};
 
 use super::hosts::{Receiver, Waiting};
@@ -114,7 +114,6 @@ impl Dispatcher {
         sometimes!(DefinitionLeft);
         let is_it = |run: &Run| run.token == waiting.token && run.state == RunState::Running;
         let run = self.replica.store().view().run(waiting.run)?.filter(is_it);
-        let run = run.filter(|_| !planted!(LeftDefinitionForgotten));
         Ok(self.attempts(run.into_iter().collect())?.pop().map(|(_, attempt)| attempt))
     }
 
@@ -138,7 +137,7 @@ impl Dispatcher {
                 spec = Arc::new(TaskSpec { payload, ..TaskSpec::clone(&spec) });
             }
             let namespace = receiver.namespace.clone();
-            let deadline = spec.deadline.filter(|_| !planted!(DeadlineIgnored));
+            let deadline = spec.deadline;
             let ends_by = deadline.map(|deadline| now + run.fired_at.saturating_add(deadline).since(time).to_std());
             let start_by = spec.start_by.filter(|_| run.attempt == 1 && knows_missed);
             let starts_by = start_by.map(|span| now + run.due_at.saturating_add(span).since(time).to_std());
@@ -152,6 +151,6 @@ impl Dispatcher {
         let is_reported = self.reported.get(&run).is_some_and(|reported| *reported >= token);
         self.hosts.is_queued(run, token)
             || self.in_flight.get(&run).is_some_and(|flight| flight.token >= token)
-            || (is_reported && !planted!(ReportedMadeAgain))
+            || is_reported
     }
 }

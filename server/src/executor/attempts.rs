@@ -12,7 +12,7 @@ use std::time::Instant;
 use campanile_model::api::RetryAsked;
 use campanile_model::{Completion, ExecTarget, HandlerTarget, Json, Millis, limits};
 use campanile_runner::{self as runner, End, Program, Rules, Stream};
-use campanile_seam::{Clock, Threads, panic_message, planted, sometimes};
+use campanile_seam::{Clock, Threads, panic_message, sometimes};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
@@ -63,9 +63,6 @@ impl Leave {
     /// What there is to say of one that has ended because it was asked to.
     pub fn stopped(&self) -> Completion {
         if self.ends_with_node {
-            if planted!(StoppedIsDone) {
-                return succeeded(None);
-            }
             return failed("its node was stopped before it had ended".to_owned(), RetryAsked::Auto);
         }
         // The caller who has cancelled it waits for this.
@@ -95,17 +92,13 @@ impl Hands {
         log_knows: bool,
     ) -> Option<Completion> {
         let Some(commands) = &self.commands else { return Some(Completion::Released) };
-        let overlooked = planted!(ProgramsOverlooked).then(|| "it is overlooked".to_owned());
-        if let Some(why) = overlooked.or(commands.refuses(exec).await) {
+        if let Some(why) = commands.refuses(exec).await {
             let is_for_any = taken.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
             // While there is another node nobody reads it.
             let why = if is_for_any { format!("no node can run it; the last one says: {why}") } else { why };
             return Some(self.unable.judge(taken.run.id, why, self.clock.instant(), log_knows));
         }
         self.unable.forget();
-        if planted!(CommandsUndone) {
-            return Some(succeeded(None));
-        }
         let log = self.logs.begin(taken.run.id, taken.run.attempt);
         log.hide(hidden);
         let said = log.clone();
@@ -149,9 +142,6 @@ impl Hands {
         mut leave: watch::Receiver<Leave>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
-        if planted!(HandlersUncalled) {
-            return Some(succeeded(None));
-        }
         let (ask, asked) = watch::channel(false);
         let run = &taken.run;
         let context = HandlerContext {
@@ -181,9 +171,6 @@ impl Hands {
                 worked = work => {
                     let panicked = |panic: Box<dyn Any + Send>| {
                         sometimes!(HandlerPanicked);
-                        if planted!(PanicIsDone) {
-                            return Ok(None);
-                        }
                         Err(HandlerError::Failed(format!("handler {name} panicked: {}", panic_message(panic.as_ref()))))
                     };
                     drop(done.send(worked.unwrap_or_else(panicked)));
@@ -211,9 +198,6 @@ impl Hands {
                     (Ok(Ok(output)), _) => succeeded(output),
                     (_, Some(why)) => why,
                     (Ok(Err(HandlerError::Failed(error))), _) => failed(error, RetryAsked::Auto),
-                    (Ok(Err(HandlerError::Refused(error))), _) if planted!(RefusalIsRetried) => {
-                        failed(error, RetryAsked::Auto)
-                    }
                     (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
                     (Err(_), None) => return None,
                 }),

@@ -3,7 +3,6 @@
 use campanile_model::{
     AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeLine, Run, TaskSpec, Timestamp, limits, text,
 };
-use campanile_seam::planted;
 
 use super::backoff;
 
@@ -55,18 +54,18 @@ pub fn report(run: &Run, spec: &TaskSpec, ended: Ended, now: Timestamp, draw: u6
             }
         }
         How::TimedOut => match next(run, spec, now, backoff::delay(&spec.retry, run.attempt, draw, None)) {
-            Next::After(after) => Outcome::Retry { after, timed_out: !planted!(TimeOutIsFailure) },
+            Next::After(after) => Outcome::Retry { after, timed_out: true },
             last => last.ends(Outcome::TimedOut, &mut error),
         },
     };
-    let error = if planted!(ReasonNotTold) { String::new() } else { text::shorten(error, limits::ERROR_BYTES) };
+    let error = text::shorten(error, limits::ERROR_BYTES);
     OutcomeLine { run: run.id, token: run.token, result, status, error }
 }
 
 /// What becomes of a run whose attempt's owner was lost.
 pub fn after_loss(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
-    let may_repeat = spec.delivery == Delivery::AtLeastOnce || planted!(AtMostOnceRepeated);
-    if may_repeat && has_another(run, spec) && !is_over(run, spec, now) && !planted!(LostIsGivenUp) {
+    let may_repeat = spec.delivery == Delivery::AtLeastOnce;
+    if may_repeat && has_another(run, spec) && !is_over(run, spec, now) {
         AttemptAction::Repeat
     } else {
         AttemptAction::GiveUp
@@ -85,8 +84,7 @@ pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, dr
         return AttemptAction::Cancel;
     }
     // A worker begins when its first beat is answered, and by then that is in the log, whoever leads.
-    let is_misjudged = planted!(ClaimedIsBegun) && spec.delivery == Delivery::AtMostOnce;
-    if !lease.confirmed && !is_misjudged {
+    if !lease.confirmed {
         return AttemptAction::Return;
     }
     if lease.is_last() { time_out(run, spec, now, draw) } else { after_loss(run, spec, now) }
@@ -108,17 +106,16 @@ fn time_out(run: &Run, spec: &TaskSpec, now: Timestamp, draw: u64) -> AttemptAct
 
 /// What becomes of a run whose next attempt is due.
 pub fn when_due(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
-    if is_over(run, spec, now) && !planted!(DeadlineIgnored) { AttemptAction::Expire } else { AttemptAction::Retry }
+    if is_over(run, spec, now) { AttemptAction::Expire } else { AttemptAction::Retry }
 }
 
 fn has_another(run: &Run, spec: &TaskSpec) -> bool {
-    run.attempt < spec.retry.max_attempts || planted!(AttemptsUnbounded)
+    run.attempt < spec.retry.max_attempts
 }
 
 /// When the run's deadline comes.
 fn ends_by(run: &Run, spec: &TaskSpec) -> Option<Timestamp> {
     let deadline = spec.deadline?;
-    let deadline = if planted!(DeadlineStretched) { Millis(deadline.0 / 2 * 3) } else { deadline };
     Some(run.fired_at.saturating_add(deadline))
 }
 
@@ -150,7 +147,7 @@ fn next(run: &Run, spec: &TaskSpec, now: Timestamp, delay: Millis) -> Next {
     if spec.delivery == Delivery::AtMostOnce || !has_another(run, spec) {
         return Next::None;
     }
-    let until = ends_by(run, spec).filter(|_| !planted!(DeadlineIgnored));
+    let until = ends_by(run, spec);
     if until.is_some_and(|until| now.saturating_add(delay) > until) {
         return Next::TooLate;
     }

@@ -1,7 +1,6 @@
 //! When a failed attempt is tried again: exponential back-off with jitter, and what the receiver asks for.
 
 use campanile_model::{Millis, Ratio, Retry};
-use campanile_seam::planted;
 
 /// Longest wait a receiver's `Retry-After` is honoured for.
 const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
@@ -9,9 +8,6 @@ const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 /// Delay after attempt number `attempt` has failed. `draw` is a random number that places the delay in the jitter's
 /// range; `asked` is the receiver's `Retry-After`, which only ever lengthens the wait.
 pub(crate) fn delay(retry: &Retry, attempt: u32, draw: u64, asked: Option<Millis>) -> Millis {
-    if planted!(BackoffIgnored) {
-        return Millis(0);
-    }
     let mut delay = retry.initial.0.min(retry.max.0);
     for _ in 1..attempt {
         delay = scale(delay, retry.factor).min(retry.max.0);
@@ -19,7 +15,7 @@ pub(crate) fn delay(retry: &Retry, attempt: u32, draw: u64, asked: Option<Millis
             break;
         }
     }
-    let spread = if planted!(JitterForgotten) { 0 } else { scale(delay, retry.jitter) };
+    let spread = scale(delay, retry.jitter);
     // Evenly in [delay - spread, delay + spread].
     let jittered = delay.saturating_sub(spread).saturating_add(draw % (2 * spread + 1));
     Millis(jittered.max(asked.map_or(0, |asked| asked.min(RETRY_AFTER_MAX).0)))

@@ -7,7 +7,7 @@ use campanile_model::{
     CatchUp, CatchUpPolicy, Decision, FireLine, Millis, Next, Reason, TaskSpec, TaskState, TaskStatus, Timestamp,
     limits,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 use campanile_timer::{Plan, following};
 
 /// Decisions about the occurrences of one task, in order.
@@ -70,7 +70,7 @@ pub fn decided_until(task: &TaskState, lines: &[FireLine]) -> Timestamp {
             Decision::Lapse { last, .. } => last,
         };
         fires += u32::from(line.decision == Decision::Fire);
-        if task.remaining.is_some_and(|remaining| fires >= remaining) && !planted!(SettlesBeyondRemaining) {
+        if task.remaining.is_some_and(|remaining| fires >= remaining) {
             break;
         }
     }
@@ -86,15 +86,11 @@ pub fn is_spent(task: &TaskState, lines: &[FireLine]) -> bool {
 /// Why `occurrence` does not fire at `now`, if it does not. `after` is the occurrence that follows it.
 fn lapse(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timestamp) -> Option<Reason> {
     let overdue = now.since(occurrence.due_at);
-    let grace = Millis(catch_up.grace.0 * if planted!(GraceTripled) { 3 } else { 1 });
-    let window = Millis(catch_up.window.0 * if planted!(WindowTripled) { 3 } else { 1 });
-    if planted!(SkipsWhatIsDue) && occurrence.scheduled_at.as_millis() % 7 == 0 {
-        return Some(Reason::PolicySkip);
-    }
+    let grace = catch_up.grace;
     if overdue <= grace {
         return None;
     }
-    if overdue > window && !planted!(WindowIgnored) {
+    if overdue > catch_up.window {
         return Some(Reason::BeyondWindow);
     }
     match catch_up.policy {
@@ -103,7 +99,7 @@ fn lapse(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timest
         CatchUpPolicy::FireOnce => {
             // The latest of those the policy is about fires; one that still has grace is not among them.
             let later_too = after.is_some_and(|after| now.since(after.due_at) > grace);
-            (later_too && !planted!(OnceFiresAll)).then_some(Reason::Coalesced)
+            later_too.then_some(Reason::Coalesced)
         }
     }
 }

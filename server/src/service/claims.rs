@@ -8,7 +8,7 @@ use campanile_model::{
     AboutWorker, Claim, Claiming, Code, Command, Complete, CompleteLine, Completion, Json, Labels, Level, Millis,
     Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, own_queue,
 };
-use campanile_seam::{self as seam, bound, planted};
+use campanile_seam::{self as seam, bound};
 use campanile_store::{Left, View};
 
 use super::tasks::unexpected;
@@ -140,7 +140,7 @@ impl Service {
             Some(order) => order,
             None => self.view().worker(worker)?.map(|known| known.order).unwrap_or_default(),
         };
-        let is_to_work = order == WorkerOrder::Work || planted!(OrderIgnored);
+        let is_to_work = order == WorkerOrder::Work;
         let queues = with_own(&self.view(), worker, &request.queues)?;
         let is_open = is_to_work && self.is_open(&worker.namespace, &queues, &request.labels, is_called)?;
         Ok((order, queues, is_open))
@@ -189,7 +189,7 @@ impl Service {
             self.barrier(Consistency::Linearizable).await?;
             refused = refused_queues(&self.view(), by, namespace, queues);
         }
-        if (refused.len() == queues.len() || planted!(FaultShared)) && !refused.is_empty() {
+        if refused.len() == queues.len() && !refused.is_empty() {
             return Err(refused.swap_remove(0).1);
         }
         let leave_out = |(place, Refusal(why)): (usize, Refusal)| RefusedQueue {
@@ -234,7 +234,6 @@ impl Service {
     /// holds them back, somebody is called when it allows more.
     fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> Answer<u64> {
         let now = self.clock.now();
-        let labels = labels.filter(|_| !planted!(LabelsIgnored));
         let Some(row) = self.view().claimed_queue(namespace, queue)? else { return Ok(0) };
         let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
         if waiting > 0

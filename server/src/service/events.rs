@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use campanile_model::api::{EventId, RunEvent, RunEventPage};
 use campanile_model::{Code, Millis, RunState, TaskId, TaskName, limits};
-use campanile_seam::{self as seam, planted, sometimes};
+use campanile_seam::{self as seam, sometimes};
 use campanile_store::RunChange;
 
 use super::{Answer, Consistency, Refusal, Service, check_namespace, find};
@@ -52,8 +52,7 @@ impl Service {
         let mut after = query.after.unwrap_or_else(|| self.events.last());
         loop {
             let reach = self.events.last();
-            let from = if planted!(EventsSkipped) { EventId::last_of(after.index + 1) } else { after };
-            let found = self.events.after(from, limits::PAGE_ITEMS).map_err(gone)?;
+            let found = self.events.after(after, limits::PAGE_ITEMS).map_err(gone)?;
             let is_whole = found.len() < limits::PAGE_ITEMS;
             // Some may have come since it was asked how far they reach.
             let last = found.last().map_or(after, |(id, _)| *id);

@@ -80,9 +80,6 @@ impl Service {
             // What is too large does not cost the worker its run, nor others.
             if run.progress.take_if(|progress| *progress > Ratio::ONE).is_some() {
                 let refusal = Refusal::field(Code::LimitExceeded, "progress", "it is more than 1");
-                if planted!(FaultShared) {
-                    return Err(refusal);
-                }
                 wrong.push((place, refusal));
             }
             if let Err(refusal) = check_left("checkpoint", run.checkpoint.as_ref()) {
@@ -262,7 +259,7 @@ fn told(view: &View, (namespace, worker): (&str, &str), line: &CompleteLine) -> 
 /// Whether another worker has the attempt. Everybody can read its token. Where callers are known, the log looks at this again.
 fn is_anothers(run: &Run, token: Token, worker: &str) -> bool {
     let has_it = run.lease().filter(|_| run.token == token);
-    has_it.is_some_and(|lease| lease.worker != worker) && !planted!(TokenIsEnough)
+    has_it.is_some_and(|lease| lease.worker != worker)
 }
 
 /// See [`Service::known`].

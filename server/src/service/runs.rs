@@ -4,7 +4,7 @@ use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
     Code, Command, Millis, OccurrenceId, Reason, Run, RunId, RunState, TaskId, TaskName, TaskState, Timestamp, limits,
 };
-use campanile_seam::{bound, planted};
+use campanile_seam::bound;
 use campanile_store::{LedgerLine, LedgerQuery, Left, RunQuery, View};
 
 use super::tasks::Listed;
@@ -61,10 +61,7 @@ impl Service {
         };
         self.write(by, command).await?;
         // The run is cancelled by now: that it cannot be read is no refusal.
-        let unread = |_| {
-            let code = if planted!(CancelledIsRefused) { Code::NoLeader } else { Code::OutcomeUnknown };
-            Refusal::new(code, "the run was to be cancelled and cannot be read")
-        };
+        let unread = |_| Refusal::new(Code::OutcomeUnknown, "the run was to be cancelled and cannot be read");
         // It may have gone since, with its task.
         self.changed_run(by, namespace, run).await.map_err(unread)
     }
@@ -132,7 +129,7 @@ pub fn find_run(view: &View, namespace: &str, id: RunId) -> Answer<(Run, String)
     let there_is = view.namespace(namespace)?;
     let is_of = |task: &TaskState| there_is.as_ref().is_none_or(|there_is| there_is.is_of(task));
     let is_here = |task: &TaskState| task.namespace == namespace && is_of(task);
-    let task = view.task(run.task)?.filter(|task| is_here(task) || planted!(NamespaceOverlooked));
+    let task = view.task(run.task)?.filter(|task| is_here(task));
     Ok((run, task.ok_or_else(missing)?.display_name()))
 }
 

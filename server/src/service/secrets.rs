@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{SecretBody, SecretView};
 use campanile_model::{Code, Command, Level, Secret, Timestamp, limits};
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 use campanile_store::{StoreError, StoreResult};
 use http::uri::Authority;
 
@@ -134,7 +134,7 @@ impl Service {
                     }
                 }
             }
-            is_whole &= planted!(OldKeyStays) || self.seal_tasks_anew(leadership.term, &mut lost).await?;
+            is_whole &= self.seal_tasks_anew(leadership.term, &mut lost).await?;
             if is_whole && lost.is_empty() {
                 tracing::info!(key = wanted.0, "all secrets are sealed with this key; others can go");
                 *self.sealed() = Some(wanted);

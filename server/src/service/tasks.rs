@@ -292,13 +292,10 @@ fn page_of(view: &View, query: TaskQuery) -> Answer<Listed<TaskView>> {
 
 /// As many as are asked for, and no more than there are fires left, if those are limited.
 fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -> Preview {
-    let left = left.filter(|_| !planted!(PreviewWithoutEnd));
     let count = left.map_or(count, |left| count.min(left as usize));
     let first = plan.next(after);
-    let items = std::iter::successors(first, |next| plan.next(next.scheduled_at)).map(|next| NextView {
-        scheduled_at: next.scheduled_at,
-        due_at: if planted!(PreviewWithoutJitter) { next.scheduled_at } else { next.due_at },
-    });
+    let items = std::iter::successors(first, |next| plan.next(next.scheduled_at))
+        .map(|next| NextView { scheduled_at: next.scheduled_at, due_at: next.due_at });
     Preview { items: items.take(count).collect() }
 }
 

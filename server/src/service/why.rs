@@ -10,7 +10,6 @@ use campanile_model::{
     refused_by, suits, templates,
 };
 use campanile_raft::Asked;
-use campanile_seam::planted;
 use campanile_store::{Left, View, WorkerQuery};
 
 use super::selectors::serves;
@@ -139,7 +138,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                 };
                 let full = queue.settings.concurrency.filter(|most| queue.leased >= u64::from(*most));
                 let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
-                if queue.settings.paused && !planted!(PauseUntold) {
+                if queue.settings.paused {
                     (Why::QueuePaused, format!("queue {name:?} is paused"), None)
                 } else if let Some(most) = full {
                     let is_same = |route: &Route| (&route.namespace, &route.queue) == (namespace, name);

@@ -37,8 +37,10 @@ pub fn check_planted(given: &str, known: &[Named]) -> Result<()> {
     if known.iter().any(|named| named.name == given) {
         return Ok(());
     }
-    match nearest(given, known.iter().map(|named| named.name.as_str())) {
-        Some(near) => anyhow::bail!("unknown planted bug {given:?}; did you mean {near:?}?"),
-        None => anyhow::bail!("unknown planted bug {given:?}; `campanile-sim planted` lists them"),
-    }
+    let near = nearest(given, known.iter().map(|named| named.name.as_str()));
+    let suggestion = near.map_or(String::new(), |near| format!("did you mean {near:?}? "));
+    anyhow::bail!(
+        "unknown planted bug {given:?}; {suggestion}`campanile-sim planted` lists them, and `campanile-sim mutate` \
+         generates simple bugs such as a negated condition, a changed constant or a dropped statement"
+    )
 }

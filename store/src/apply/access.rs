@@ -7,7 +7,7 @@ use campanile_model::{
     AccessToken, Acting, Actor, AuditRow, Code, Command, Level, NamespaceChange, PutTask, Replacement, Reply, Right,
     Role, Secret, SecretHash, TaskChange, TaskId, TaskReply, TaskState, Timestamp, known_role, limits,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::{Answer, Apply, reject};
 use crate::engine::Read;
@@ -49,7 +49,7 @@ impl Apply<'_> {
         // What workers say stands in their runs; and what conflicted is prepared again.
         let is_told = deed.right != Right::Work && acting.by.name != CLUSTER && refused != Some(Code::Conflict);
         let is_told = is_told && (!knows || (!self.is_repeated && is_news(&acting.command, &reply)));
-        if is_told && !planted!(AuditLineMissing) {
+        if is_told {
             let task =
                 if let Reply::Task(TaskReply { id, version, .. }) = &reply { Some((id, *version)) } else { None };
             let made = task.map(|(id, _)| id.to_string()).unwrap_or_default();
@@ -61,7 +61,7 @@ impl Apply<'_> {
                 namespace: deed.namespace.map(|name| cut(name, most(limits::NAMESPACE_BYTES))),
                 to,
                 version: task.map(|(_, version)| version),
-                refused: refused.filter(|_| !planted!(RefusalUntold)),
+                refused,
                 count: 1,
             })?;
             if let (Command::PutTask(put), Some((id, version))) = (&acting.command, task) {
@@ -111,7 +111,7 @@ impl Apply<'_> {
     /// A task that was called by its id is looked for by its name, too.
     fn name_task(&self, row: &mut AuditRow) -> StoreResult<()> {
         let is_of_task = row.did.contains("task") || row.did == "cancel_runs";
-        let Some(id) = row.to.parse::<TaskId>().ok().filter(|_| is_of_task && !planted!(TaskUnnamed)) else {
+        let Some(id) = row.to.parse::<TaskId>().ok().filter(|_| is_of_task) else {
             return Ok(());
         };
         let is_it = |task: &TaskState| row.namespace.as_ref() == Some(&task.namespace) && !task.name.is_empty();
@@ -196,7 +196,7 @@ impl Apply<'_> {
     /// much the others write. Without anybody, the oldest go.
     fn fullest_share(&self, kept: u64) -> (Option<u64>, u64) {
         let rows = self.cached.access.rows;
-        if rows <= kept || self.cached.globals.level < Level::ROOM || planted!(AuditUnfair) {
+        if rows <= kept || self.cached.globals.level < Level::ROOM {
             return (None, kept);
         }
         let counts = &self.cached.audit;
@@ -251,10 +251,8 @@ impl Apply<'_> {
         if tables::token(&self.read(), &key)?.is_none() {
             return reject(Code::TokenNotFound, format!("there is no token {name:?}"));
         }
-        if !planted!(RevokedStays) {
-            self.overlay.delete(keys::NAMES, key);
-            self.access_counts().tokens -= 1;
-        }
+        self.overlay.delete(keys::NAMES, key);
+        self.access_counts().tokens -= 1;
         sometimes!(TokenRevoked);
         Ok(Reply::Done)
     }
@@ -340,9 +338,6 @@ impl Apply<'_> {
 
     /// A namespace has gone, and its secrets with it.
     pub fn forget_secrets(&mut self, namespace: &str) -> StoreResult<()> {
-        if planted!(SecretsStay) {
-            return Ok(());
-        }
         let of_namespace = keys::beside_named(self.partition, Beside::Secret, namespace, "");
         let found: Vec<Vec<u8>> = {
             let read = self.read();
@@ -375,8 +370,7 @@ impl Apply<'_> {
             return reject(Code::RoleNotFound, format!("there is no role {name:?}"));
         }
         for (key, token) in self.tokens()? {
-            let most = if planted!(OnlyFirstRoleCounts) { 1 } else { usize::MAX };
-            if token.grants.iter().take(most).any(|grant| grant.role == name) {
+            if token.grants.iter().any(|grant| grant.role == name) {
                 let of = keys::read_beside(&key).map_or("", |(_, name)| name);
                 return reject(Code::RoleInUse, format!("token {of:?} has the role {name:?}"));
             }
@@ -388,9 +382,6 @@ impl Apply<'_> {
 
     /// A namespace has gone. Who had a role there has none in one that is created under its name later.
     pub fn forget_grants(&mut self, namespace: &str) -> StoreResult<()> {
-        if planted!(GrantsStay) {
-            return Ok(());
-        }
         for (key, mut token) in self.tokens()? {
             let before = token.grants.len();
             token.grants.retain(|grant| grant.namespace.as_deref() != Some(namespace));

@@ -4,7 +4,7 @@ use campanile_model::{
     AttemptAction, AttemptLine, AttemptResult, Code, Level, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState,
     TaskSpec, Token,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::{Answer, Apply, reject};
 use crate::effect::Effect;
@@ -49,7 +49,7 @@ impl Apply<'_> {
         let is_begun = run.lease().is_some_and(|lease| lease.confirmed) && self.cached.globals.level >= Level::ACCOUNTS;
         match self.despite_cancel(line.action, &run) {
             AttemptAction::Retry if waits => {
-                if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time && !planted!(RetryTooEarly)) {
+                if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time) {
                     // The clock that found it due was ahead of the log's. Its row in the time index is still there.
                     self.emit(Effect::RetryArmed { run: run.id, token: run.token, wake_at });
                     return Ok(false);
@@ -78,9 +78,6 @@ impl Apply<'_> {
             }
             AttemptAction::TimeOut { retry_after } if self.waits_in_vain(&run) => {
                 self.wait_no_longer(run, retry_after)?;
-            }
-            AttemptAction::Repeat if planted!(LostCountsAsDone) && lost && leased_until.is_none() => {
-                self.conclude(run, None, Outcome::Succeeded, None, String::new())?;
             }
             AttemptAction::Repeat if lost => {
                 sometimes!(LeaseLost, leased_until.is_some());
@@ -112,7 +109,7 @@ impl Apply<'_> {
         let is_cancelled = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         let is_overtaken = matches!(action, AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp);
         sometimes!(CancelMetLeaseEnd, is_cancelled && is_overtaken);
-        let knows = self.cached.globals.level >= Level::GRACE && !planted!(CancelOverlooked);
+        let knows = self.cached.globals.level >= Level::GRACE;
         if is_cancelled && is_overtaken && knows { AttemptAction::Cancel } else { action }
     }
 
@@ -133,7 +130,7 @@ impl Apply<'_> {
         let spec = tables::spec(&self.read(), run.task, run.version)?;
         // One whose deadline has passed is given up, once its timer rings.
         let may_begin = |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time.since(run.fired_at) <= deadline);
-        if spec.is_some_and(may_begin) && !planted!(RetryNowIgnored) {
+        if spec.is_some_and(may_begin) {
             let token = Token::at(self.next_place());
             self.hand_out(run, token)?;
         }

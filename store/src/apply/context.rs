@@ -292,7 +292,7 @@ impl<'a> Apply<'a> {
 
 pub(super) fn check_version(task: &TaskState, wanted: Option<u32>) -> Answer<()> {
     match wanted {
-        Some(version) if version != task.version || planted!(MatchRefused) => {
+        Some(version) if version != task.version => {
             reject(Code::VersionMismatch, format!("the task is at version {}, not {version}", task.version))
         }
         _ => Ok(()),

@@ -5,7 +5,7 @@ use campanile_model::{
     ResumeTask, RetryRun, Run, RunId, RunReply, RunState, StartRun, Started, TaskChange, TaskName, TaskState,
     TaskStatus, TriggerTask, templates,
 };
-use campanile_seam::{bound, planted};
+use campanile_seam::bound;
 
 use super::context::{Answer, Apply, Stop, check_version, reject};
 use super::runs::{Given, Start};
@@ -32,9 +32,7 @@ impl Apply<'_> {
     /// returns their number.
     pub fn set_paused(&mut self, task: &mut TaskState) -> Answer<u32> {
         let cancelled = self.discard_waiting(task)?;
-        if !planted!(PauseNotStored) {
-            task.status = TaskStatus::Paused;
-        }
+        task.status = TaskStatus::Paused;
         task.open_line = None;
         self.arm(task);
         Ok(cancelled)
@@ -88,9 +86,6 @@ impl Apply<'_> {
         if delete.cancel_runs {
             for id in self.find_live_runs(&task, usize::MAX)? {
                 let run = tables::known_live_run(&self.read(), id)?;
-                if run.state == RunState::Pending && planted!(WaitingSurvivesDelete) {
-                    continue;
-                }
                 self.cancel(run, &task.namespace)?;
             }
             task.live.clear();
@@ -99,8 +94,8 @@ impl Apply<'_> {
         }
         tables::delete_name(self.overlay, &task);
         self.count(&task.namespace, |counts| counts.tasks -= 1);
-        task.status = if planted!(DeleteKeepsFiring) { TaskStatus::Active } else { TaskStatus::Deleted };
-        task.next = task.next.filter(|_| planted!(DeleteKeepsFiring));
+        task.status = TaskStatus::Deleted;
+        task.next = None;
         task.open_line = None;
         self.emit(Effect::TaskDisarmed { task: task.id });
         self.arm_expiry(task.id, bound!(DeletedKept, DELETED_KEPT));
@@ -133,7 +128,7 @@ impl Apply<'_> {
             && (given.retry_of.is_none() || tables::is_live(&self.read(), earlier.run)?)
         {
             // To builds before this level it is a run like any other.
-            let is_told = self.cached.globals.level >= Level::ACCOUNTS && !planted!(DedupUntold);
+            let is_told = self.cached.globals.level >= Level::ACCOUNTS;
             return Ok(if is_told { Reply::Deduplicated(earlier) } else { Reply::Run(earlier) });
         }
         self.check_quota(&task.namespace, wanted_by(&task))?;
@@ -143,9 +138,6 @@ impl Apply<'_> {
             return reject(Code::Overloaded, "the task's buffer of waiting runs is full");
         }
         task.triggers += 1;
-        if planted!(TriggerUsesRemaining) {
-            task.remaining = task.remaining.map(|left| left.saturating_sub(1));
-        }
         let now = (self.time, self.time);
         let started = self.start_run(&mut task, now, origin, start == Start::Waiting, given)?;
         self.put(&task);
@@ -169,7 +161,7 @@ impl Apply<'_> {
             Started::Again(run) => self.start_again(namespace, *run, given, false)?,
             Started::Letter(run) => self.start_again(namespace, *run, given, true)?,
         };
-        let remembered = idempotency.as_ref().filter(|_| !planted!(GivenTwice));
+        let remembered = idempotency.as_ref();
         self.remember(namespace, remembered, &reply)?;
         Ok(reply)
     }
@@ -224,7 +216,7 @@ impl Apply<'_> {
         let Reply::Run(started) = &reply else { return Ok(reply) };
         // If its dedup key is taken, it has not come in that place.
         let is_in_its_place = tables::known_live_run(&self.read(), started.run)?.retry_of == Some(id);
-        let is_settled = is_in_its_place && !planted!(LetterStays) && self.forget_dead_letter(&run, namespace);
+        let is_settled = is_in_its_place && self.forget_dead_letter(&run, namespace);
         if is_settled && self.cached.globals.level >= Level::PACE {
             // Who does not hear the answer asks again.
             tables::put_left(self.overlay, id, Left::Successor, &Json::from_value(&started.run.to_string().into()));
@@ -325,7 +317,7 @@ pub(super) fn wanted_by(task: &TaskState) -> Counts {
         Some(Fan::Whole { parts, .. }) => u64::from(parts),
         _ => 0,
     };
-    let live_runs = if planted!(PartsForFree) { 1 } else { 1 + parts };
+    let live_runs = 1 + parts;
     Counts { tasks: parts, live_runs, ..Counts::default() }
 }
 

@@ -5,9 +5,9 @@
 
 use campanile_model::{
     Dedup, DedupMode, Gate, IdempotencyRow, Level, Millis, Origin, Overlap, Reply, Run, RunId, RunReply, RunState,
-    TaskState, Timestamp, limits,
+    TaskState, Timestamp,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::{Answer, Apply};
 use super::control::wanted_by;
@@ -25,13 +25,13 @@ impl Apply<'_> {
         origin: Origin,
         due_at: Timestamp,
     ) -> Answer<Option<RunReply>> {
-        let Some(dedup) = dedup.filter(|_| !planted!(DedupForgotten)) else { return Ok(None) };
+        let Some(dedup) = dedup else { return Ok(None) };
         let Some((row, earlier)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
         let key = self.dedup_key(&task.namespace, dedup);
         if dedup.mode == DedupMode::Replace
             && let Some(run) = tables::live_run(&self.read(), earlier.run)?
             && run.state == RunState::Pending
-            && (!run.has_begun() || planted!(BegunIsReplaced))
+            && !run.has_begun()
         {
             if self.has_no_room_beside(task, &run, origin)? {
                 // Both would be lost. The caller refuses or skips the new one.
@@ -48,7 +48,7 @@ impl Apply<'_> {
             *task = tables::known_task(&self.read(), task.id)?;
             return Ok(None);
         }
-        if dedup.mode == DedupMode::Extend && !planted!(DedupNotExtended) {
+        if dedup.mode == DedupMode::Extend {
             self.keep(key, &self.dedup_row(&earlier, dedup.ttl, due_at))?;
         }
         sometimes!(Deduplicated);
@@ -62,13 +62,12 @@ impl Apply<'_> {
         dedup: &Dedup,
         due_at: Timestamp,
     ) -> StoreResult<Option<(IdempotencyRow, RunReply)>> {
-        let stays = planted!(ReplacesForEver) && dedup.mode == DedupMode::Replace;
         let is_taken = |row: &IdempotencyRow| {
             let lateness = Millis(row.fingerprint as u64);
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
         let row = tables::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?;
-        let Some(row) = row.filter(|row| is_taken(row) || stays) else { return Ok(None) };
+        let Some(row) = row.filter(is_taken) else { return Ok(None) };
         match row.reply.clone() {
             Reply::Run(holder) => Ok(Some((row, holder))),
             _ => Err(StoreError::Corrupt(format!("the dedup key {:?} belongs to no run", dedup.key))),
@@ -88,8 +87,7 @@ impl Apply<'_> {
         if dedup.mode == DedupMode::Replace && self.level() >= Level::ACCOUNTS {
             self.mark_replaced(&key, started.run)?;
         }
-        let ttl = if planted!(DedupStays) { limits::DEDUP_TTL_MAX } else { dedup.ttl };
-        self.keep(key, &self.dedup_row(started, ttl, due_at))
+        self.keep(key, &self.dedup_row(started, dedup.ttl, due_at))
     }
 
     /// Lets the key of a run expire now, if the run still holds it.
@@ -136,7 +134,7 @@ impl Apply<'_> {
         let Some(Reply::Run(earlier)) = row.map(|row| row.reply) else { return Ok(()) };
         let earlier = tables::finished_run(&self.read(), earlier.run)?;
         let was_replaced = |run: &Run| run.state == RunState::Cancelled && run.finished_at == Some(self.time);
-        if let Some(mut run) = earlier.filter(was_replaced).filter(|_| !planted!(ReplacedUntold)) {
+        if let Some(mut run) = earlier.filter(was_replaced) {
             run.flow.iter_mut().for_each(|flow| flow.gate = Gate::Replaced { by });
             tables::put_finished_run(self.overlay, &run);
         }

@@ -76,9 +76,7 @@ impl Apply<'_> {
         let (due, waits) = ((next.scheduled_at, next.due_at), start == Start::Waiting);
         self.start_run(task, due, Origin::Schedule, waits, &Given::default())?;
         task.open_line = None;
-        if !planted!(RemainingNotCounted) {
-            task.remaining = task.remaining.map(|left| left.saturating_sub(1));
-        }
+        task.remaining = task.remaining.map(|left| left.saturating_sub(1));
         Ok(())
     }
 }
@@ -101,7 +99,7 @@ fn decides(line: &FireLine, task: &TaskState, next: Next) -> bool {
     let last = decided_last(line);
     let some = !matches!(line.decision, Decision::Lapse { count: 0, .. });
     (task.status, next.scheduled_at) == (status, line.scheduled_at)
-        && (task.version == line.version || planted!(OldVersionFires))
+        && task.version == line.version
         && last >= line.scheduled_at
         && some
         && line.next.is_none_or(|next| next.scheduled_at > last)

@@ -17,7 +17,7 @@ use campanile_model::{
     Code, Concurrency, Flow, Gate, Lack, Level, Line, Partition, Run, RunFlow, RunId, RunState, TaskSpec, TaskState,
     Timestamp, Token, as_if_since, limits,
 };
-use campanile_seam::{bound, filled, planted, sometimes};
+use campanile_seam::{bound, filled, sometimes};
 
 use super::context::{Answer, Apply, reject};
 use crate::effect::Effect;
@@ -69,7 +69,7 @@ impl Apply<'_> {
             let key = self.line_key(&namespace, &concurrency.key);
             let mut line = tables::line(&self.read(), &key)?;
             let limit = self.limit_of(run)?;
-            let is_free = has_room(&line, limit) || planted!(SharedLimitIgnored);
+            let is_free = has_room(&line, limit);
             // Without a limit it passes all who wait for a place.
             if !is_free || (line.waiting > 0 && limit.is_some()) {
                 sometimes!(RunInLine);
@@ -84,7 +84,7 @@ impl Apply<'_> {
             tables::put_line(self.overlay, &key, &line);
             set_gate(run, Gate::Through);
         }
-        Ok(planted!(SharedRateIgnored) || self.pace(run)?)
+        self.pace(run)
     }
 
     /// The run's attempt has ended, or the run while it waited.
@@ -113,7 +113,7 @@ impl Apply<'_> {
         }
         line.under_way -= 1;
         tables::put_line(self.overlay, &key, &line);
-        if planted!(NextNotLetIn) { Ok(()) } else { self.let_in(&key, LET_IN).map(drop) }
+        self.let_in(&key, LET_IN).map(drop)
     }
 
     /// How many of a run's key may be under way.
@@ -135,7 +135,7 @@ impl Apply<'_> {
         let task = tables::task(&read, id)?.filter(|task| task.version != version && self.knows_turns());
         let Some(task) = task else { return Ok(own) };
         let now = task.flow.as_deref().and_then(limit);
-        if now == own || planted!(OldLimitHolds) {
+        if now == own {
             return Ok(own);
         }
         if now.is_none() {
@@ -287,7 +287,7 @@ impl Apply<'_> {
         let behind = self.cached.behind.get(&keys::in_line_of(key)).filter(|_| self.knows_turns());
         for (priority, (id, since)) in behind.into_iter().flatten().rev() {
             let since = as_if_since(*priority, *since);
-            if since < earliest && !planted!(AgeIgnored) {
+            if since < earliest {
                 (next, earliest) = ((*priority, *id), since);
             }
         }
@@ -334,7 +334,6 @@ impl Apply<'_> {
             let (gate, place) = (flow.gate, (flow.flow.priority, run.id));
             let of_both = self.line_of_both(flow).filter(|_| run.lacks().is_some());
             let lines = self.own_line(flow).into_iter().chain(of_both);
-            let priority = if run.is_slowed() && planted!(SlowedNotMoved) { place.0 } else { priority };
             if let Some(flow) = run.flow.as_mut() {
                 flow.flow.priority = priority;
             }
@@ -365,7 +364,7 @@ impl Apply<'_> {
             let named = keys::kept(self.partition, kind, namespace, key);
             let is_new = tables::idempotency(&self.read(), &named)?.is_none();
             let taken = *taken.of_kind(kind);
-            if is_new && taken >= most && !planted!(RunKeysUnbounded) {
+            if is_new && taken >= most {
                 sometimes!(RunKeysFull);
                 return reject(Code::QuotaExceeded, format!("{most} keys of `{what}` are taken already"));
             }

@@ -11,7 +11,7 @@ use campanile_model::{
     Ratio, Rejection, Reply, Retry, Run, RunId, RunState, Schedule, Target, TaskId, TaskName, TaskSpec, TaskState,
     TaskStatus, limits,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::{Answer, Apply, Stop};
 use super::runs::Given;
@@ -49,7 +49,7 @@ impl Apply<'_> {
         let outcome = ended.to_json(self.level());
         let next = match run.state {
             RunState::Succeeded => spec.on_success.as_ref(),
-            RunState::Cancelled if !planted!(CancelledIsFailed) => None,
+            RunState::Cancelled => None,
             _ => spec.on_failure.as_ref(),
         };
         self.count_part(&run)?;
@@ -73,7 +73,7 @@ impl Apply<'_> {
             callback = target.map(|target| self.call_back(&run, &task, target, outcome));
         }
         sometimes!(RunFollowed);
-        if let Some(flow) = run.flow.as_mut().filter(|_| !planted!(FollowedTwice)) {
+        if let Some(flow) = run.flow.as_mut() {
             flow.followed = Followed::Done { runs, callback };
         }
         tables::put_finished_run(self.overlay, &run);
@@ -88,9 +88,9 @@ impl Apply<'_> {
 
     /// Nothing, if the task has no room, or has a key that this outcome does not make, or that is taken.
     fn trigger_after(&mut self, run: &Run, task: TaskState, outcome: Json) -> Answer<Option<RunId>> {
-        let (payload, caused_by) = (Some(outcome).filter(|_| !planted!(OutcomeUntold)), Some(run.id));
+        let (payload, caused_by) = (Some(outcome), Some(run.id));
         let started = self.keys_of(&task, payload.as_ref()).and_then(|carried| {
-            let carried = Some(Carried { trace: self.trace_of(run).filter(|_| !planted!(TraceEnds)), ..carried });
+            let carried = Some(Carried { trace: self.trace_of(run), ..carried });
             let given = Given { payload, caused_by, carried, ..Given::default() };
             self.start_by_hand(task, &given)
         });
@@ -105,7 +105,7 @@ impl Apply<'_> {
     fn call_back(&mut self, run: &Run, of: &TaskState, target: HttpTarget, outcome: Json) -> TaskId {
         let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
-        if self.cached.globals.level >= Level::PATIENCE && !planted!(CallbackGivenUp) {
+        if self.cached.globals.level >= Level::PATIENCE {
             spec.retry = PATIENT;
         }
         spec.labels = [("campanile/callback-of".to_owned(), run.id.to_string())].into();

@@ -1,7 +1,7 @@
 //! The ledger: every occurrence decided gets a line, or a share in one, and is counted.
 
 use campanile_model::{LedgerRow, OpenLine, Origin, Reason, Run, TaskState, Timestamp, limits};
-use campanile_seam::{bound, planted, wrote};
+use campanile_seam::{bound, wrote};
 
 use super::context::{Answer, Apply};
 use crate::effect::Effect;
@@ -14,7 +14,7 @@ const TRIM_EVERY: u32 = 64;
 impl Apply<'_> {
     /// The occurrence fired as this run. A one-shot keeps the line in its own row.
     pub fn enter_fired(&mut self, task: &mut TaskState, run: &Run) {
-        task.tally.fired += u64::from(!planted!(FireNotCounted));
+        task.tally.fired += 1;
         task.version_lines += 1;
         if run.origin != Origin::Schedule {
             task.tally.triggered += 1;
@@ -36,9 +36,6 @@ impl Apply<'_> {
         count: u64,
         reason: Reason,
     ) -> Answer<()> {
-        if planted!(LedgerLineMissing) {
-            return Ok(());
-        }
         task.tally.add(reason, count);
         let version = task.version;
         wrote!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });

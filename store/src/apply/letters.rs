@@ -4,7 +4,6 @@
 //! one.
 
 use campanile_model::{Code, Level, Millis, Overlap, Reply, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
-use campanile_seam::planted;
 
 use super::context::{Answer, Apply, reject};
 use super::runs::Given;
@@ -17,7 +16,7 @@ impl Apply<'_> {
     /// A run of this namespace has ended. If it failed for good, it is a dead letter from now on.
     pub fn enter_dead_letter(&mut self, run: &Run, namespace: &str) {
         let letter = self.dead_letter(run, namespace);
-        if let Some(letter) = letter.filter(|_| run.work.is_some() || !planted!(LetterLost)) {
+        if let Some(letter) = letter {
             self.overlay.put(keys::NAMES, letter, Vec::new());
         }
     }

@@ -6,7 +6,7 @@ use campanile_model::{
     Code, Counts, DEFAULT_NAMESPACE, IdempotencyRow, Json, Level, Namespace, NamespaceChange, NetworkRules, Quota,
     Rejection, Reply, limits,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::CachedNamespace;
 use super::context::{Answer, Apply, Stop, reject};
@@ -50,7 +50,7 @@ impl Apply<'_> {
     /// Why something that a run brings about cannot come: there is no room for so much more. To builds before this level there
     /// always is.
     pub fn no_room(&self, name: &str, more: Counts) -> Option<String> {
-        let knows = self.cached.globals.level >= Level::ACCOUNTS && !planted!(PartsUncounted);
+        let knows = self.cached.globals.level >= Level::ACCOUNTS;
         let why = self.exceeded(name, more, 0).filter(|_| knows);
         sometimes!(QuotaReached, why.is_some());
         why
@@ -58,7 +58,7 @@ impl Apply<'_> {
 
     /// What there would be too much of, after so many live runs have gone.
     pub fn exceeded(&self, name: &str, more: Counts, gone: u64) -> Option<String> {
-        let namespace = self.cached.namespaces.get(name).filter(|_| !planted!(QuotaIgnored))?;
+        let namespace = self.cached.namespaces.get(name)?;
         let counts = namespace.row.counts;
         let counts = Counts { live_runs: counts.live_runs.saturating_sub(gone), ..counts };
         namespace.row.quota().exceeded(name, counts, more)
@@ -127,7 +127,7 @@ impl Apply<'_> {
             return reject(Code::InvalidField, "the default namespace stays");
         }
         let Counts { tasks, live_runs, .. } = self.cached.namespaces[name].row.counts;
-        if (tasks, live_runs) != (0, 0) && !force && !planted!(NamespaceTakesTasks) {
+        if (tasks, live_runs) != (0, 0) && !force {
             let message = format!("namespace {name:?} has {tasks} tasks and {live_runs} live runs");
             return reject(Code::NamespaceNotEmpty, message);
         }
@@ -135,7 +135,7 @@ impl Apply<'_> {
     }
 
     pub fn finish_namespace(&mut self, name: &str, max_keys: u32) -> Answer {
-        let goes = |namespace: &CachedNamespace| namespace.row.closing || planted!(DeletionTakesTheNext);
+        let goes = |namespace: &CachedNamespace| namespace.row.closing;
         if self.cached.namespaces.get(name).is_some_and(goes) {
             return self.close_namespace(name, max_keys);
         }
@@ -146,7 +146,7 @@ impl Apply<'_> {
     fn close_namespace(&mut self, name: &str, max_keys: u32) -> Answer {
         let namespace = self.cached.namespaces.get_mut(name).expect("the caller has looked for it");
         let Counts { tasks, live_runs, .. } = namespace.row.counts;
-        let is_empty = (tasks, live_runs) == (0, 0) || planted!(NamespaceTakesTasks);
+        let is_empty = (tasks, live_runs) == (0, 0);
         namespace.row.closing = true;
         namespace.changed = true;
         if !is_empty || !self.forget_keys(name, max_keys)? || !self.forget_all_workers(name, max_keys)? {

@@ -77,7 +77,7 @@ impl Apply<'_> {
             moved = true;
             adopted |= entry.owner == NodeId::default();
             entry.owner = owner;
-            entry.epoch += u64::from(!planted!(EpochStays));
+            entry.epoch += 1;
         };
         for (shard, owner) in shards.iter().filter(|(_, owner)| as_listed || up.contains(owner)) {
             if let Some(entry) = self.cached.shards.shards.get_mut(usize::from(shard.0)) {

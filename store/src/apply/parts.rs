@@ -10,7 +10,7 @@ use campanile_model::{
     Stage, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState, limits,
     read_node_worker, suits,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::context::{Answer, Apply};
 use super::runs::Given;
@@ -35,7 +35,7 @@ fn spec_of(part: Part, run: &Run, whole: TaskSpec, own_payload: Option<Json>, no
         payload: own_payload.or(whole.payload),
         labels: [("campanile/part-of".to_owned(), part.of.to_string())].into(),
         priority: whole.priority,
-        timeout: if planted!(PartHasOwnTimeout) { Millis::from_hours(1) } else { whole.timeout },
+        timeout: whole.timeout,
         deadline: whole.deadline,
         catch_up: ALWAYS,
         retry: whole.retry,
@@ -116,7 +116,6 @@ impl Apply<'_> {
         let mut first = None;
         for index in next {
             let for_worker = workers.as_ref().and_then(|workers| workers.get(index as usize));
-            let index = if planted!(PartRepeated) { 0 } else { index };
             let part = Part { of: run.id, index, total };
             let mut spec = spec_of(part, &run, spec.clone(), own_payload.clone(), self.time);
             if self.level() >= Level::V16 {
@@ -131,7 +130,7 @@ impl Apply<'_> {
                     spec.start_by = Some(begins);
                     spec.deadline = Some(Millis(begins.0.saturating_add(spec.timeout.0)));
                 }
-                spec.for_worker = Some(worker.clone()).filter(|_| !planted!(PartForAnybody));
+                spec.for_worker = Some(worker.clone());
             }
             let made = self.make_one_shot(&task.namespace, spec);
             first = first.or(Some(made));
@@ -329,7 +328,7 @@ impl Apply<'_> {
     /// A run has ended, and was perhaps a part. The last part ends the run that it is of.
     pub fn count_part(&mut self, ended: &Run) -> Answer<()> {
         // To do a part again changes nothing of what was.
-        let counts = ended.origin == Origin::Schedule || planted!(PartCountsAgain);
+        let counts = ended.origin == Origin::Schedule;
         let Some(part) = ended.part().filter(|_| counts) else { return Ok(()) };
         let Some(mut whole) = tables::live_run(&self.read(), part.of)? else { return Ok(()) };
         let (total, needed) = whole.shards().unwrap_or_default();
@@ -342,7 +341,7 @@ impl Apply<'_> {
             return Ok(());
         }
         parts.tasks.clear();
-        let (outcome, error) = if succeeded >= needed || planted!(FailedPartsIgnored) {
+        let (outcome, error) = if succeeded >= needed {
             sometimes!(PartsJoined);
             (Outcome::Succeeded, String::new())
         } else {

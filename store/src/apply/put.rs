@@ -5,7 +5,7 @@ use campanile_model::{
     Code, Counts, Flow, Next, OnFinish, PreparedPut, PutMode, PutTask, Route, Tally, TaskChange, TaskId, TaskState,
     TaskStatus, Timestamp, limits,
 };
-use campanile_seam::{bound, planted};
+use campanile_seam::bound;
 
 use super::context::{Answer, Apply, reject};
 use crate::tables;
@@ -30,8 +30,7 @@ impl Apply<'_> {
         }
         let Some(prepared) = &put.prepared else { return reject(Code::Conflict, "the write was not prepared") };
         let fits = prepared.expected == current.as_ref().map(|task| (task.id, task.version));
-        let conflicts = if planted!(GuardInverted) { fits } else { !fits };
-        if conflicts {
+        if !fits {
             return reject(Code::Conflict, format!("task {name:?} was changed while the write was prepared"));
         }
         if let Some(route) = Route::of(namespace, &put.spec) {

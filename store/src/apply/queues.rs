@@ -15,7 +15,7 @@ use campanile_model::{
     Code, Labels, Millis, OTHER_THAN, Partition, Queue, QueueSettings, Reply, Route, Run, RunId, Stage, Timestamp,
     Wanted, limits, own_queue, read_own_queue, suits,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::{Answer, Apply, reject};
 use crate::effect::Effect;
@@ -213,7 +213,7 @@ impl Apply<'_> {
         });
         if !is_known {
             self.queue_of(key).place_of(&route.labels);
-            if route.queue.starts_with('@') && !planted!(QueueBeginsUnheard) {
+            if route.queue.starts_with('@') {
                 // Nodes say in which queues they look. So they have to hear of it before anything waits there.
                 self.call_workers(&route.namespace, &route.queue);
             }
@@ -424,7 +424,7 @@ impl Apply<'_> {
         let Some(limits) = self.cached.queues.get(&shared_key).map(|shared| &shared.row) else {
             return Ok((Vec::new(), None));
         };
-        let allowed = if planted!(QueueLimitsIgnored) { u64::MAX } else { limits.allows(now) };
+        let allowed = limits.allows(now);
         let most = most.min(allowed);
         let waiting = cached.row.waiting_for(labels);
         if most == 0 || waiting == 0 {
@@ -434,7 +434,7 @@ impl Apply<'_> {
         }
         let (read, turns) = (self.read(), cached.row.turns.clone());
         let wanted = cached.row.wanted().iter().zip(1..);
-        let lacking = wanted.filter(|(wanted, _)| !suits(&wanted.labels, labels) && !planted!(LabelsIgnored));
+        let lacking = wanted.filter(|(wanted, _)| !suits(&wanted.labels, labels));
         let lacking: BTreeSet<u16> = lacking.map(|(_, place)| place).collect();
         sometimes!(RunNotForThisWorker, !lacking.is_empty());
         let picking = Picking { read: &read, key: &key, queue: cached, lacking, begun: BTreeMap::new(), turns };
@@ -458,7 +458,7 @@ impl Apply<'_> {
         let shared = &mut self.queue_of(shared_key).row;
         shared.leased += count;
         if let Some(rate) = shared.settings.rate {
-            shared.bucket = shared.bucket.filled(rate, now).less(if planted!(ClaimCountsOnce) { 1 } else { count });
+            shared.bucket = shared.bucket.filled(rate, now).less(count);
         }
         let again_in = shared.opens_in(now).filter(|_| is_more);
         Ok((picked.runs.into_iter().map(|place| place.run).collect(), again_in))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use campanile_model::{NodeId, OTHER_THAN, Route, Run, WorkerState, node_worker, refused_by, suits};
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::context::Apply;
 use super::parts::INTRODUCED_WITHIN;
@@ -22,7 +22,7 @@ impl Apply<'_> {
         refused.extend(node);
         route.labels.remove(OTHER_THAN);
         let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
-        if is_cancelled || planted!(RefusedByOne) {
+        if is_cancelled {
             return Ok(Some(run));
         }
         if !self.is_for_others(route, &refused)? {

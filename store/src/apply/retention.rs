@@ -8,7 +8,7 @@ use campanile_model::{
     DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Origin, Reply, Run, RunState, TaskId, TaskState, TaskStatus,
     Timestamp, limits,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::context::{Answer, Apply};
 use crate::keys::{self, Left};
@@ -19,7 +19,7 @@ impl Apply<'_> {
     /// there already the leader has looked at.
     pub fn trim_timers(&mut self, before: Timestamp) -> Answer {
         let before = before.min(self.time);
-        if before > self.cached.globals.timers_trimmed_until && !planted!(TimersStay) {
+        if before > self.cached.globals.timers_trimmed_until {
             let key = |at| keys::instant_in(self.partition, at).to_vec();
             self.overlay.delete_range(keys::TIME, key(self.cached.globals.timers_trimmed_until), key(before));
             self.cached.globals.timers_trimmed_until = before;
@@ -170,7 +170,7 @@ impl Apply<'_> {
             keys::instant_in(self.partition, self.cached.keys_expired_until),
             keys::instant_in(self.partition, before),
         );
-        if lower >= upper || planted!(KeysStay) {
+        if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
         }
         let expired: Vec<Vec<u8>> = crate::engine::Read::scan(
@@ -208,12 +208,12 @@ impl Apply<'_> {
 fn expires_at(task: &TaskState) -> Option<Timestamp> {
     match task.status {
         TaskStatus::Active | TaskStatus::Paused => None,
-        TaskStatus::Deleted => Some(Timestamp::MIN).filter(|_| !planted!(DeletedStays)),
+        TaskStatus::Deleted => Some(Timestamp::MIN),
         TaskStatus::Finished => {
             let goes = task.one_shot || task.on_finish == OnFinish::Delete;
             let kept = bound!(FinishedKept, FINISHED_KEPT);
             // A one-shot is counted from its decision, any other from the end of its last run.
-            let ended = if task.one_shot || planted!(LastEndOverlooked) { task.version_at } else { task.last_ended };
+            let ended = if task.one_shot { task.version_at } else { task.last_ended };
             goes.then(|| ended.max(task.version_at).max(task.decided_until).saturating_add(kept))
         }
     }

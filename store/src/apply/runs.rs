@@ -9,7 +9,7 @@ use campanile_model::{
     Overlap, Parts, Reason, Run, RunFlow, RunId, RunReply, RunState, Share, Stage, TaskState, TaskStatus, Timestamp,
     Token, Work, WorkerName, limits,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::context::{Answer, Apply};
 use crate::effect::Effect;
@@ -64,14 +64,10 @@ impl Apply<'_> {
         }
         Ok(match task.overlap {
             Overlap::Allow => Start::Now,
-            Overlap::Skip if origin == Origin::Schedule && !planted!(SkipFiresAnyway) => {
-                Start::Dropped(Reason::Overlap)
-            }
+            Overlap::Skip if origin == Origin::Schedule => Start::Dropped(Reason::Overlap),
             Overlap::Skip => Start::Now,
             Overlap::BufferOne => {
-                if !planted!(BufferOneKeepsBoth) {
-                    self.discard_waiting(task)?;
-                }
+                self.discard_waiting(task)?;
                 Start::Waiting
             }
             Overlap::BufferAll if self.buffer_is_full(task)? => {
@@ -80,8 +76,7 @@ impl Apply<'_> {
             }
             Overlap::BufferAll => Start::Waiting,
             Overlap::CancelOther => {
-                let left = if planted!(CancelOtherLeavesOne) { task.live.pop() } else { None };
-                for id in std::mem::replace(&mut task.live, left.into_iter().collect()) {
+                for id in std::mem::take(&mut task.live) {
                     let run = tables::known_live_run(&self.read(), id)?;
                     self.cancel(run, &task.namespace)?;
                 }
@@ -166,9 +161,7 @@ impl Apply<'_> {
         self.enter_fired(task, &run);
         if waits {
             self.arm_giving_up(&run);
-            if !planted!(WaitingUntold) {
-                self.announce(&run);
-            }
+            self.announce(&run);
             tables::put_live_run(self.overlay, &run);
         } else {
             self.hand_out(run, Token::at(place))?;
@@ -195,7 +188,7 @@ impl Apply<'_> {
         assert!(token > run.token, "run {} has token {} and is given {token}", run.id, run.token);
         let shard = self.shard_owner(run.task);
         run.state = RunState::Running;
-        run.attempt += if planted!(AttemptNumberSkipped) && run.attempt > 0 { 2 } else { 1 };
+        run.attempt += 1;
         run.token = token;
         run.owner = shard.owner;
         run.epoch = shard.epoch;
@@ -233,9 +226,7 @@ impl Apply<'_> {
         assert!(state.is_finished(), "run {} ends as {state:?}", run.id);
         self.leave_queue(&run)?;
         self.leave_flow(&mut run)?;
-        let has_parts = |flow: &RunFlow| {
-            flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty()) && !planted!(PartsOutlive)
-        };
+        let has_parts = |flow: &RunFlow| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
         if let Some(flow) = run.flow.as_mut().filter(|flow| flow.flow.is_followed || has_parts(flow)) {
             flow.followed = Followed::Due;
         }
@@ -255,13 +246,8 @@ impl Apply<'_> {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
-        if planted!(FinishedRunStaysLive) {
-            tables::put_live_run(self.overlay, &run);
-        } else {
-            tables::move_finished_run(self.overlay, &run);
-        }
-        let is_miscounted = planted!(LiveMiscounted) && state == RunState::Cancelled;
-        self.count(namespace, |counts| counts.live_runs -= u64::from(!is_miscounted));
+        tables::move_finished_run(self.overlay, &run);
+        self.count(namespace, |counts| counts.live_runs -= 1);
         self.announce(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
         self.arm_follow_up(&run);
@@ -310,9 +296,7 @@ impl Apply<'_> {
         task.live.retain(|id| *id != run.id);
         task.last_ended = self.time;
         self.count_failure(&mut task, run, gone)?;
-        if !(planted!(WaitingNotStarted) && run.state == RunState::Failed) {
-            self.promote(&mut task)?;
-        }
+        self.promote(&mut task)?;
         if task.status == TaskStatus::Finished && self.may_expire(&task) && !task.one_shot {
             self.arm_expiry(task.id, bound!(FinishedKept, FINISHED_KEPT));
         }
@@ -326,12 +310,11 @@ impl Apply<'_> {
             return Ok(());
         }
         match run.state {
-            RunState::Succeeded if !planted!(FailuresAddUp) => task.failures = 0,
+            RunState::Succeeded => task.failures = 0,
             RunState::Failed | RunState::TimedOut => task.failures = task.failures.saturating_add(1),
             _ => {}
         }
         let limit_met = task.pause_on_failure.is_some_and(|limit| task.failures >= limit);
-        let (limit_met, gone) = (limit_met && !planted!(PauseOnFailureIgnored), gone && !planted!(GoneNotPausing));
         if task.status == TaskStatus::Active && (gone || limit_met) {
             self.set_paused(task)?;
         }
@@ -341,13 +324,8 @@ impl Apply<'_> {
     /// Starts the first waiting run if no other is live.
     fn promote(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(first) = task.live.first() else { return Ok(()) };
-        let mut run = tables::known_live_run(&self.read(), *first)?;
+        let run = tables::known_live_run(&self.read(), *first)?;
         if run.waits_for_its_turn() {
-            if planted!(BufferReversed)
-                && let Some(newest) = task.live.last()
-            {
-                run = tables::known_live_run(&self.read(), *newest)?;
-            }
             let token = Token::at(self.next_place());
             self.hand_out(run, token)?;
         }

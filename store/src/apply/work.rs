@@ -42,7 +42,7 @@ impl Apply<'_> {
             claiming.runs = self.still_held(&before, &mut ending)?;
             sometimes!(ClaimAnsweredAgain, !claiming.runs.is_empty());
         }
-        if claiming.runs.is_empty() && (worker.order == WorkerOrder::Work || planted!(OrderIgnored)) {
+        if claiming.runs.is_empty() && worker.order == WorkerOrder::Work {
             self.claim_anew(claim, most, &mut claiming, &mut ending)?;
             // Builds before this level forget those without an id.
             let is_remembered = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
@@ -82,8 +82,7 @@ impl Apply<'_> {
         let now = self.time;
         let again_for = Millis(ClaimRow::ASKED_AGAIN * bound!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
         let is_old = claim.since.as_deref().is_some_and(|since| now.since(*since) >= again_for);
-        let is_over = is_old && !planted!(ClaimWithoutEnd);
-        let knows_grace = self.cached.globals.level >= Level::ACCOUNTS && !planted!(GraceForgotten);
+        let knows_grace = self.cached.globals.level >= Level::ACCOUNTS;
         let mut held = Vec::new();
         for (id, token) in &claim.runs {
             let run = tables::live_run(&self.read(), *id)?;
@@ -94,7 +93,7 @@ impl Apply<'_> {
                 && let Stage::Leased(lease) = &mut work.stage
                 && !lease.confirmed
             {
-                if is_over {
+                if is_old {
                     continue;
                 }
                 lease.times_out = times_out(now, &work.route, ends_by);
@@ -113,14 +112,7 @@ impl Apply<'_> {
         let now = self.time;
         let Some(Stage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return Millis(0) };
         let may_be_silent = lease.may_be_silent(bound!(ConfirmWithin, limits::CONFIRM_WITHIN));
-        let before = lease.until;
         let lasts = lease.renew(now, may_be_silent);
-        if planted!(BeatForgotten) && lease.confirmed {
-            lease.until = before;
-        }
-        if planted!(LeaseEndsEarly) {
-            lease.until = now.saturating_add(Millis(lasts.0 / 2));
-        }
         ending.entry(lease.until).or_default().push(run.id);
         tables::put_live_run(self.overlay, run);
         lasts
@@ -139,7 +131,7 @@ impl Apply<'_> {
         assert!(token > run.token, "run {id} has token {} and is given {token}", run.token);
         let ends_by = run.ends_by();
         let work = run.work.as_mut().expect("what waits in a queue is for workers");
-        let lost_after = if planted!(SilenceUnbounded) { claim.lease } else { self.lost_after(&work.route) };
+        let lost_after = self.lost_after(&work.route);
         let period = claim.lease.min(lost_after);
         let times_out = times_out(self.time, &work.route, ends_by);
         let waited_since = if let Stage::Waiting { since } = work.stage { since } else { self.time };
@@ -203,19 +195,19 @@ impl Apply<'_> {
     fn beat_line(&mut self, line: &BeatLine, by: &WorkerName, ending: &mut Ending) -> StoreResult<Beating> {
         let Some(mut run) = tables::live_run(&self.read(), line.run)? else {
             let ended = tables::finished_run(&self.read(), line.run)?;
-            let is_its = |run: &Run| run.token == line.token || planted!(EndedForAnyToken);
+            let is_its = |run: &Run| run.token == line.token;
             let ended = ended.filter(|run| is_its(run) && self.is_of(run, by));
             return Ok(ended.map_or(Beating::Lost, |run| Beating::Ended(run.state)));
         };
         let is_held = self.is_held(&run, line.token, by);
-        if let Some(checkpoint) = line.checkpoint.as_ref().filter(|_| is_held || planted!(LateCheckpointTaken)) {
+        if let Some(checkpoint) = line.checkpoint.as_ref().filter(|_| is_held) {
             tables::put_left(self.overlay, run.id, Left::Checkpoint, checkpoint);
         }
         if !is_held {
             return Ok(Beating::Lost);
         }
         if let Some(work) = &mut run.work {
-            work.checkpoint |= line.checkpoint.is_some() && !planted!(CheckpointForgotten);
+            work.checkpoint |= line.checkpoint.is_some();
             if let Stage::Leased(lease) = &mut work.stage {
                 lease.confirmed = true;
                 lease.progress = line.progress.or(lease.progress);
@@ -268,7 +260,7 @@ impl Apply<'_> {
             });
         };
         if line.result.gives_back() && self.cached.globals.level >= Level::PACE {
-            let released = Some(line.token).filter(|_| !planted!(ReleaseForgotten));
+            let released = Some(line.token);
             run.work.iter_mut().for_each(|work| work.released = released);
         }
         let state = match &line.result {
@@ -286,12 +278,12 @@ impl Apply<'_> {
             }
             Completion::Released | Completion::Declined => {
                 let is_begun = line.result == Completion::Released && self.is_begun(&run);
-                run.work.iter_mut().for_each(|work| work.begun |= is_begun && !planted!(BegunForgotten));
+                run.work.iter_mut().for_each(|work| work.begun |= is_begun);
                 self.give_back(run)?;
                 RunState::Pending
             }
             Completion::Succeeded { output } => {
-                if let Some(output) = output.as_ref().filter(|_| !planted!(OutputLost)) {
+                if let Some(output) = output.as_ref() {
                     tables::put_left(self.overlay, run.id, Left::Output, output);
                 }
                 self.conclude(run, task, Outcome::Succeeded, None, String::new())?
@@ -316,7 +308,7 @@ impl Apply<'_> {
 
     /// Whether nobody else may begin with it.
     fn is_begun_for_good(&self, run: &Run) -> StoreResult<bool> {
-        if !self.is_begun(run) || planted!(ReleasedBeginsAgain) {
+        if !self.is_begun(run) {
             return Ok(false);
         }
         let spec = tables::spec(&self.read(), run.task, run.version)?;
@@ -327,14 +319,14 @@ impl Apply<'_> {
     /// of the worker, too.
     fn is_held(&self, run: &Run, token: Token, by: &WorkerName) -> bool {
         let is_current = run.token == token || planted!(StaleWorkerHeard);
-        let is_named = |lease: &Lease| lease.worker == by.name || !self.is_callers || planted!(TokenIsEnough);
+        let is_named = |lease: &Lease| lease.worker == by.name || !self.is_callers;
         is_current && run.lease().is_some_and(is_named) && self.is_of(run, by)
     }
 
     /// Whether the run is of the worker's namespace. What nodes do is no caller's.
     fn is_of(&self, run: &Run, by: &WorkerName) -> bool {
         let work = run.work.as_ref().filter(|work| work.route.namespace == by.namespace);
-        work.is_some_and(|work| !self.is_callers || !work.route.queue.starts_with('@') || planted!(TokenIsEnough))
+        work.is_some_and(|work| !self.is_callers || !work.route.queue.starts_with('@'))
     }
 
     /// A worker gives a run back, or never knew of it: its attempt does not count.
@@ -363,7 +355,7 @@ impl Apply<'_> {
 
     fn undo_attempt(&mut self, run: &mut Run) -> StoreResult<()> {
         self.leave_queue(run)?;
-        run.attempt -= u32::from(!planted!(ReleaseCharged));
+        run.attempt -= 1;
         // Of the attempt before, if there was one: no token is given twice, so the one that is gone stays refused.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
         run.state = RunState::Pending;

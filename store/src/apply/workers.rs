@@ -7,7 +7,7 @@ use campanile_model::{
     AboutWorker, ClaimRow, Claimed, Code, Level, Millis, Partition, Reply, WorkerName, WorkerOrder, WorkerState,
     limits, read_node_worker,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::context::{Answer, Apply, Stop, reject};
 use crate::effect::Effect;
@@ -59,7 +59,7 @@ impl Apply<'_> {
         let mut others = row.other_queues.take().map_or_else(Vec::new, |others| *others);
         // A node always names all of them.
         let names_some = !about.queues.is_empty() && read_node_worker(&worker.name).is_none();
-        if names_some && self.cached.globals.level >= Level::ACCOUNTS && !planted!(LastClaimOnly) {
+        if names_some && self.cached.globals.level >= Level::ACCOUNTS {
             let until = self.time.saturating_add(limits::WORKER_LOST_AFTER);
             let is_known = |queue: &String| about.queues.contains(queue) || others.iter().any(|(it, _)| it == queue);
             let left: Vec<_> = row.about.queues.iter().filter(|queue| !is_known(queue)).cloned().collect();
@@ -124,7 +124,7 @@ impl Apply<'_> {
 
     /// The runs that the worker got by this claim, if it has an id and is remembered.
     pub fn recall_claim(&self, worker: &WorkerName, row: &WorkerState, id: &str) -> StoreResult<Option<ClaimRow>> {
-        let place = place_of(row, id).filter(|_| !planted!(ClaimForgotten));
+        let place = place_of(row, id);
         place.map_or(Ok(None), |place| tables::claim(&self.read(), &self.worker_key(worker), place as u8))
     }
 

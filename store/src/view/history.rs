@@ -5,7 +5,7 @@ use std::ops::Bound;
 use campanile_model::{
     Kind, LedgerRow, LogPlace, Origin, Reason, Run, RunId, RunState, TaskId, TaskState, Timestamp, limits,
 };
-use campanile_seam::{bound, planted};
+use campanile_seam::bound;
 
 use super::View;
 use super::lists::{DeadQuery, Page, Paging, part_of};
@@ -103,7 +103,7 @@ impl View {
                 LedgerRow::Fired { run } => Some(self.known_run(run)?),
                 LedgerRow::Range { .. } => None,
             };
-            let wanted = |run: &Run| query.state.is_none_or(|state| run.state == state) || planted!(FilterPasses);
+            let wanted = |run: &Run| query.state.is_none_or(|state| run.state == state);
             let run = run.filter(wanted);
             Ok(paging.take(run, || keys::ledger(line)))
         })?;
@@ -172,7 +172,6 @@ impl View {
     pub fn ledger(&self, id: TaskId, query: &LedgerQuery) -> StoreResult<Page<LedgerLine>> {
         let mut paging = Paging::new(query.max);
         let first = match query.from {
-            Some(from) if planted!(LongLineLeftOut) => keys::ledger_from(id, from),
             Some(from) => self.line_reaching(id, from)?,
             None => keys::task(id).to_vec(),
         };

@@ -10,7 +10,7 @@ use campanile_model::{
     AccessToken, AuditRow, Fan, Part, Role, Run, RunId, Secret, TaskId, TaskState, TaskStatus, Timestamp, WorkerState,
     limits,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{bound, sometimes};
 
 use super::View;
 use crate::error::StoreResult;
@@ -188,9 +188,6 @@ impl View {
                 continue;
             }
             let mut names = self.read().scan(keys::NAMES, lower, upper, false);
-            if query.after.is_some() && planted!(PageSkipsOne) {
-                names.next();
-            }
             loop {
                 let rows = names.by_ref().take(paging.room()).collect::<Result<Vec<_>, _>>()?;
                 if rows.is_empty() {

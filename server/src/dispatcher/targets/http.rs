@@ -14,7 +14,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
 use campanile_raft::Replica;
-use campanile_seam::{self as seam, Clock, planted};
+use campanile_seam::{self as seam, Clock};
 use futures::future::BoxFuture;
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{
@@ -219,11 +219,8 @@ impl Http {
         let (head, body) = response.into_parts();
         // The status is the answer, whatever becomes of the body, and however long that takes.
         let left = timeout.saturating_sub(self.clock.instant().saturating_duration_since(began));
-        let left = if planted!(BodyMustEnd) { left } else { left.min(BODY_READ) };
-        let whole = seam::timeout(left, Limited::new(body, ANSWER_BYTES).collect()).await;
-        if whole.is_none() && planted!(BodyMustEnd) {
-            return None;
-        }
+        let left = left.min(BODY_READ);
+        drop(seam::timeout(left, Limited::new(body, ANSWER_BYTES).collect()).await);
         Some(Ok((head.status, head.headers)))
     }
 
@@ -249,7 +246,7 @@ impl Http {
         mut signing: Vec<String>,
     ) -> Result<Request<Full<Bytes>>, String> {
         let run = &attempt.run;
-        let payload = attempt.spec.payload.as_ref().filter(|_| run.attempt == 1 || !planted!(RetryWithoutBody));
+        let payload = attempt.spec.payload.as_ref();
         let body = Bytes::from(payload.map_or(String::new(), |json| json.as_str().to_owned()));
         let mut request = Request::builder()
             .method(target.method.as_str())
@@ -278,8 +275,7 @@ impl Http {
             signing.extend(self.default_secret.clone());
         }
         if !signing.is_empty() {
-            let stamped = if planted!(SignatureWrong) { "0" } else { &timestamp };
-            let signatures = signing.iter().map(|secret| sign(secret, &id, stamped, &body));
+            let signatures = signing.iter().map(|secret| sign(secret, &id, &timestamp, &body));
             set(headers, SIGNATURE, &signatures.collect::<Result<Vec<_>, _>>()?.join(" "));
         }
         if let Some((parent, state)) = run.trace() {
@@ -308,9 +304,9 @@ impl Http {
             (How::Succeeded, String::new())
         } else if status == StatusCode::GONE {
             (How::Gone, "receiver is gone (410): the task is paused".into())
-        } else if is_retryable(status) || planted!(FinalIsRetried) {
+        } else if is_retryable(status) {
             let says_when = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            let asked = headers.get(RETRY_AFTER).filter(|_| says_when && !planted!(RetryAfterIgnored));
+            let asked = headers.get(RETRY_AFTER).filter(|_| says_when);
             let wait = asked.and_then(|value| retry_after(value, self.clock.now()));
             (How::Failed { wait }, answered(status))
         } else {
@@ -336,9 +332,6 @@ fn is_silent(connection: &CaptureConnection) -> bool {
 /// answer all the same.
 fn status_alone(error: &hyper_util::client::legacy::Error, connection: &CaptureConnection) -> Option<StatusCode> {
     let http: &hyper::Error = error.source()?.downcast_ref()?;
-    if http.is_parse_too_large() && planted!(HeadMustEnd) {
-        return None;
-    }
     let has_status = http.is_parse() && !http.is_parse_status();
     known(connection).filter(|_| has_status).and_then(|said: Said| said.status())
 }
@@ -351,7 +344,7 @@ fn may_be_lost(attempt: &Attempt) -> bool {
 
 /// How long an attempt that begins now may take.
 fn longest(attempt: &Attempt, now: Instant) -> Duration {
-    let timeout = attempt.spec.timeout.to_std() * if planted!(TimeoutTripled) { 3 } else { 1 };
+    let timeout = attempt.spec.timeout.to_std();
     attempt.ends_by.map_or(timeout, |ends_by| timeout.min(ends_by.saturating_duration_since(now)))
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use campanile_model::NetworkRules;
 use campanile_raft::Replica;
-use campanile_seam::{self as seam, planted, sometimes};
+use campanile_seam::{self as seam, sometimes};
 use ipnet::IpNet;
 
 /// Networks that are denied unless an operator allows them: the link's, this host's "any", and where clouds answer beside that.
@@ -136,9 +136,6 @@ impl Reach {
 
     /// Why nothing may be sent there, if it may not.
     pub async fn refuses(&self, to: SocketAddr) -> Option<Denied> {
-        if planted!(ReachIgnored) {
-            return None;
-        }
         let address = to.ip().to_canonical();
         for address in std::iter::once(address).chain(inner(address)) {
             if let Some(denied) = self.refuses_as(SocketAddr::new(address, to.port())).await {

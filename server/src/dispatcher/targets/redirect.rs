@@ -4,7 +4,6 @@
 //! goes without the headers of the task, in which secrets may be, and without a signature, which would be good for that host.
 
 use campanile_model::HttpTarget;
-use campanile_seam::planted;
 use http::header::{CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 
@@ -77,15 +76,12 @@ pub fn turn<B: Default>(request: &mut Request<B>, to: Uri, target: &HttpTarget) 
     let is_elsewhere = (to.scheme(), to.authority()) != (request.uri().scheme(), request.uri().authority());
     let headers = request.headers_mut();
     headers.remove(PROXY_AUTHORIZATION);
-    if is_elsewhere && !planted!(HeadersGoAlong) {
+    if is_elsewhere {
         let own = target.headers.keys().filter_map(|name| name.parse::<HeaderName>().ok());
         own.filter(|name| name != CONTENT_TYPE).for_each(|name| drop(headers.remove(name)));
         headers.remove(SIGNATURE);
     }
     *request.uri_mut() = to;
-    if planted!(RedirectWithoutBody) {
-        *request.body_mut() = B::default();
-    }
 }
 
 #[cfg(test)]

@@ -161,7 +161,7 @@ impl Grounds<'_> {
             bug: bug.name.clone(),
             about: bug.about.clone(),
             scenario: match (own, self.scenario) {
-                (Some(own), _) => format!("returned/{}", own.bug),
+                (Some(own), _) => format!("regressions/{}", own.bug),
                 (None, Some(file)) => file.display().to_string(),
                 (None, None) => "default".into(),
             },

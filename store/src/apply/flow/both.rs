@@ -11,7 +11,7 @@
 //! Builds before [`Level::ACCOUNTS`] gave out the place first, and a run held it while it waited for its time.
 
 use campanile_model::{Gate, Lack, Level, Run, RunFlow};
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::{LET_IN, has_room, set_gate, waits_since};
 use crate::apply::context::Apply;
@@ -23,7 +23,7 @@ impl Apply<'_> {
     /// The line of those who have both of a run's keys. None, if it has one at most.
     pub(super) fn line_of_both(&self, flow: &RunFlow) -> Option<Vec<u8>> {
         let (place, time) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
-        let holds_neither = self.cached.globals.level >= Level::ACCOUNTS && !planted!(PlaceKeptForRate);
+        let holds_neither = self.cached.globals.level >= Level::ACCOUNTS;
         holds_neither.then(|| keys::line_of_both(self.partition, &flow.namespace, &place.key, &time.key))
     }
 

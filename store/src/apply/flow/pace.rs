@@ -12,7 +12,7 @@ use campanile_model::codec::Later;
 use campanile_model::{
     Bell, Gate, IdempotencyRow, Lack, Level, Line, Millis, Rate, RateLimit, Reply, Run, RunState, TaskState, Timestamp,
 };
-use campanile_seam::{planted, sometimes};
+use campanile_seam::sometimes;
 
 use super::FILLED;
 use crate::apply::context::Apply;
@@ -84,13 +84,6 @@ impl Apply<'_> {
         let mut line = tables::line(&self.read(), &key)?;
         let wakes = line.bell.as_ref().is_some_and(|bell| bell.run == run.id);
         self.step_out_paced(run, &key, &mut line)?;
-        if planted!(TimeGoesAlong)
-            && let Some((named, rate)) = self.rate_of(run)?
-            && let Some(mut next) = tables::idempotency(&self.read(), &named)?
-        {
-            next.fingerprint += rate.apart();
-            self.keep(named, &next)?;
-        }
         // It was to wake the others: one of them does, as its own task's rate has it.
         if wakes {
             self.give_times(&key)?;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use campanile_model::{Share, Timestamp, as_if_since};
-use campanile_seam::planted;
 
 use super::{CachedQueue, Head, Waiting};
 use crate::engine::Read;
@@ -44,7 +43,7 @@ impl Picking<'_> {
 
     /// The rank whose turn it is among those of one priority.
     fn in_turn(&self, priority: i8) -> Option<Rank> {
-        let turn = self.turns.get(&priority).copied().filter(|_| !planted!(FairnessForgotten)).unwrap_or_default();
+        let turn = self.turns.get(&priority).copied().unwrap_or_default();
         let last_of = |share| Rank::new(priority, share, u16::MAX);
         let after = (Bound::Excluded(last_of(turn)), Bound::Included(last_of(Share(u16::MAX))));
         let after = self.queue.heads.range(after);
@@ -64,7 +63,7 @@ impl Picking<'_> {
             if let Some(rank) = self.in_turn(first.priority())
                 && let Some(next) = self.next_of(rank)
             {
-                let priority = if planted!(PriorityIgnored) { 0 } else { rank.priority() };
+                let priority = rank.priority();
                 let since = as_if_since(priority, next.since);
                 if best.is_none_or(|(earliest, _)| since < earliest) {
                     best = Some((since, rank));
