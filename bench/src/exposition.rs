@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_does_not_count() {
+    fn since_subtracts_the_earlier_sample() {
         let buckets = vec![(0.1, 40.0), (0.2, 50.0), (f64::INFINITY, 60.0)];
         let since = exposition().histogram("h").unwrap().since(&Histogram { buckets });
         assert_eq!(since.buckets, [(0.1, 10.0), (0.2, 40.0), (f64::INFINITY, 40.0)]);
     }
 
     #[test]
-    fn quantiles_lie_evenly_within_a_bucket() {
+    fn quantiles_are_interpolated_within_a_bucket() {
         let histogram = exposition().histogram("h").unwrap();
         let close = |quantile, expected: f64| {
             let found = histogram.quantile(quantile).unwrap();

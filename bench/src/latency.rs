@@ -6,7 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 /// Longer ones count as this: one hour.
-const LONGEST_US: u64 = 3_600_000_000;
+const MAX_US: u64 = 3_600_000_000;
 
 /// Recorded in microseconds. Negative ones count as zero: earliness is the verdict's business.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub struct Latencies(Histogram<u64>);
 impl Default for Latencies {
     fn default() -> Self {
         const DIGITS: u8 = 3;
-        Self(Histogram::new_with_max(LONGEST_US, DIGITS).expect("bounds that a histogram can have"))
+        Self(Histogram::new_with_max(MAX_US, DIGITS).expect("bounds that a histogram can have"))
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_those_of_what_was_recorded() {
+    fn statistics_match_the_recorded_values() {
         let mut latencies = Latencies::default();
         for millis in 1..=100 {
             latencies.record_us(millis * 1000);

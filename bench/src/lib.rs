@@ -4,11 +4,11 @@
 //! It knows the HTTP API and the program's command line, and must never depend on how a node is built: no crate below
 //! `client` and `model` is used here. It runs on a real machine only, never under the simulator.
 
-pub mod account;
 pub mod baselines;
 pub mod check;
 pub mod clock;
 pub mod cluster;
+pub mod committed;
 pub mod demo;
 pub mod exposition;
 pub mod latency;

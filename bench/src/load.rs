@@ -27,12 +27,12 @@ use crate::latency::Latencies;
 
 /// By which a secured cluster and its callers know each other.
 #[derive(Clone)]
-pub struct Key {
+pub struct Credentials {
     tls: TlsConnector,
     token: HeaderValue,
 }
 
-impl Key {
+impl Credentials {
     /// From the CA of `campanile init`, and a token.
     pub fn new(ca: &str, token: &str) -> Result<Self> {
         let mut roots = RootCertStore::empty();
@@ -64,17 +64,17 @@ impl Endpoint {
     }
 
     /// Read off the beginning of each line: the load shares its processors with the nodes.
-    fn tasks_made(self, answer: &[u8]) -> Made {
+    fn count_tasks(self, response: &[u8]) -> TaskCounts {
         if self == Self::Single {
-            return Made { made: 1, refused: 0 };
+            return TaskCounts { created: 1, rejected: 0 };
         }
-        let (mut made, mut refused) = (0, 0);
-        for line in answer.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let (mut created, mut rejected) = (0, 0);
+        for line in response.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             // `{"line":17,"status":201,...`
             let second = line.splitn(3, |byte| *byte == b',').nth(1).unwrap_or_default();
-            if second.starts_with(b"\"status\":2") { made += 1 } else { refused += 1 }
+            if second.starts_with(b"\"status\":2") { created += 1 } else { rejected += 1 }
         }
-        Made { made, refused }
+        TaskCounts { created, rejected }
     }
 
     fn content_type(self) -> HeaderValue {
@@ -99,15 +99,17 @@ impl Connection {
     }
 
     /// To a node that wants to know who asks, and shows who it is.
-    pub async fn open_with(api: &str, endpoint: Endpoint, key: Option<&Key>) -> Result<Self> {
+    pub async fn open_with(api: &str, endpoint: Endpoint, credentials: Option<&Credentials>) -> Result<Self> {
         let address: SocketAddr = api.parse().with_context(|| format!("the address {api}"))?;
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {api}"))?;
         stream.set_nodelay(true)?;
-        let sender = match key {
-            None => spoken(stream).await?,
-            Some(key) => spoken(key.tls.connect(ServerName::from(address.ip()), stream).await?).await?,
+        let sender = match credentials {
+            None => start_http(stream).await?,
+            Some(credentials) => {
+                start_http(credentials.tls.connect(ServerName::from(address.ip()), stream).await?).await?
+            }
         };
-        let token = key.map(|key| key.token.clone());
+        let token = credentials.map(|credentials| credentials.token.clone());
         Ok(Self { sender, host: HeaderValue::from_str(api)?, token, endpoint })
     }
 
@@ -140,13 +142,13 @@ impl Connection {
             request.headers_mut().insert(AUTHORIZATION, token.clone());
         }
         self.sender.ready().await?;
-        let answer = self.sender.send_request(request).await?;
-        let status = answer.status();
-        Ok((status, answer.into_body().collect().await?.to_bytes()))
+        let response = self.sender.send_request(request).await?;
+        let status = response.status();
+        Ok((status, response.into_body().collect().await?.to_bytes()))
     }
 }
 
-async fn spoken(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<SendRequest<Full<Bytes>>> {
+async fn start_http(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<SendRequest<Full<Bytes>>> {
     let (sender, connection) = handshake(TokioIo::new(io)).await?;
     // How it ends, the sender's next call tells.
     tokio::spawn(async move { drop(connection.await) });
@@ -163,10 +165,10 @@ pub struct Submitted {
     /// Of accepted requests.
     pub latencies: Latencies,
     /// Of requests that were refused: 429 or 503.
-    pub refusals: Latencies,
+    pub rejections: Latencies,
     pub took: Duration,
     /// Bodies of the answers, if they were asked for.
-    pub answers: Vec<Bytes>,
+    pub responses: Vec<Bytes>,
 }
 
 impl Submitted {
@@ -183,11 +185,11 @@ pub struct Load {
     pub connections: usize,
     pub requests: u64,
     pub within: Duration,
-    pub keep_answers: bool,
+    pub keep_responses: bool,
     /// A closed loop: every connection sends its next request when it has the answer to the one before. Or a flood.
     pub flood: Option<Flood>,
     /// For a secured cluster.
-    pub key: Option<Key>,
+    pub credentials: Option<Credentials>,
 }
 
 /// More than there is room for: requests start at a rate, whatever becomes of those before, and may be refused.
@@ -199,7 +201,7 @@ pub struct Flood {
 impl Load {
     /// A closed loop that nothing is refused to.
     pub fn closed(endpoint: Endpoint, connections: usize, requests: u64, within: Duration) -> Self {
-        Self { endpoint, connections, requests, within, keep_answers: false, flood: None, key: None }
+        Self { endpoint, connections, requests, within, keep_responses: false, flood: None, credentials: None }
     }
 
     /// `body` makes the n-th request's body. Ends when `requests` are sent or time is up, and with an error at any
@@ -211,7 +213,8 @@ impl Load {
         ensure!(!nodes.is_empty() && self.connections > 0, "no node to send to");
         let mut connections = Vec::new();
         for n in 0..self.connections {
-            connections.push(Connection::open_with(&nodes[n % nodes.len()], self.endpoint, self.key.as_ref()).await?);
+            connections
+                .push(Connection::open_with(&nodes[n % nodes.len()], self.endpoint, self.credentials.as_ref()).await?);
         }
         let shared = Arc::new((AtomicU64::new(0), body));
         let started = Instant::now();
@@ -225,8 +228,8 @@ impl Load {
             total.requests += part.requests;
             total.tasks += part.tasks;
             total.latencies.add(&part.latencies);
-            total.refusals.add(&part.refusals);
-            total.answers.extend(part.answers);
+            total.rejections.add(&part.rejections);
+            total.responses.extend(part.responses);
         }
         total.took = started.elapsed();
         ensure!(total.requests > 0, "nothing was accepted");
@@ -257,25 +260,25 @@ impl Load {
             }
             let body = (shared.1)(n);
             let sent = Instant::now();
-            let (status, answer) = connection.post(body).await?;
+            let (status, response) = connection.post(body).await?;
             let took = sent.elapsed();
             let refused = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
             if self.flood.is_some() && refused {
-                part.refusals.record(took);
+                part.rejections.record(took);
                 continue;
             }
             if !status.is_success() {
-                bail!("a submit was answered {status}: {}", String::from_utf8_lossy(&answer));
+                bail!("a submit was answered {status}: {}", String::from_utf8_lossy(&response));
             }
-            let tasks = self.endpoint.tasks_made(&answer);
+            let tasks = self.endpoint.count_tasks(&response);
             if self.flood.is_none() {
-                ensure!(tasks.refused == 0, "{} tasks of a batch were refused", tasks.refused);
+                ensure!(tasks.rejected == 0, "{} tasks of a batch were refused", tasks.rejected);
             }
-            part.tasks += tasks.made;
+            part.tasks += tasks.created;
             part.requests += 1;
             part.latencies.record(took);
-            if self.keep_answers {
-                part.answers.push(answer);
+            if self.keep_responses {
+                part.responses.push(response);
             }
         }
     }
@@ -283,9 +286,9 @@ impl Load {
 
 /// What an answer says of its tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Made {
-    made: u64,
-    refused: u64,
+struct TaskCounts {
+    created: u64,
+    rejected: u64,
 }
 
 #[cfg(test)]
@@ -293,9 +296,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_lines_of_a_batch_are_not_tasks() {
-        let answer = b"{\"line\":1,\"status\":201,\"task\":{}}\n{\"line\":2,\"status\":503,\"error\":{}}\n";
-        assert_eq!(Endpoint::Batch.tasks_made(answer), Made { made: 1, refused: 1 });
-        assert_eq!(Endpoint::Single.tasks_made(b"{}"), Made { made: 1, refused: 0 });
+    fn rejected_batch_items_are_not_counted_as_created() {
+        let response = b"{\"line\":1,\"status\":201,\"task\":{}}\n{\"line\":2,\"status\":503,\"error\":{}}\n";
+        assert_eq!(Endpoint::Batch.count_tasks(response), TaskCounts { created: 1, rejected: 1 });
+        assert_eq!(Endpoint::Single.count_tasks(b"{}"), TaskCounts { created: 1, rejected: 0 });
     }
 }

@@ -40,7 +40,7 @@ pub struct Delivery {
     /// When its head had been read.
     pub received_at: Micros,
     /// The status it was answered with.
-    pub answered: u16,
+    pub status: u16,
     /// The task's name.
     pub task: String,
 }
@@ -51,7 +51,7 @@ impl Delivery {
     }
 
     pub fn was_accepted(&self) -> bool {
-        (200..300).contains(&self.answered)
+        (200..300).contains(&self.status)
     }
 }
 
@@ -206,14 +206,14 @@ impl Shared {
         self.log.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    fn note(&self, outcome: Result<Delivery, String>) {
+    fn record(&self, outcome: Result<Delivery, String>) {
         let mut log = self.log();
         match outcome {
             Ok(delivery) => {
                 log.occurrences.insert(delivery.occurrence);
                 log.received.deliveries.push(delivery);
             }
-            Err(fault) => log.received.malformed.push(fault),
+            Err(error) => log.received.malformed.push(error),
         }
         // Still under the lock, so that counts never go back.
         self.counts.send_replace(Counts {
@@ -228,7 +228,7 @@ async fn accept(listener: StdListener, shared: Arc<Shared>) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            shared.note(Err(format!("the receiver cannot listen: {error}")));
+            shared.record(Err(format!("the receiver cannot listen: {error}")));
             return;
         }
     };
@@ -247,24 +247,24 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    let service = service_fn(|request| answer(request, &shared));
+    let service = service_fn(|request| respond(request, &shared));
     // A node that was killed breaks its connections; what it sent before has been noted.
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
-async fn answer(request: Request<Incoming>, shared: &Shared) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, shared: &Shared) -> Result<Response<Full<Bytes>>, Infallible> {
     let received_at = Micros::now();
     let behaviour = *shared.behaviour.read().unwrap_or_else(|poisoned| poisoned.into_inner());
     let (head, body) = request.into_parts();
-    let outcome = read_head(&head.headers, received_at).map(|delivery| {
+    let outcome = parse_delivery(&head.headers, received_at).map(|delivery| {
         let fails = delivery.attempt <= behaviour.fail_first;
         let status = if fails { StatusCode::INTERNAL_SERVER_ERROR } else { behaviour.status };
-        Delivery { answered: status.as_u16(), ..delivery }
+        Delivery { status: status.as_u16(), ..delivery }
     });
     let status = outcome.as_ref().map_or(StatusCode::BAD_REQUEST, |delivery| {
-        StatusCode::from_u16(delivery.answered).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+        StatusCode::from_u16(delivery.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     });
-    shared.note(outcome.map_err(|error| format!("{} {}: {error:#}", head.method, head.uri)));
+    shared.record(outcome.map_err(|error| format!("{} {}: {error:#}", head.method, head.uri)));
     // Read to its end so that the connection can be used again; one that breaks off is the sender's loss.
     let _ = body.collect().await;
     if !behaviour.delay.is_zero() {
@@ -275,19 +275,19 @@ async fn answer(request: Request<Incoming>, shared: &Shared) -> Result<Response<
     Ok(response)
 }
 
-fn read_head(headers: &HeaderMap, received_at: Micros) -> Result<Delivery> {
-    let occurrence: OccurrenceId = read(headers, "campanile-occurrence-id")?;
+fn parse_delivery(headers: &HeaderMap, received_at: Micros) -> Result<Delivery> {
+    let occurrence: OccurrenceId = parse_header(headers, "campanile-occurrence-id")?;
     let delivery = Delivery {
         occurrence,
-        run: read(headers, "campanile-run-id")?,
-        attempt: read(headers, "campanile-attempt")?,
-        token: Token(read(headers, "campanile-fencing-token")?),
-        scheduled_at: read(headers, "campanile-scheduled-at")?,
+        run: parse_header(headers, "campanile-run-id")?,
+        attempt: parse_header(headers, "campanile-attempt")?,
+        token: Token(parse_header(headers, "campanile-fencing-token")?),
+        scheduled_at: parse_header(headers, "campanile-scheduled-at")?,
         received_at,
-        answered: 0,
-        task: read(headers, "campanile-task")?,
+        status: 0,
+        task: parse_header(headers, "campanile-task")?,
     };
-    let id: String = read(headers, "webhook-id")?;
+    let id: String = parse_header(headers, "webhook-id")?;
     anyhow::ensure!(
         id.split('_').next() == Some(&occurrence.to_string()),
         "webhook-id {id} is not the occurrence {occurrence}"
@@ -301,7 +301,7 @@ fn read_head(headers: &HeaderMap, received_at: Micros) -> Result<Delivery> {
     Ok(delivery)
 }
 
-fn read<T: FromStr<Err: std::fmt::Display>>(headers: &HeaderMap, name: &'static str) -> Result<T> {
+fn parse_header<T: FromStr<Err: std::fmt::Display>>(headers: &HeaderMap, name: &'static str) -> Result<T> {
     let value = headers.get(name).with_context(|| format!("no header {name}"))?;
     let text = value.to_str().map_err(|_| anyhow!("header {name} is not text"))?;
     text.parse().map_err(|error| anyhow!("header {name}: {text:?}: {error}"))
@@ -327,29 +327,29 @@ mod tests {
         let mut statuses = Vec::new();
         for request in requests {
             stream.write_all(request.as_bytes()).await.unwrap();
-            let mut answer = Vec::new();
-            while !answer.ends_with(b"\r\n\r\n") {
-                answer.push(stream.read_u8().await.unwrap());
+            let mut response = Vec::new();
+            while !response.ends_with(b"\r\n\r\n") {
+                response.push(stream.read_u8().await.unwrap());
             }
-            statuses.push(std::str::from_utf8(&answer[9..12]).unwrap().parse().unwrap());
+            statuses.push(std::str::from_utf8(&response[9..12]).unwrap().parse().unwrap());
         }
         statuses
     }
 
     #[tokio::test]
-    async fn it_remembers_every_request_and_repeats_too() {
+    async fn records_every_request_including_repeats() {
         let receiver = Receiver::start().unwrap();
         assert_eq!(send(&receiver, &[request(1, 1), request(2, 1), request(1, 2)]).await, [200, 200, 200]);
         assert!(receiver.wait_for(Duration::from_secs(5), |counts| counts.deliveries == 3).await);
         assert_eq!(receiver.counts(), Counts { deliveries: 3, occurrences: 2, malformed: 0 });
         let last = &receiver.deliveries_from(2)[0];
-        assert_eq!((last.run, last.attempt, last.token, last.answered), (RunId(7), 2, Token(9), 200));
+        assert_eq!((last.run, last.attempt, last.token, last.status), (RunId(7), 2, Token(9), 200));
         assert_eq!(last.scheduled_at, Timestamp::from_millis(1000));
         assert!(last.lateness_us() > 0);
     }
 
     #[tokio::test]
-    async fn it_behaves_as_told() {
+    async fn responds_as_configured() {
         let receiver = Receiver::start().unwrap();
         receiver.set_behaviour(Behaviour { fail_first: 1, status: StatusCode::ACCEPTED, ..Behaviour::default() });
         assert_eq!(send(&receiver, &[request(1, 1), request(1, 2)]).await, [500, 202]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_webhook_is_kept_as_a_fault() {
+    async fn invalid_webhooks_are_recorded_as_malformed() {
         let receiver = Receiver::start().unwrap();
         let other_instant = request(1, 1).replace("00:00:01Z", "00:00:02Z");
         let other_id = request(1, 1).replace("webhook-id: t1", "webhook-id: t2");

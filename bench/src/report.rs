@@ -141,13 +141,13 @@ impl Report {
             let floor = row.floor.map_or(String::new(), |floor| {
                 let mark = if floor.is_met(row.value) { "met" } else { "MISSED" };
                 match floor {
-                    Floor::AtLeast(value) => format!(">= {} {mark}", number(value)),
-                    Floor::AtMost(value) => format!("<= {} {mark}", number(value)),
+                    Floor::AtLeast(value) => format!(">= {} {mark}", format_number(value)),
+                    Floor::AtMost(value) => format!("<= {} {mark}", format_number(value)),
                 }
             });
             table.add_row([
                 row.name.clone(),
-                number(row.value),
+                format_number(row.value),
                 row.unit.to_owned(),
                 millis(row.p50_ms),
                 millis(row.p99_ms),
@@ -170,14 +170,14 @@ impl Report {
 }
 
 /// `12345.6` as `12,346`; small numbers with two digits.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     if value.abs() < 100.0 {
         return format!("{value:.2}");
     }
     let digits = format!("{:.0}", value.abs());
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repetitions_become_their_median_with_its_spread() {
+    fn merge_keeps_the_median_and_the_spread() {
         let rows = |value| vec![Row::new("a", value, "1/s"), Row::new("b", 1.0, "1/s")];
         let merged = merge(vec![rows(10.0), rows(30.0), rows(20.0)]);
         let names: Vec<_> = merged.iter().map(|row| row.name.as_str()).collect();
@@ -238,6 +238,9 @@ mod tests {
 
     #[test]
     fn numbers_are_grouped() {
-        assert_eq!([number(0.5), number(999.6), number(1_234_567.0)], ["0.50", "1,000", "1,234,567"]);
+        assert_eq!(
+            [format_number(0.5), format_number(999.6), format_number(1_234_567.0)],
+            ["0.50", "1,000", "1,234,567"]
+        );
     }
 }

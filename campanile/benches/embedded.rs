@@ -21,8 +21,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const RUNS: usize = 100_000;
 const BATCH: usize = 1000;
 /// For putting them in place before they are due.
-const AHEAD: Duration = Duration::from_secs(15);
-const WATCHED: Duration = Duration::from_secs(20);
+const SETUP_TIME: Duration = Duration::from_secs(15);
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -40,13 +40,13 @@ async fn footprint() -> Result<bool, Box<dyn Error>> {
     let node = Node::builder().data(data.path()).start().await?;
     node.ready().await?;
     sleep(Duration::from_secs(2)).await;
-    let before = cpu()?;
-    sleep(WATCHED).await;
-    let per_cent = (cpu()? - before).as_secs_f64() / WATCHED.as_secs_f64() * 100.0;
+    let before = cpu_time()?;
+    sleep(IDLE_TIME).await;
+    let percent = (cpu_time()? - before).as_secs_f64() / IDLE_TIME.as_secs_f64() * 100.0;
     let mib = rss_mib()?;
-    println!("embedded_footprint  {mib:.0} MiB (60), {per_cent:.2} % of a core (0.5)");
+    println!("embedded_footprint  {mib:.0} MiB (60), {percent:.2} % of a core (0.5)");
     node.shutdown(Duration::from_secs(1)).await?;
-    Ok(mib < 60.0 && per_cent < 0.5)
+    Ok(mib < 60.0 && percent < 0.5)
 }
 
 /// Whether handlers are called as fast as they are to be.
@@ -55,30 +55,30 @@ async fn handlers() -> Result<bool, Box<dyn Error>> {
     let done = Arc::new(AtomicUsize::new(0));
     let nodes = start(data.path(), &done).await?;
     let client = nodes[0].client();
-    let due = client.preview(&in_a_while(), 1, None).await?.items[0].scheduled_at;
-    let begins = Instant::now() + AHEAD;
+    let due = client.preview(&delayed_spec(), 1, None).await?.items[0].scheduled_at;
+    let due_at = Instant::now() + SETUP_TIME;
     let spec = TaskSpec::new(vec![Schedule::At(due)], Target::Handler(HandlerTarget::new("empty")));
     let tasks = vec![NamedTask { name: None, state: None, decided_until: None, spec }; BATCH];
     for _ in 0..RUNS / BATCH {
         client.create_batch(&tasks, None).await?;
     }
-    if Instant::now() > begins {
+    if Instant::now() > due_at {
         return Err("putting the tasks in place took too long".into());
     }
     while done.load(Ordering::Relaxed) < RUNS || live_runs(&client).await? > 0 {
         sleep(Duration::from_millis(20)).await;
     }
-    let took = begins.elapsed();
-    let rate = RUNS as f64 / took.as_secs_f64();
-    println!("handler_rate        {rate:.0} runs/s (15000): {RUNS} due at once, all ended after {took:.1?}");
+    let elapsed = due_at.elapsed();
+    let rate = RUNS as f64 / elapsed.as_secs_f64();
+    println!("handler_rate        {rate:.0} runs/s (15000): {RUNS} due at once, all ended after {elapsed:.1?}");
     for node in nodes {
         node.shutdown(Duration::from_secs(1)).await?;
     }
     Ok(rate >= 15_000.0)
 }
 
-fn in_a_while() -> TaskSpec {
-    TaskSpec::new(vec![Schedule::Delay(Millis::from(AHEAD))], Target::Handler(HandlerTarget::new("empty")))
+fn delayed_spec() -> TaskSpec {
+    TaskSpec::new(vec![Schedule::Delay(Millis::from(SETUP_TIME))], Target::Handler(HandlerTarget::new("empty")))
 }
 
 async fn start(data: &Path, done: &Arc<AtomicUsize>) -> Result<Vec<Node>, Box<dyn Error>> {
@@ -107,7 +107,7 @@ async fn live_runs(client: &Client) -> Result<u64, Box<dyn Error>> {
 }
 
 /// Processor time of this process, in the kernel's ticks of a hundredth of a second (proc(5)).
-fn cpu() -> Result<Duration, Box<dyn Error>> {
+fn cpu_time() -> Result<Duration, Box<dyn Error>> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     let (_, fields) = stat.rsplit_once(") ").ok_or("no times")?;
     let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?;

@@ -22,7 +22,7 @@ use rusqlite::Connection;
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Handed on in one go.
-const AT_ONCE: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 pub fn open(path: &str) -> rusqlite::Result<Connection> {
     let database = Connection::open(path)?;
@@ -55,35 +55,35 @@ pub fn place_order(database: &mut Connection, customer: &str, remind_in: Millis)
 /// good keeps no other waiting: its row says why, in the column `refused`. Once the cause is gone, empty that, and it is handed on.
 ///
 /// It has the connection to itself (`&mut`), because threads cannot share one.
-pub async fn relay(database: &mut Connection, schedule: &Client) -> Result<usize, Error> {
-    let (rows, mut handed_on) = (waiting(database)?, 0);
+pub async fn relay(database: &mut Connection, client: &Client) -> Result<usize, Error> {
+    let (rows, mut submitted) = (pending_rows(database)?, 0);
     for (id, name, task) in rows {
-        if let Some(why) = hand_on(schedule, id, name, &task).await? {
-            database.execute("UPDATE outbox SET refused = ?1 WHERE id = ?2", (why, id))?;
+        if let Some(reason) = submit(client, id, name, &task).await? {
+            database.execute("UPDATE outbox SET refused = ?1 WHERE id = ?2", (reason, id))?;
         } else {
             database.execute("DELETE FROM outbox WHERE id = ?1", [id])?;
-            handed_on += 1;
+            submitted += 1;
         }
     }
-    Ok(handed_on)
+    Ok(submitted)
 }
 
 /// Those that have waited longest. Their statement ends here: it cannot go from thread to thread.
-fn waiting(database: &Connection) -> rusqlite::Result<Vec<(i64, String, String)>> {
-    let mut waiting =
+fn pending_rows(database: &Connection) -> rusqlite::Result<Vec<(i64, String, String)>> {
+    let mut statement =
         database.prepare("SELECT id, name, task FROM outbox WHERE refused IS NULL ORDER BY id LIMIT ?1")?;
-    let rows = waiting.query_map([AT_ONCE], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+    let rows = statement.query_map([BATCH_SIZE], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
     rows.collect()
 }
 
 /// Hands one task on, or says why it is not taken as it is. After an error it may be taken later.
-async fn hand_on(schedule: &Client, id: i64, name: String, task: &str) -> Result<Option<String>, client::Error> {
+async fn submit(client: &Client, id: i64, name: String, task: &str) -> Result<Option<String>, client::Error> {
     let spec = match serde_json::from_str(task) {
         Ok(spec) => spec,
         Err(error) => return Ok(Some(error.to_string())),
     };
     let task = NamedTask { name: Some(name), state: None, decided_until: None, spec };
-    match schedule.create_task(&task, Some(&format!("outbox-{id}"))).await {
+    match client.create_task(&task, Some(&format!("outbox-{id}"))).await {
         Ok(_) => Ok(None),
         // Handed on so long ago that the key is forgotten.
         Err(error) if error.code() == Some("task_exists") => Ok(None),
@@ -99,19 +99,19 @@ async fn hand_on(schedule: &Client, id: i64, name: String, task: &str) -> Result
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let (reminded, mut reminders) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut reminders) = tokio::sync::mpsc::unbounded_channel();
     let remind = move |_: HandlerContext, customer: String| {
-        let reminded = reminded.clone();
-        async move { reminded.send(customer).map_err(|_| "nobody listens any more".into()) }
+        let sender = sender.clone();
+        async move { sender.send(customer).map_err(|_| "nobody listens any more".into()) }
     };
     let node = Node::builder().data("outbox-example").handler("remind", remind).start().await?;
     node.ready().await?;
 
     let mut database = open("outbox-example/shop.db")?;
-    let (mut relayed, schedule) = (open("outbox-example/shop.db")?, node.client());
+    let (mut relay_database, client) = (open("outbox-example/shop.db")?, node.client());
     tokio::spawn(async move {
         loop {
-            if let Err(error) = relay(&mut relayed, &schedule).await {
+            if let Err(error) = relay(&mut relay_database, &client).await {
                 eprintln!("the relay goes on: {error}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -23,8 +23,8 @@ use serde::Deserialize;
 
 /// The node is a cluster of its own. To be one of several, it is given `peers` from its first start.
 pub async fn start_node(data: &std::path::Path) -> Result<Node, Box<dyn Error>> {
-    let at = Listen::Routes("127.0.0.1:8080".into());
-    Ok(Node::builder().data(data).listen(at).handler("remind", remind).start().await?)
+    let listen = Listen::Routes("127.0.0.1:8080".into());
+    Ok(Node::builder().data(data).listen(listen).handler("remind", remind).start().await?)
 }
 
 /// What the schedule calls when it is time. After an error it comes again, later.
@@ -34,25 +34,25 @@ async fn remind(context: HandlerContext, who: String) -> Result<String, HandlerE
 }
 
 pub fn routes(node: &Node) -> Router {
-    let own = Router::new().route("/remind/{who}", post(remind_later)).with_state(node.client());
-    own.nest("/schedule", node.router())
+    let router = Router::new().route("/remind/{who}", post(remind_later)).with_state(node.client());
+    router.nest("/schedule", node.router())
 }
 
 #[derive(Deserialize)]
-struct When {
+struct RemindQuery {
     r#in: Millis,
 }
 
 async fn remind_later(
-    State(schedule): State<Client>,
+    State(client): State<Client>,
     Path(who): Path<String>,
-    Query(when): Query<When>,
+    Query(query): Query<RemindQuery>,
 ) -> Result<String, (StatusCode, String)> {
     let target = Target::Handler(HandlerTarget::new("remind"));
-    let mut spec = TaskSpec::new(vec![Schedule::Delay(when.r#in)], target);
+    let mut spec = TaskSpec::new(vec![Schedule::Delay(query.r#in)], target);
     spec.payload = Some(Json::from_value(&who.into()));
     let task = NamedTask { name: None, state: None, decided_until: None, spec };
-    match schedule.create_task(&task, None).await {
+    match client.create_task(&task, None).await {
         Ok(created) => Ok(format!("{}\n", created.id)),
         Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use campanile_model::{CLOCKS_DIFFER, NodeId};
+use campanile_model::{LEASE_CLOCK_MARGIN, NodeId};
 use campanile_raft::ReplicaConfig;
 use campanile_seam::Clock;
 use campanile_server::{Exposed, HandlerContext, HandlerError, Handlers, NodeConfig, NodeError, Port};
@@ -35,7 +35,7 @@ pub enum StartError {
     #[error("node {0} is not among the peers: NodeBuilder::id says which of them this one is")]
     NotAmongPeers(NodeId),
     #[error("`replica.max_clock_skew` must be at most {most}: workers would lose runs that they still have",
-            most = CLOCKS_DIFFER)]
+            most = LEASE_CLOCK_MARGIN)]
     ClockSkew,
     #[error("{0}: give {needed} with NodeBuilder::configure; `campanile init` makes them. NodeBuilder::insecure says that it \
              is meant so", needed = needed(.0))]
@@ -147,7 +147,7 @@ impl NodeBuilder {
         self
     }
 
-    pub(crate) fn world(mut self, disk: Arc<dyn Disk>, clock: Clock, handlers: Handlers) -> Self {
+    pub(crate) fn for_test(mut self, disk: Arc<dyn Disk>, clock: Clock, handlers: Handlers) -> Self {
         (self.data, self.clock, self.config.handlers) = (Some(Data::Disk(disk)), clock, handlers);
         self
     }
@@ -179,7 +179,7 @@ impl NodeBuilder {
         let disk = match data {
             // The nodes of a cluster for tests have one clock.
             Data::Disk(disk) => disk,
-            Data::Directory(_) if config.replica.max_clock_skew > CLOCKS_DIFFER.to_std() => {
+            Data::Directory(_) if config.replica.max_clock_skew > LEASE_CLOCK_MARGIN.to_std() => {
                 return Err(StartError::ClockSkew);
             }
             Data::Directory(path) => {

@@ -29,7 +29,7 @@ use std::time::Duration;
 use campanile_client::Client;
 use campanile_model::api::RunView;
 use campanile_model::{
-    HANDLER_QUEUE, Millis, Partition, Run, RunId, RunState, Stage, Timer, Timestamp, WorkerName, node_worker,
+    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, Timer, Timestamp, WorkerName, node_worker,
 };
 use campanile_raft::StartError as ReplicaError;
 use campanile_seam::{self as seam, Clock};
@@ -46,9 +46,9 @@ use crate::node::Node;
 /// When time begins: 2026-01-01T00:00:00Z, a Thursday.
 pub const BEGINNING: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 /// What runs take of real time before the clock goes on without them.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks at whether all has been done.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The clock may jump by as much as anybody likes.
 const ANY_SKEW: Duration = Duration::from_secs(1 << 40);
 
@@ -58,7 +58,7 @@ pub struct Cluster {
     clock: Clock,
     now: Timestamp,
     /// Runs up to here have been told.
-    told: RunId,
+    last_reported: RunId,
 }
 
 /// What a test tells a handler that it calls by itself.
@@ -79,25 +79,25 @@ pub struct Cluster {
 #[derive(Debug)]
 pub struct Attempt {
     pub context: HandlerContext,
-    ask: watch::Sender<bool>,
+    cancel: watch::Sender<bool>,
 }
 
 /// The first attempt of a run of this task, scheduled at [`BEGINNING`]. Nobody but the test knows of it.
 pub fn attempt(task: &str) -> Attempt {
-    let (context, ask) = HandlerContext::alone(task, BEGINNING);
-    Attempt { context, ask }
+    let (context, cancel) = HandlerContext::alone(task, BEGINNING);
+    Attempt { context, cancel }
 }
 
 impl Attempt {
     /// From now on the handler is to end: see [`HandlerContext::cancelled`].
     pub fn cancel(&self) {
-        self.ask.send_replace(true);
+        self.cancel.send_replace(true);
     }
 }
 
 /// Starts a cluster of so many nodes, at [`BEGINNING`]. Its addresses are free ones.
 pub async fn cluster(nodes: usize) -> Cluster {
-    let clock = Clock::standing(BEGINNING);
+    let clock = Clock::fixed(BEGINNING);
     let nodes = loop {
         match start(nodes, &clock).await {
             Ok(nodes) => break nodes,
@@ -109,7 +109,7 @@ pub async fn cluster(nodes: usize) -> Cluster {
     for node in &nodes {
         node.ready().await.expect("the node is ready");
     }
-    Cluster { nodes, clock, now: BEGINNING, told: RunId(0) }
+    Cluster { nodes, clock, now: BEGINNING, last_reported: RunId(0) }
 }
 
 async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
@@ -119,7 +119,7 @@ async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
         let node = Node::builder()
             .id(id)
             .peers(peers.iter().cloned())
-            .world(MemDisk::new().attach(), clock.clone(), Handlers::default())
+            .for_test(MemDisk::new().attach(), clock.clone(), Handlers::default())
             .configure(|config| {
                 config.replica.max_clock_skew = ANY_SKEW;
                 config.replica.timing.tick = Duration::from_millis(2);
@@ -181,26 +181,26 @@ impl Cluster {
         assert!(to >= self.now, "the clock stands at {} already", self.now);
         let mut runs = self.settle().await;
         while let Some(next) = self.next_due(to) {
-            self.show(next);
+            self.set_clock(next);
             runs.extend(self.settle().await);
         }
-        self.show(to);
+        self.set_clock(to);
         runs.extend(self.settle().await);
         runs
     }
 
-    fn show(&mut self, now: Timestamp) {
+    fn set_clock(&mut self, now: Timestamp) {
         self.now = now;
         self.clock.shift(now.millis_from(BEGINNING));
     }
 
     /// The state as the leader has it. Nothing, while nobody leads.
     fn view(&self) -> Option<View> {
-        let leads = |node: &&Node| {
+        let is_leader = |node: &&Node| {
             let leadership = *node.node.replica().leadership().borrow();
             leadership.is_leader && leadership.ready
         };
-        Some(self.nodes.iter().find(leads)?.node.replica().store().view())
+        Some(self.nodes.iter().find(is_leader)?.node.replica().store().view())
     }
 
     /// When something is due after now, up to `to`.
@@ -213,11 +213,11 @@ impl Cluster {
 
     /// Waits until all that is due has been done. Returns the runs that have begun.
     async fn settle(&mut self) -> Vec<RunView> {
-        let give_up = seam::clock::instant() + PATIENCE;
-        while !self.is_settled() && seam::clock::instant() < give_up {
-            seam::clock::sleep(LOOK).await;
+        let deadline = seam::clock::instant() + SETTLE_TIMEOUT;
+        while !self.is_settled() && seam::clock::instant() < deadline {
+            seam::clock::sleep(POLL_INTERVAL).await;
         }
-        self.begun()
+        self.take_new_runs()
     }
 
     fn is_settled(&self) -> bool {
@@ -228,45 +228,46 @@ impl Cluster {
             let task = if let Timer::Task(task) = row.key.timer { view.task(task).expect("the task") } else { None };
             view.is_pending(row, task.as_ref()).expect("what waits for a timer")
         };
-        self.nodes_are_known(&view)
+        self.nodes_are_registered(&view)
             && !timers.iter().any(is_pending)
-            && !view.live_runs(None, usize::MAX).expect("the live runs").iter().any(|run| self.is_being_done(run))
+            && !view.live_runs(None, usize::MAX).expect("the live runs").iter().any(|run| self.is_active(run))
     }
 
     /// Whether all nodes have said which handlers they have: what every node is to do, these do.
-    fn nodes_are_known(&self, view: &View) -> bool {
-        let is_known = |node: &Node, namespace: &str, queue: &String| {
+    fn nodes_are_registered(&self, view: &View) -> bool {
+        let is_registered = |node: &Node, namespace: &str, queue: &String| {
             let name = node_worker(node.node.replica().node_id());
             let row = view.worker(&WorkerName { namespace: namespace.to_owned(), name }).expect("the workers");
             row.is_some_and(|row| row.about.queues.contains(queue))
         };
         view.first_queues(usize::MAX).expect("the queues").iter().all(|(namespace, queue, _)| {
-            let has_it = |node: &&Node| queue.strip_prefix(HANDLER_QUEUE).is_some_and(|name| node.handlers.knows(name));
-            self.nodes.iter().filter(has_it).all(|node| is_known(node, namespace, queue))
+            let has_handler =
+                |node: &&Node| queue.strip_prefix(HANDLER_QUEUE).is_some_and(|name| node.handlers.contains(name));
+            self.nodes.iter().filter(has_handler).all(|node| is_registered(node, namespace, queue))
         })
     }
 
     /// Whether a run goes on without the clock.
-    fn is_being_done(&self, run: &Run) -> bool {
-        let queue = run.work.as_ref().filter(|work| matches!(work.stage, Stage::Waiting { .. }));
+    fn is_active(&self, run: &Run) -> bool {
+        let queue = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
         let handler = queue.and_then(|work| work.route.queue.strip_prefix(HANDLER_QUEUE));
-        let is_known = |name| self.nodes.iter().any(|node| node.handlers.knows(name));
+        let has_handler = |name| self.nodes.iter().any(|node| node.handlers.contains(name));
         // One that is done in parts waits for them.
-        let is_under_way = run.state == RunState::Running && run.parts().is_none();
-        is_under_way || handler.is_some_and(is_known)
+        let is_executing = run.state == RunState::Running && run.parts().is_none();
+        is_executing || handler.is_some_and(has_handler)
     }
 
     /// Runs that have begun since this was asked last, whatever their namespaces.
-    fn begun(&mut self) -> Vec<RunView> {
+    fn take_new_runs(&mut self) -> Vec<RunView> {
         // While nobody leads, they are left for the next time.
         let Some(view) = self.view() else { return Vec::new() };
-        let new = view.runs_after(self.told).expect("the runs");
-        self.told = new.last().map_or(self.told, |run| run.id);
-        let shown = new.iter().filter_map(|run| {
+        let new = view.runs_after(self.last_reported).expect("the runs");
+        self.last_reported = new.last().map_or(self.last_reported, |run| run.id);
+        let views = new.iter().filter_map(|run| {
             let task = view.task(run.task).expect("the task")?;
             // It may be gone since, with its namespace.
             run_view(&view, &task.namespace, run.id).ok()
         });
-        shown.collect()
+        views.collect()
     }
 }

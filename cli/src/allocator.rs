@@ -18,7 +18,7 @@ const PURGE_DELAY: c_int = 15;
 const PURGE_DELAY_MS: c_long = 10;
 
 /// Gives the system back soon what is not needed. To be called before there are threads.
-pub fn keep_little() {
+pub fn shorten_purge_delay() {
     // SAFETY: `void mi_option_set(mi_option_t, long)` changes a number that nobody reads meanwhile.
     unsafe { mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
 }
@@ -33,11 +33,11 @@ mod tests {
 
     /// A release of mimalloc could move its options; this one is a second at first.
     #[test]
-    fn the_option_that_is_set_is_the_one_that_is_meant() {
+    fn purge_delay_has_the_expected_option_index() {
         // SAFETY: `long mi_option_get(mi_option_t)` reads a number.
         let delay = || unsafe { mi_option_get(PURGE_DELAY) };
         assert_eq!(delay(), 1000);
-        keep_little();
+        shorten_purge_delay();
         assert_eq!(delay(), PURGE_DELAY_MS);
     }
 }

@@ -15,11 +15,11 @@ mod values;
 use std::path::{Path, PathBuf};
 
 use campanile_model::{Level, Millis, limits};
-use campanile_server::{DENIED_NETWORKS, in_words};
+use campanile_server::{DENIED_NETWORKS, humanize};
 use serde::{Deserialize, Serialize};
 
 pub use resolved::ServeConfig;
-pub use values::{ByteSize, Cluster, List, LogFormat, NodeLabels, OF_ENV, OF_PROGRAM};
+pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, LogFormat, NodeLabels};
 
 /// Every setting, each unset or set. Doc comments are the help of `campanile serve` and the rows of the reference.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Serialize, Deserialize)]
@@ -282,7 +282,7 @@ impl Settings {
         let pem = [tls_cert, tls_key, client_ca, peer_cert, peer_key, peer_ca];
         let is_file = |path: &&mut PathBuf| {
             let text = path.to_string_lossy();
-            !text.starts_with(OF_ENV) && !text.starts_with(OF_PROGRAM)
+            !text.starts_with(ENV_PREFIX) && !text.starts_with(EXEC_PREFIX)
         };
         for file in [tokens, issuers, secret_keys, receivers].into_iter().chain(pem).flatten().filter(is_file) {
             *file = path.parent().unwrap_or(Path::new("")).join(&*file);
@@ -291,15 +291,15 @@ impl Settings {
     }
 
     fn from_toml(text: &str) -> Result<Self, String> {
-        toml::from_str(text).map_err(|error| in_words(error.to_string().trim_end()))
+        toml::from_str(text).map_err(|error| humanize(error.to_string().trim_end()))
     }
 
     /// These settings, and where one is unset, that of `below`.
-    pub fn over(self, below: Self) -> Self {
+    pub fn with_fallback(self, fallback: Self) -> Self {
         macro_rules! merge {
             ($($field:ident),* $(,)?) => {
                 // Without `..`: a setting that is missing here does not compile.
-                Self { $($field: self.$field.or(below.$field)),* }
+                Self { $($field: self.$field.or(fallback.$field)),* }
             };
         }
         merge!(
@@ -403,7 +403,7 @@ mod tests {
         Settings::from_arg_matches(&command.try_get_matches_from(args).unwrap()).unwrap()
     }
 
-    const ISSUE: [&str; 10] = [
+    const BASE_FLAGS: [&str; 10] = [
         "--node",
         "1",
         "--data",
@@ -417,8 +417,8 @@ mod tests {
     ];
 
     #[test]
-    fn the_documented_flags_make_a_node() {
-        let config = flags(&ISSUE).resolve().unwrap();
+    fn documented_flags_are_a_valid_configuration() {
+        let config = flags(&BASE_FLAGS).resolve().unwrap();
         assert_eq!((config.node, config.listen.as_str(), config.join), (NodeId(1), "127.0.0.1:7701", false));
         assert_eq!(config.cluster.len(), 3);
         assert_eq!(config.cluster[&NodeId(3)], "127.0.0.1:7803");
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn flags_win_over_the_file_and_the_file_over_defaults() {
         let file = Settings::from_toml("node = 2\ncatch_up_rate = 10\nmin_free_disk = \"1GiB\"").unwrap();
-        let config = flags(&ISSUE).over(file).resolve().unwrap();
+        let config = flags(&BASE_FLAGS).with_fallback(file).resolve().unwrap();
         assert_eq!((config.node, config.catch_up_rate, config.min_free_disk), (NodeId(1), 10, 1 << 30));
         assert_eq!(config.http_connections, 1024);
     }
@@ -447,12 +447,12 @@ mod tests {
         assert_eq!(text, table);
         let more = flags(&["--labels", "zone=eu,disk=ssd"]);
         assert_eq!(more, text);
-        assert_eq!(more.over(flags(&ISSUE)).resolve().unwrap().labels["zone"], "eu");
+        assert_eq!(more.with_fallback(flags(&BASE_FLAGS)).resolve().unwrap().labels["zone"], "eu");
     }
 
     #[test]
-    fn unknown_keys_and_wrong_types_are_named() {
-        for (text, named) in [
+    fn errors_name_unknown_keys_and_wrong_types() {
+        for (text, expected) in [
             ("nod = 1", "unknown field `nod`"),
             ("[serve]\nnode = 1", "unknown field `serve`"),
             ("node = \"one\"", "expected a whole number"),
@@ -463,13 +463,13 @@ mod tests {
             ("labels = \"zone=eu,zone=us\"", "twice"),
         ] {
             let error = Settings::from_toml(text).unwrap_err();
-            assert!(error.contains(named), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn what_is_missing_or_contradictory_is_named() {
-        let base = || flags(&ISSUE);
+    fn errors_name_the_missing_or_invalid_setting() {
+        let base = || flags(&BASE_FLAGS);
         let cases: Vec<(Settings, &str)> = vec![
             (Settings { node: None, ..base() }, "node"),
             (Settings { node: Some(0), ..base() }, "node"),
@@ -501,39 +501,39 @@ mod tests {
 
     #[test]
     fn a_webhook_secret_is_checked_and_not_shown() {
-        let with = |secret: &str| Settings { webhook_secret: Some(secret.into()), ..flags(&ISSUE) }.resolve();
+        let with = |secret: &str| Settings { webhook_secret: Some(secret.into()), ..flags(&BASE_FLAGS) }.resolve();
         assert!(with("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").is_ok());
         let error = with("hush").unwrap_err().to_string();
         assert_eq!(error, "webhook_secret cannot sign: a signing secret starts with whsec_");
     }
 
     #[test]
-    fn a_node_that_joins_needs_no_list() {
-        let settings = Settings { join: Some(true), cluster: None, node: Some(9), ..flags(&ISSUE) };
+    fn joining_node_needs_no_cluster_setting() {
+        let settings = Settings { join: Some(true), cluster: None, node: Some(9), ..flags(&BASE_FLAGS) };
         assert!(settings.resolve().unwrap().cluster.is_empty());
         assert_eq!(flags(&["--join"]).join, Some(true));
         assert_eq!(flags(&["--join=false"]).join, Some(false));
     }
 
     #[test]
-    fn a_switch_may_say_whether_it_is_on() {
-        let told = |args: &[&str]| {
+    fn boolean_flags_take_an_optional_value() {
+        let parse = |args: &[&str]| {
             let Settings { join, exec_shell, insecure, node, .. } = flags(args);
             (join, exec_shell, insecure, node)
         };
         let on = (Some(true), Some(true), Some(true), Some(1));
-        assert_eq!(told(&["--join", "--exec-shell", "--insecure", "--node", "1"]), on);
-        assert_eq!(told(&["--join", "true", "--exec-shell", "true", "--insecure=true", "--node=1"]), on);
+        assert_eq!(parse(&["--join", "--exec-shell", "--insecure", "--node", "1"]), on);
+        assert_eq!(parse(&["--join", "true", "--exec-shell", "true", "--insecure=true", "--node=1"]), on);
         let off = (Some(false), Some(false), Some(false), None);
-        assert_eq!(told(&["--join", "false", "--exec-shell=false", "--insecure", "false"]), off);
+        assert_eq!(parse(&["--join", "false", "--exec-shell=false", "--insecure", "false"]), off);
     }
 
     #[test]
     fn printed_settings_read_back_without_the_secret() {
-        let settings = Settings { webhook_secret: Some("whsec_c2VjcmV0".into()), ..flags(&ISSUE) };
-        let text = settings.clone().over(Settings::defaults()).to_toml().unwrap();
+        let settings = Settings { webhook_secret: Some("whsec_c2VjcmV0".into()), ..flags(&BASE_FLAGS) };
+        let text = settings.clone().with_fallback(Settings::defaults()).to_toml().unwrap();
         assert!(!text.contains("c2VjcmV0"), "{text}");
         let read = Settings { webhook_secret: settings.webhook_secret.clone(), ..Settings::from_toml(&text).unwrap() };
-        assert_eq!(read, settings.over(Settings::defaults()));
+        assert_eq!(read, settings.with_fallback(Settings::defaults()));
     }
 }

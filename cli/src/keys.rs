@@ -16,15 +16,15 @@ use serde::de::DeserializeOwned;
 use tokio::signal::unix::Signal;
 use wait_timeout::ChildExt;
 
-use crate::config::{OF_ENV, OF_PROGRAM, ServeConfig};
+use crate::config::{ENV_PREFIX, EXEC_PREFIX, ServeConfig};
 use crate::files::{read_text, text_from};
 
 /// Between two looks at whether a file has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After so many of them a program is asked again.
-const ASK_EVERY: u64 = 60;
+const POLLS_PER_PROGRAM_RUN: u64 = 60;
 /// What it prints has to fit into a pipe.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
@@ -90,52 +90,52 @@ impl Keys {
 
     /// Applies changes of the files, every second and at each `hangup`, and reports the files that cannot be used. Never ends.
     pub async fn watch(self, mut hangup: Signal, report_unusable: impl Fn(Vec<String>)) {
-        let (keys, mut told, mut of_program) = (Arc::new(self), String::new(), None);
+        let (keys, mut last_failure, mut failed_program) = (Arc::new(self), String::new(), None);
         for round in 1_u64.. {
-            let is_hangup = tokio::time::timeout(LOOK_EVERY, hangup.recv()).await.is_ok();
+            let is_hangup = tokio::time::timeout(POLL_INTERVAL, hangup.recv()).await.is_ok();
             if is_hangup {
                 tracing::info!("SIGHUP: reading tokens, keys and certificates again");
             }
-            let (looking, asks_program) = (keys.clone(), is_hangup || round.is_multiple_of(ASK_EVERY));
+            let (shared, run_program) = (keys.clone(), is_hangup || round.is_multiple_of(POLLS_PER_PROGRAM_RUN));
             // A program may take its time.
-            let looked = tokio::task::spawn_blocking(move || looking.look(asks_program)).await;
-            let looked = looked.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-            let errors = || looked.iter().filter_map(|looked| looked.as_ref().err());
+            let results = tokio::task::spawn_blocking(move || shared.reload(run_program)).await;
+            let results = results.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            let errors = || results.iter().filter_map(|result| result.as_ref().err());
             let paths = || errors().map(|error| error.path().display().to_string());
-            if asks_program {
-                of_program = paths().find(|path| path.starts_with(OF_PROGRAM));
+            if run_program {
+                failed_program = paths().find(|path| path.starts_with(EXEC_PREFIX));
             }
-            report_unusable(paths().chain(of_program.clone()).collect());
+            report_unusable(paths().chain(failed_program.clone()).collect());
             let failure = errors().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            if failure != told && !failure.is_empty() {
+            if failure != last_failure && !failure.is_empty() {
                 tracing::error!(failure, "a file cannot be used; what was read before holds");
             }
-            told = failure;
-            if looked.iter().any(|looked| matches!(looked, Ok(true))) {
+            last_failure = failure;
+            if results.iter().any(|result| matches!(result, Ok(true))) {
                 tracing::info!("tokens or certificates were read again");
             }
         }
     }
 
     /// Of each file whether it had changed, or why it cannot be used. That keeps no other from being read.
-    fn look(&self, asks_program: bool) -> Vec<Result<bool, KeyError>> {
+    fn reload(&self, run_program: bool) -> Vec<Result<bool, KeyError>> {
         let tls = [&self.api, &self.peers].into_iter().flatten();
-        let mut looked: Vec<_> = tls.map(|tls| tls.reload().map_err(KeyError::from)).collect();
+        let mut results: Vec<_> = tls.map(|tls| tls.reload().map_err(KeyError::from)).collect();
         if let Some((path, tokens)) = &self.tokens {
-            looked.push(read_toml(path).map(|read| tokens.replace(read)));
+            results.push(read_toml(path).map(|read| tokens.replace(read)));
         }
         if let Some((path, issuers)) = &self.issuers {
-            looked.extend(read_issuers(path, issuers));
+            results.extend(read_issuers(path, issuers));
         }
         if let Some(path) = &self.receivers {
-            looked.push(read_receivers(path, &self.egress));
+            results.push(read_receivers(path, &self.egress));
         }
-        let is_time = |path: &Path| asks_program || !path.to_string_lossy().starts_with(OF_PROGRAM);
-        if let Some((path, vault)) = self.vault.as_ref().filter(|(path, _)| is_time(path)) {
+        let is_due = |path: &Path| run_program || !path.to_string_lossy().starts_with(EXEC_PREFIX);
+        if let Some((path, vault)) = self.vault.as_ref().filter(|(path, _)| is_due(path)) {
             let replace = |keys| vault.replace(keys).map_err(|error| unusable(path, &error));
-            looked.push(read_secret_keys(path).and_then(replace));
+            results.push(read_secret_keys(path).and_then(replace));
         }
-        looked
+        results
     }
 }
 
@@ -145,19 +145,19 @@ fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
         Ok(all) => all,
         Err(error) => return vec![Err(error)],
     };
-    let refused = all.iter().find_map(|(name, issuer)| Some(format!("{name}: {}", issuer.check().err()?)));
-    if let Some(why) = refused {
+    let invalid = all.iter().find_map(|(name, issuer)| Some(format!("{name}: {}", issuer.check().err()?)));
+    if let Some(why) = invalid {
         return vec![Err(unusable(path, &why))];
     }
     let in_files = all.iter().filter(|(_, issuer)| !issuer.is_asked());
     let in_files: Vec<_> = in_files.map(|(name, issuer)| (name.clone(), issuer.keys.clone())).collect();
     let changed = issuers.configure(all);
-    let learn = |(name, source): (String, String)| {
+    let load_keys = |(name, source): (String, String)| {
         let keys = path.parent().unwrap_or(Path::new("")).join(&source);
         let text = read_text(&keys).map_err(|error| unusable(&keys, &error))?;
         issuers.learn(&name, &source, &text).map_err(|error| unusable(&keys, &error))
     };
-    std::iter::once(Ok(changed)).chain(in_files.into_iter().map(learn)).collect()
+    std::iter::once(Ok(changed)).chain(in_files.into_iter().map(load_keys)).collect()
 }
 
 /// What receivers want, with the files that are named there. Whether anything had changed.
@@ -182,30 +182,30 @@ fn read_receivers(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
 /// The keys that seal secrets: from a file, from a variable (`env:NAME`), or as a program prints them (`exec:PROGRAM`).
 fn read_secret_keys(source: &Path) -> Result<VaultKeys, KeyError> {
     let text = source.to_string_lossy();
-    let printed = if let Some(name) = text.strip_prefix(OF_ENV) {
+    let content = if let Some(name) = text.strip_prefix(ENV_PREFIX) {
         std::env::var(name).map_err(|error| unusable(source, &error))?
-    } else if let Some(program) = text.strip_prefix(OF_PROGRAM) {
-        ask(program).map_err(|error| unusable(source, &error))?
+    } else if let Some(program) = text.strip_prefix(EXEC_PREFIX) {
+        run_key_program(program).map_err(|error| unusable(source, &error))?
     } else {
         read_text(source).map_err(|error| unusable(source, &error))?
     };
     // Not the error itself: it shows the line.
-    toml::from_str(&printed)
+    toml::from_str(&content)
         .map_err(|_| unusable(source, &"there are no keys in it, as a file for --secret-keys has them"))
 }
 
 /// What a program prints. One that does not end is killed, so that other files go on being looked at.
-fn ask(program: &str) -> io::Result<String> {
-    let mut asked = Command::new(program).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let Some(status) = asked.wait_timeout(ANSWERS_WITHIN)? else {
-        asked.kill()?;
-        asked.wait()?;
-        return Err(io::Error::other(format!("it has not ended within {} s", ANSWERS_WITHIN.as_secs())));
+fn run_key_program(program: &str) -> io::Result<String> {
+    let mut child = Command::new(program).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let Some(status) = child.wait_timeout(PROGRAM_TIMEOUT)? else {
+        child.kill()?;
+        child.wait()?;
+        return Err(io::Error::other(format!("it has not ended within {} s", PROGRAM_TIMEOUT.as_secs())));
     };
     if !status.success() {
         return Err(io::Error::other(status.to_string()));
     }
-    asked.stdout.take().map_or(Ok(String::new()), text_from)
+    child.stdout.take().map_or(Ok(String::new()), text_from)
 }
 
 fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, KeyError> {
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_file_keeps_no_other_from_being_read() {
+    fn bad_file_does_not_block_other_reloads() {
         let directory = tempfile::tempdir().unwrap();
         let [tokens, receivers, secret_keys] = ["tokens", "receivers", "keys"].map(|name| directory.path().join(name));
         std::fs::write(&tokens, "nonsense").unwrap();
@@ -236,13 +236,13 @@ mod tests {
             receivers: Some(receivers),
             egress: Egress::default(),
         };
-        let looked = keys.look(false);
-        assert!(matches!(&looked[..], [Err(_), Ok(true), Err(_)]), "{looked:?}");
+        let results = keys.reload(false);
+        assert!(matches!(&results[..], [Err(_), Ok(true), Err(_)]), "{results:?}");
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn secret_keys_may_lie_elsewhere_than_in_a_file() {
+    fn secret_keys_load_from_a_program_or_variable() {
         use std::os::unix::fs::PermissionsExt;
 
         let directory = tempfile::tempdir().unwrap();
@@ -250,17 +250,17 @@ mod tests {
         let print = |text: &str| {
             std::fs::write(&program, format!("#!/bin/sh\n{text}\n")).unwrap();
             std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-            read_secret_keys(format!("{OF_PROGRAM}{}", program.display()).as_ref())
+            read_secret_keys(format!("{EXEC_PREFIX}{}", program.display()).as_ref())
         };
         let keys = print("printf 'active = \"a\"\n[keys]\na = \"x\"\n'").unwrap();
         assert_eq!((keys.active.as_str(), keys.keys.len()), ("a", 1));
         assert!(print("exit 3").unwrap_err().to_string().contains('3'));
         assert!(print("exec sleep 60").unwrap_err().to_string().contains("has not ended"));
-        let shown = print("echo hush").unwrap_err().to_string();
-        assert!(!shown.contains("hush"), "{shown}");
+        let message = print("echo hush").unwrap_err().to_string();
+        assert!(!message.contains("hush"), "{message}");
         std::fs::write(&program, "active = hush").unwrap();
-        let shown = read_secret_keys(&program).unwrap_err().to_string();
-        assert!(!shown.contains("hush"), "{shown}");
+        let message = read_secret_keys(&program).unwrap_err().to_string();
+        assert!(!message.contains("hush"), "{message}");
         let unset = read_secret_keys("env:CAMPANILE_NOBODY_SETS_THIS".as_ref()).unwrap_err().to_string();
         assert!(unset.contains("CAMPANILE_NOBODY_SETS_THIS"), "{unset}");
     }

@@ -16,55 +16,56 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::config::LogFormat;
 
-/// Lines that one place may write before it is only counted, until [`EVERY`] has passed.
-const LINES: u64 = 20;
-const EVERY: Duration = Duration::from_secs(60);
+/// Lines that one place may write before it is only counted, until [`WINDOW`] has passed.
+const LINES_PER_WINDOW: u64 = 20;
+const WINDOW: Duration = Duration::from_secs(60);
 
 /// The Raft library warns of every heartbeat and every batch that a lost node misses, several times a second. That would
 /// bury the line that names the lost node.
-fn lines_allowed(place: &Metadata<'_>) -> u64 {
-    if *place.level() == Level::WARN && place.target().starts_with("openraft") { 1 } else { LINES }
+fn lines_allowed(callsite: &Metadata<'_>) -> u64 {
+    if *callsite.level() == Level::WARN && callsite.target().starts_with("openraft") { 1 } else { LINES_PER_WINDOW }
 }
 
 /// What each place in the code has said since it was last looked at. Clones are the same.
 #[derive(Clone, Default)]
-pub struct Repeats {
-    said: Arc<Mutex<HashMap<Identifier, (&'static Metadata<'static>, u64)>>>,
+pub struct LogLimiter {
+    counts: Arc<Mutex<HashMap<Identifier, (&'static Metadata<'static>, u64)>>>,
 }
 
-impl Repeats {
-    fn said(&self) -> MutexGuard<'_, HashMap<Identifier, (&'static Metadata<'static>, u64)>> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+impl LogLimiter {
+    fn counts(&self) -> MutexGuard<'_, HashMap<Identifier, (&'static Metadata<'static>, u64)>> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a line. Whether it is to be written.
     fn admit(&self, metadata: &'static Metadata<'static>) -> bool {
-        let mut said = self.said();
-        let (_, lines) = said.entry(metadata.callsite()).or_insert((metadata, 0));
+        let mut counts = self.counts();
+        let (_, lines) = counts.entry(metadata.callsite()).or_insert((metadata, 0));
         *lines += 1;
         *lines <= lines_allowed(metadata)
     }
 
     /// Places that said more than was written, and how many lines were left out. All begin anew.
-    fn left_out(&self) -> Vec<(&'static Metadata<'static>, u64)> {
-        let said = std::mem::take(&mut *self.said());
-        let left_out = said.into_values().map(|(place, lines)| (place, lines.saturating_sub(lines_allowed(place))));
-        left_out.filter(|(_, lines)| *lines > 0).collect()
+    fn take_suppressed(&self) -> Vec<(&'static Metadata<'static>, u64)> {
+        let counts = std::mem::take(&mut *self.counts());
+        let suppressed =
+            counts.into_values().map(|(callsite, lines)| (callsite, lines.saturating_sub(lines_allowed(callsite))));
+        suppressed.filter(|(_, lines)| *lines > 0).collect()
     }
 
     /// Sums up every minute, for as long as the process runs.
-    pub async fn sum_up(self) {
+    pub async fn report_suppressed(self) {
         loop {
-            seam::clock::sleep(EVERY).await;
-            for (place, lines) in self.left_out() {
-                let (file, line) = (place.file().unwrap_or_default(), place.line().unwrap_or_default());
-                tracing::warn!(lines, of = place.target(), at = %format_args!("{file}:{line}"), "more lines like it were left out");
+            seam::clock::sleep(WINDOW).await;
+            for (callsite, lines) in self.take_suppressed() {
+                let (file, line) = (callsite.file().unwrap_or_default(), callsite.line().unwrap_or_default());
+                tracing::warn!(lines, of = callsite.target(), at = %format_args!("{file}:{line}"), "more lines like it were left out");
             }
         }
     }
 }
 
-impl<S> Filter<S> for Repeats {
+impl<S> Filter<S> for LogLimiter {
     fn enabled(&self, _: &Metadata<'_>, _: &Context<'_, S>) -> bool {
         true
     }
@@ -81,18 +82,18 @@ impl<S> Filter<S> for Repeats {
 }
 
 /// Starts the log. It goes to standard error; standard output is for what was asked for.
-pub fn start(filter: EnvFilter, format: LogFormat) -> Result<Repeats, TryInitError> {
-    let repeats = Repeats::default();
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let written = filter.and(repeats.clone());
+pub fn start(filter: EnvFilter, format: LogFormat) -> Result<LogLimiter, TryInitError> {
+    let limiter = LogLimiter::default();
+    let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let combined = filter.and(limiter.clone());
     match format {
         LogFormat::Text => {
-            let lines = lines.with_ansi(std::io::stderr().is_terminal()).with_filter(written);
-            tracing_subscriber::registry().with(lines).try_init()?;
+            let layer = layer.with_ansi(std::io::stderr().is_terminal()).with_filter(combined);
+            tracing_subscriber::registry().with(layer).try_init()?;
         }
-        LogFormat::Json => tracing_subscriber::registry().with(lines.json().with_filter(written)).try_init()?,
+        LogFormat::Json => tracing_subscriber::registry().with(layer.json().with_filter(combined)).try_init()?,
     }
-    Ok(repeats)
+    Ok(limiter)
 }
 
 #[cfg(test)]
@@ -100,21 +101,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_over_and_over_is_counted() {
-        let repeats = Repeats::default();
-        let layer = tracing_subscriber::fmt::layer().with_test_writer().with_filter(repeats.clone());
+    fn repeated_lines_are_suppressed_and_counted() {
+        let limiter = LogLimiter::default();
+        let layer = tracing_subscriber::fmt::layer().with_test_writer().with_filter(limiter.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
-            for _ in 0..LINES + 7 {
+            for _ in 0..LINES_PER_WINDOW + 7 {
                 tracing::warn!("node 2 cannot be reached");
             }
             tracing::warn!("something else");
             for _ in 0..4 {
                 tracing::warn!(target: "openraft::core", "a heartbeat failed");
             }
-            let mut left_out: Vec<_> = repeats.left_out().into_iter().map(|(_, lines)| lines).collect();
-            left_out.sort_unstable();
-            assert_eq!(left_out, [3, 7]);
-            assert!(repeats.left_out().is_empty());
+            let mut suppressed: Vec<_> = limiter.take_suppressed().into_iter().map(|(_, lines)| lines).collect();
+            suppressed.sort_unstable();
+            assert_eq!(suppressed, [3, 7]);
+            assert!(limiter.take_suppressed().is_empty());
         });
     }
 }

@@ -9,6 +9,6 @@ mod log;
 mod process;
 
 fn main() -> std::process::ExitCode {
-    allocator::keep_little();
+    allocator::shorten_purge_delay();
     commands::main()
 }

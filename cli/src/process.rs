@@ -32,12 +32,12 @@ pub enum ServeError {
 
 /// Files that a node has a use for. The commands that it runs may have as many open, and some programs go through all that
 /// they may have.
-const FILES: u64 = 65_536;
+const MAX_OPEN_FILES: u64 = 65_536;
 
 /// Runs a node until SIGTERM or SIGINT, then drains it. A second signal ends it at once, and so does anything fatal.
 /// SIGHUP reloads its files.
 pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
-    allow_files();
+    raise_file_limit();
     let mut terminate = signal(SignalKind::terminate()).map_err(ServeError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ServeError::Signals)?;
     let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
@@ -45,9 +45,9 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         config.webhook_proxy.as_deref().map_or_else(Proxies::try_from_env, Proxies::all).map_err(ServeError::Proxy)?;
     let disk = FsDisk::open(&config.data)
         .map_err(|source| ServeError::Data { path: config.data.display().to_string(), source })?;
-    keep_others_out(&config.data);
+    restrict_data_dir(&config.data);
     let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());
-    let commands = commands(&config)?;
+    let commands = commands_config(&config)?;
     let keys = Keys::load(&config)?;
     let node_config = node_config(config, commands, &keys, proxies);
     let start = Node::start(node_config, Arc::new(disk), Clock::system());
@@ -66,7 +66,7 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
         _ = interrupt.recv() => tracing::info!("SIGINT: draining"),
     }
     tokio::select! {
-        ended = node.shutdown(drain_timeout) => ended?,
+        result = node.shutdown(drain_timeout) => result?,
         _ = terminate.recv() => tracing::warn!("second signal: stopping at once"),
         _ = interrupt.recv() => tracing::warn!("second signal: stopping at once"),
     }
@@ -75,36 +75,36 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
 
 /// Lets this process have as many files open as the system allows. Connections are among them, and many systems start a
 /// program with a thousand.
-fn allow_files() {
-    let now = getrlimit(Resource::Nofile);
-    let most = now.maximum.map_or(FILES, |most| most.min(FILES));
-    if now.current.is_some_and(|files| files < most)
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(most), ..now })
+fn raise_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let max = limit.maximum.map_or(MAX_OPEN_FILES, |max| max.min(MAX_OPEN_FILES));
+    if limit.current.is_some_and(|files| files < max)
+        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(max), ..limit })
     {
         tracing::warn!(%error, "this process cannot have more files open than it was started with");
     }
 }
 
 /// Commands may run as others, who are not to read what the node knows. A directory that is not this user's stays as it is.
-fn keep_others_out(data: &Path) {
-    if let Ok(mut rights) = std::fs::metadata(data).map(|found| found.permissions()) {
-        rights.set_mode(rights.mode() & !0o007);
-        let _ = std::fs::set_permissions(data, rights);
+fn restrict_data_dir(data: &Path) {
+    if let Ok(mut permissions) = std::fs::metadata(data).map(|metadata| metadata.permissions()) {
+        permissions.set_mode(permissions.mode() & !0o007);
+        let _ = std::fs::set_permissions(data, permissions);
     }
 }
 
 /// This program, as it runs: what stands in its place by now may be another build, and speak otherwise.
-fn this_program() -> std::io::Result<PathBuf> {
+fn running_exe() -> std::io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
 /// What the node may run. This program is its runner.
-fn commands(config: &ServeConfig) -> Result<Option<CommandsConfig>, ServeError> {
+fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, ServeError> {
     if config.exec_allow.is_empty() && !config.exec_shell {
         return Ok(None);
     }
     Ok(Some(CommandsConfig {
-        runner: this_program().map_err(ServeError::Program)?,
+        runner: running_exe().map_err(ServeError::Program)?,
         rules: Rules {
             programs: config.exec_allow.clone(),
             users: config.exec_users.clone(),

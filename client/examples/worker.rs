@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Until the process is told to end, and then so much longer at most.
-pub async fn work(client: Client, patience: Duration) -> Result<(), Box<dyn Error>> {
+pub async fn work(client: Client, drain_timeout: Duration) -> Result<(), Box<dyn Error>> {
     // No other worker may have its name. In containers all have the same process id.
     let worker = Worker::builder(client, format!("mailer-{:016x}", RandomState::new().hash_one(())))
         .capacity(4)
@@ -47,7 +47,7 @@ pub async fn work(client: Client, patience: Duration) -> Result<(), Box<dyn Erro
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        handle.drain(patience);
+        handle.drain(drain_timeout);
     });
     worker.run().await;
     Ok(())
@@ -58,11 +58,11 @@ async fn send_all(job: Job) -> Result<usize, JobError> {
     let addresses: Vec<String> = job.payload()?;
     // An attempt before this one may have got some way.
     let sent: usize = job.checkpoint()?.unwrap_or(0);
-    for (place, address) in addresses.iter().enumerate().skip(sent) {
+    for (index, address) in addresses.iter().enumerate().skip(sent) {
         tokio::time::sleep(Duration::from_millis(500)).await;
         println!("{}: a mail to {address}, under token {}", job.occurrence(), job.token());
-        job.save_checkpoint(&(place + 1))?;
-        job.set_progress((place + 1) as f64 / addresses.len() as f64);
+        job.save_checkpoint(&(index + 1))?;
+        job.set_progress((index + 1) as f64 / addresses.len() as f64);
     }
     Ok(addresses.len())
 }

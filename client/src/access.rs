@@ -7,10 +7,10 @@ use campanile_model::api::{
 };
 use http::Method;
 
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
-use crate::path::Target;
+use crate::path::PathBuilder;
 
 /// Which rows of the audit; all, where nothing is said.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl Client {
 
     /// Makes a token. Its secret is in the answer, and is never told again: if the answer is lost, so is the token.
     pub async fn create_token(&self, create: &CreateToken) -> Result<TokenCreated> {
-        self.send(Call::new(Method::POST, "/v1/tokens".into(), Effect::Once).json(create)?).await?.json()
+        self.send(Call::new(Method::POST, "/v1/tokens".into(), Idempotency::NonIdempotent).json(create)?).await?.json()
     }
 
     /// All tokens, by name.
@@ -45,27 +45,28 @@ impl Client {
     }
 
     pub async fn get_token(&self, name: &str) -> Result<TokenView> {
-        self.send(Call::get(Target::new("/v1/tokens").segment(name).finish())).await?.json()
+        self.send(Call::get(PathBuilder::new("/v1/tokens").segment(name).finish())).await?.json()
     }
 
     pub async fn revoke_token(&self, name: &str) -> Result<()> {
-        let target = Target::new("/v1/tokens").segment(name).finish();
+        let target = PathBuilder::new("/v1/tokens").segment(name).finish();
         // A second time finds it gone, and says so.
-        self.send(Call::new(Method::DELETE, target, Effect::Once)).await.map(drop)
+        self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 
     /// Revokes the tokens that a caller made, such as `token:ci`, and the tokens that those made. Returns them.
-    pub async fn revoke_tokens_made_by(&self, maker: &str) -> Result<Vec<TokenView>> {
-        let target = Target::new("/v1/tokens").query("made_by", Some(maker)).finish();
-        let page: Page<TokenView> = self.send(Call::new(Method::DELETE, target, Effect::Idempotent)).await?.json()?;
+    pub async fn revoke_tokens_made_by(&self, creator: &str) -> Result<Vec<TokenView>> {
+        let target = PathBuilder::new("/v1/tokens").query("made_by", Some(creator)).finish();
+        let page: Page<TokenView> =
+            self.send(Call::new(Method::DELETE, target, Idempotency::Idempotent)).await?.json()?;
         Ok(page.items)
     }
 
     /// Gives a token of the nodes' files a new secret, and retires the old secret on every node. The new secret is only in
     /// the answer.
     pub async fn replace_file_token(&self, name: &str) -> Result<TokenCreated> {
-        let target = Target::new("/v1/tokens").segment(name).then("/replace").finish();
-        self.send(Call::new(Method::POST, target, Effect::Once)).await?.json()
+        let target = PathBuilder::new("/v1/tokens").segment(name).literal("/replace").finish();
+        self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent)).await?.json()
     }
 
     /// All roles: those of every cluster, and those that somebody has made.
@@ -80,18 +81,18 @@ impl Client {
 
     /// Like [`Client::put_role`], with all settings of a role.
     pub async fn put_role_with(&self, name: &str, put: &RoleBody) -> Result<RoleView> {
-        let target = Target::new("/v1/roles").segment(name).finish();
-        self.send(Call::new(Method::PUT, target, Effect::Idempotent).json(put)?).await?.json()
+        let target = PathBuilder::new("/v1/roles").segment(name).finish();
+        self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }
 
     pub async fn delete_role(&self, name: &str) -> Result<()> {
-        let target = Target::new("/v1/roles").segment(name).finish();
-        self.send(Call::new(Method::DELETE, target, Effect::Once)).await.map(drop)
+        let target = PathBuilder::new("/v1/roles").segment(name).finish();
+        self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 
     /// Who has done what, the newest first.
     pub async fn list_audit(&self, query: &AuditQuery) -> Result<AuditPage> {
-        let target = Target::new("/v1/audit")
+        let target = PathBuilder::new("/v1/audit")
             .query("by", query.by.as_ref())
             .query("namespace", query.namespace.as_ref())
             .query("to", query.to.as_ref())
@@ -105,7 +106,8 @@ impl Client {
 
     /// The names of the namespace's secrets.
     pub async fn list_secrets(&self) -> Result<Vec<SecretView>> {
-        let page: Page<SecretView> = self.send(Call::get(self.target().then("/secrets").finish())).await?.json()?;
+        let page: Page<SecretView> =
+            self.send(Call::get(self.namespace_path().literal("/secrets").finish())).await?.json()?;
         Ok(page.items)
     }
 
@@ -116,12 +118,12 @@ impl Client {
 
     /// Like [`Client::put_secret`], with all settings of a secret.
     pub async fn put_secret_with(&self, name: &str, put: &SecretBody) -> Result<SecretView> {
-        let target = self.target().then("/secrets").segment(name).finish();
-        self.send(Call::new(Method::PUT, target, Effect::Idempotent).json(put)?).await?.json()
+        let target = self.namespace_path().literal("/secrets").segment(name).finish();
+        self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }
 
     pub async fn delete_secret(&self, name: &str) -> Result<()> {
-        let target = self.target().then("/secrets").segment(name).finish();
-        self.send(Call::new(Method::DELETE, target, Effect::Once)).await.map(drop)
+        let target = self.namespace_path().literal("/secrets").segment(name).finish();
+        self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 }

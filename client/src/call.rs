@@ -14,13 +14,13 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// What happens when a request is carried out twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum Idempotency {
     /// It only reads.
-    None,
+    ReadOnly,
     /// The second time changes nothing.
     Idempotent,
     /// The second time does it again, or gets an answer that misleads.
-    Once,
+    NonIdempotent,
 }
 
 /// A request before it is given to an endpoint.
@@ -29,26 +29,26 @@ pub(crate) struct Call {
     pub method: Method,
     /// Path and query, already encoded.
     pub target: String,
-    pub effect: Effect,
+    pub idempotency: Idempotency,
     pub headers: HeaderMap,
     pub body: Bytes,
     /// The cluster may need this long to answer; the client's own limits are raised to it.
-    pub patience: Duration,
+    pub min_timeout: Duration,
     /// A node waits this long for something new to say; the call may take as much longer.
-    pub waits: Duration,
+    pub long_poll: Duration,
     /// Its answer is of no use later than this; the client's own limits are lowered to it.
-    pub useful_for: Duration,
+    pub max_timeout: Duration,
 }
 
 impl Call {
-    pub fn new(method: Method, target: String, effect: Effect) -> Self {
+    pub fn new(method: Method, target: String, idempotency: Idempotency) -> Self {
         let (headers, body) = (HeaderMap::new(), Bytes::new());
-        let (patience, waits, useful_for) = (Duration::ZERO, Duration::ZERO, Duration::MAX);
-        Self { method, target, effect, headers, body, patience, waits, useful_for }
+        let (min_timeout, long_poll, max_timeout) = (Duration::ZERO, Duration::ZERO, Duration::MAX);
+        Self { method, target, idempotency, headers, body, min_timeout, long_poll, max_timeout }
     }
 
     pub fn get(target: String) -> Self {
-        Self::new(Method::GET, target, Effect::None)
+        Self::new(Method::GET, target, Idempotency::ReadOnly)
     }
 
     pub fn json(self, body: &impl Serialize) -> Result<Self> {
@@ -72,16 +72,16 @@ impl Call {
         Ok(self)
     }
 
-    pub fn patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn min_timeout(self, min_timeout: Duration) -> Self {
+        Self { min_timeout, ..self }
     }
 
-    pub fn waits(self, waits: Duration) -> Self {
-        Self { waits, ..self }
+    pub fn long_poll(self, long_poll: Duration) -> Self {
+        Self { long_poll, ..self }
     }
 
-    pub fn useful_for(self, useful_for: Duration) -> Self {
-        Self { useful_for, ..self }
+    pub fn max_timeout(self, max_timeout: Duration) -> Self {
+        Self { max_timeout, ..self }
     }
 
     /// With a key, repeating the call is safe; without, it stays as it is.
@@ -90,7 +90,7 @@ impl Call {
             None => Ok(self),
             Some(key) => {
                 let call = self.header(HeaderName::from_static("idempotency-key"), key)?;
-                Ok(Self { effect: Effect::Idempotent, ..call })
+                Ok(Self { idempotency: Idempotency::Idempotent, ..call })
             }
         }
     }
@@ -98,11 +98,11 @@ impl Call {
 
 /// A successful answer.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Reply {
     pub body: Bytes,
 }
 
-impl Answer {
+impl Reply {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|error| {
             Error::new(ErrorKind::InvalidAnswer, format!("the answer is not what this client knows: {error}"))
@@ -120,39 +120,39 @@ impl Answer {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub error: Error,
-    pub proves: Proof,
+    pub kind: FailureKind,
     /// The node asked for this pause.
     pub retry_after: Option<Duration>,
 }
 
 impl Failure {
-    pub fn new(proves: Proof, error: Error) -> Self {
-        Self { error, proves, retry_after: None }
+    pub fn new(kind: FailureKind, error: Error) -> Self {
+        Self { error, kind, retry_after: None }
     }
 }
 
 /// What a failed try proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum FailureKind {
     /// Trying again is useless.
-    Final,
+    Permanent,
     /// Nothing was done, and another node may be able to.
-    NotHere,
+    NodeUnavailable,
     /// Nothing was done, and all of the cluster is busy for now.
-    Busy,
+    ClusterBusy,
     /// It may have been done.
-    Nothing,
+    Indeterminate,
 }
 
 /// Reads an answer.
-pub(crate) fn judge(
+pub(crate) fn classify_response(
     status: StatusCode,
     headers: &HeaderMap,
     body: Bytes,
     endpoint: &str,
-) -> std::result::Result<Answer, Failure> {
+) -> std::result::Result<Reply, Failure> {
     if status.is_success() {
-        return Ok(Answer { body });
+        return Ok(Reply { body });
     }
     let retry_after = headers
         .get(RETRY_AFTER)
@@ -161,20 +161,20 @@ pub(crate) fn judge(
         .map(Duration::from_secs);
     let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
         // Not ours: a proxy, or another program on that port. A server error of either proves nothing.
-        let proves = if status.is_server_error() { Proof::Nothing } else { Proof::Final };
+        let kind = if status.is_server_error() { FailureKind::Indeterminate } else { FailureKind::Permanent };
         let error = Error::new(ErrorKind::InvalidAnswer, format!("{endpoint} answered {status} without a problem"));
-        return Err(Failure { error, proves, retry_after });
+        return Err(Failure { error, kind, retry_after });
     };
-    let proves = match problem.code.as_str() {
+    let kind = match problem.code.as_str() {
         // A node that was restarted remembers fewer events than others, and each counts by itself who asks too fast.
         "no_leader" | "not_ready" | "clock_skew" | "shutting_down" | "events_gone" | "rate_limited" | "disk_full" => {
-            Proof::NotHere
+            FailureKind::NodeUnavailable
         }
-        "overloaded" | "catching_up" => Proof::Busy,
-        "outcome_unknown" | "internal" => Proof::Nothing,
-        _ => Proof::Final,
+        "overloaded" | "catching_up" => FailureKind::ClusterBusy,
+        "outcome_unknown" | "internal" => FailureKind::Indeterminate,
+        _ => FailureKind::Permanent,
     };
-    Err(Failure { error: Error::refused(problem), proves, retry_after })
+    Err(Failure { error: Error::refused(problem), kind, retry_after })
 }
 
 #[cfg(test)]
@@ -189,41 +189,43 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_it_proves() {
-        for (status, code, proves) in [
-            (503, "no_leader", Proof::NotHere),
-            (503, "shutting_down", Proof::NotHere),
-            (410, "events_gone", Proof::NotHere),
-            (503, "overloaded", Proof::Busy),
-            (429, "overloaded", Proof::Busy),
-            (503, "catching_up", Proof::Busy),
-            (429, "rate_limited", Proof::NotHere),
-            (503, "outcome_unknown", Proof::Nothing),
-            (500, "internal", Proof::Nothing),
-            (412, "version_mismatch", Proof::Final),
-            (503, "disk_full", Proof::NotHere),
-            (429, "quota_exceeded", Proof::Final),
+    fn error_codes_map_to_failure_kinds() {
+        for (status, code, kind) in [
+            (503, "no_leader", FailureKind::NodeUnavailable),
+            (503, "shutting_down", FailureKind::NodeUnavailable),
+            (410, "events_gone", FailureKind::NodeUnavailable),
+            (503, "overloaded", FailureKind::ClusterBusy),
+            (429, "overloaded", FailureKind::ClusterBusy),
+            (503, "catching_up", FailureKind::ClusterBusy),
+            (429, "rate_limited", FailureKind::NodeUnavailable),
+            (503, "outcome_unknown", FailureKind::Indeterminate),
+            (500, "internal", FailureKind::Indeterminate),
+            (412, "version_mismatch", FailureKind::Permanent),
+            (503, "disk_full", FailureKind::NodeUnavailable),
+            (429, "quota_exceeded", FailureKind::Permanent),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            let failure = judge(status, &HeaderMap::new(), problem(status.as_u16(), code), "x").unwrap_err();
-            assert_eq!(failure.proves, proves, "{code}");
+            let failure =
+                classify_response(status, &HeaderMap::new(), problem(status.as_u16(), code), "x").unwrap_err();
+            assert_eq!(failure.kind, kind, "{code}");
             assert_eq!(failure.error.code(), Some(code));
         }
     }
 
     #[test]
-    fn an_answer_that_is_not_ours_proves_nothing() {
-        let failure = judge(StatusCode::BAD_GATEWAY, &HeaderMap::new(), "<html>".into(), "x").unwrap_err();
-        assert_eq!((failure.proves, failure.error.kind()), (Proof::Nothing, ErrorKind::InvalidAnswer));
-        let failure = judge(StatusCode::NOT_FOUND, &HeaderMap::new(), Bytes::new(), "x").unwrap_err();
-        assert_eq!(failure.proves, Proof::Final);
+    fn a_foreign_5xx_is_indeterminate_and_a_foreign_4xx_is_permanent() {
+        let failure = classify_response(StatusCode::BAD_GATEWAY, &HeaderMap::new(), "<html>".into(), "x").unwrap_err();
+        assert_eq!((failure.kind, failure.error.kind()), (FailureKind::Indeterminate, ErrorKind::InvalidAnswer));
+        let failure = classify_response(StatusCode::NOT_FOUND, &HeaderMap::new(), Bytes::new(), "x").unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Permanent);
     }
 
     #[test]
     fn retry_after_is_read_in_seconds() {
         let mut headers = HeaderMap::new();
         headers.insert(RETRY_AFTER, HeaderValue::from_static("7"));
-        let failure = judge(StatusCode::TOO_MANY_REQUESTS, &headers, problem(429, "overloaded"), "x").unwrap_err();
+        let failure =
+            classify_response(StatusCode::TOO_MANY_REQUESTS, &headers, problem(429, "overloaded"), "x").unwrap_err();
         assert_eq!(failure.retry_after, Some(Duration::from_secs(7)));
     }
 }

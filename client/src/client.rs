@@ -8,10 +8,10 @@ use http::{HeaderName, HeaderValue, Request, Response};
 use http_body_util::Full;
 use hyper::body::Body;
 
-use crate::call::{Answer, Call};
+use crate::call::{Call, Reply};
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::{ClientBuilder, Options};
-use crate::path::Target;
+use crate::path::PathBuilder;
 use crate::sender::Sender;
 use crate::transport::Transport;
 
@@ -67,7 +67,7 @@ impl Client {
         &self.namespace
     }
 
-    pub(crate) async fn send(&self, mut call: Call) -> Result<Answer> {
+    pub(crate) async fn send(&self, mut call: Call) -> Result<Reply> {
         if let Some(trace) = &self.trace {
             call.headers.insert(HeaderName::from_static("traceparent"), trace.clone());
         }
@@ -75,8 +75,8 @@ impl Client {
     }
 
     /// `/v1/namespaces/{namespace}`
-    pub(crate) fn target(&self) -> Target {
-        Target::new("/v1/namespaces").segment(&self.namespace)
+    pub(crate) fn namespace_path(&self) -> PathBuilder {
+        PathBuilder::new("/v1/namespaces").segment(&self.namespace)
     }
 }
 

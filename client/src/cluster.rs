@@ -6,13 +6,13 @@ use campanile_model::NodeId;
 use campanile_model::api::{AddNode, ClusterView, DigestView, TransferLeader};
 use http::Method;
 
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
-use crate::path::Target;
+use crate::path::PathBuilder;
 
 /// Members change through the log, snapshots included; a node says after a minute that it takes longer.
-const CHANGE: Duration = Duration::from_secs(70);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(70);
 
 impl Client {
     pub async fn cluster(&self) -> Result<ClusterView> {
@@ -22,18 +22,22 @@ impl Client {
     /// Takes in a node that was started with `--join`. Not repeated when its answer is lost: ask
     /// [`cluster`](Self::cluster) whether it is in.
     pub async fn add_node(&self, node: &AddNode) -> Result<ClusterView> {
-        let call = Call::new(Method::POST, "/v1/cluster/nodes".into(), Effect::Once).patience(CHANGE);
+        let call = Call::new(Method::POST, "/v1/cluster/nodes".into(), Idempotency::NonIdempotent)
+            .min_timeout(MEMBERSHIP_TIMEOUT);
         self.send(call.json(node)?).await?.json()
     }
 
     /// Removes a node for good: its id is never used again.
     pub async fn remove_node(&self, id: NodeId) -> Result<ClusterView> {
-        let target = Target::new("/v1/cluster/nodes").segment(&id.to_string()).finish();
-        self.send(Call::new(Method::DELETE, target, Effect::Idempotent).patience(CHANGE)).await?.json()
+        let target = PathBuilder::new("/v1/cluster/nodes").segment(&id.to_string()).finish();
+        self.send(Call::new(Method::DELETE, target, Idempotency::Idempotent).min_timeout(MEMBERSHIP_TIMEOUT))
+            .await?
+            .json()
     }
 
     pub async fn transfer_leader(&self, to: NodeId) -> Result<ClusterView> {
-        let call = Call::new(Method::POST, "/v1/cluster/leader".into(), Effect::Idempotent).patience(CHANGE);
+        let call = Call::new(Method::POST, "/v1/cluster/leader".into(), Idempotency::Idempotent)
+            .min_timeout(MEMBERSHIP_TIMEOUT);
         self.send(call.json(&TransferLeader { to })?).await?.json()
     }
 

@@ -76,14 +76,14 @@ impl Error {
     }
 
     /// The same failure, where every endpoint was asked.
-    pub(crate) fn of_all(mut self, endpoints: usize) -> Self {
+    pub(crate) fn all_endpoints_failed(mut self, endpoints: usize) -> Self {
         self.message = format!("none of {endpoints} endpoints answers; the last: {}", self.message);
         self
     }
 
     /// Whether too much was said at once: nobody takes that, however often it is said.
-    pub(crate) fn is_for_its_size(&self) -> bool {
-        self.problem().is_some_and(|it| it.status == 413)
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.problem().is_some_and(|problem| problem.status == 413)
     }
 
     pub fn kind(&self) -> ErrorKind {

@@ -36,12 +36,12 @@ mod error;
 mod namespaces;
 mod options;
 mod path;
+mod queues;
 mod runs;
 mod sender;
 mod tasks;
 mod tls;
 mod transport;
-mod work;
 mod worker;
 
 /// The vocabulary: tasks, schedules, ids, and the JSON of the API.

@@ -36,7 +36,7 @@ pub(crate) struct TokenSource(Arc<dyn Fn() -> TokenFuture + Send + Sync>);
 impl TokenSource {
     pub async fn authorization(&self) -> Result<HeaderValue> {
         let token = self.0().await;
-        bearer(&token.map_err(|why| Error::new(ErrorKind::Unreachable, format!("the token source failed: {why}")))?)
+        bearer(&token.map_err(|cause| Error::new(ErrorKind::Unreachable, format!("the token source failed: {cause}")))?)
     }
 }
 
@@ -175,15 +175,15 @@ impl ClientBuilder {
 
     /// Why it asks, for the cluster's audit.
     pub fn reason(self, reason: &str) -> Result<Self> {
-        self.saying("campanile-reason", reason)
+        self.text_header("campanile-reason", reason)
     }
 
     /// By what the cluster's audit knows the requests of this client.
     pub fn request_id(self, id: &str) -> Result<Self> {
-        self.saying("x-request-id", id)
+        self.text_header("x-request-id", id)
     }
 
-    fn saying(self, header: &'static str, text: &str) -> Result<Self> {
+    fn text_header(self, header: &'static str, text: &str) -> Result<Self> {
         let value = HeaderValue::from_str(text).map_err(|error| {
             Error::new(ErrorKind::InvalidRequest, format!("{text:?} cannot go with a request")).with_source(error)
         })?;

@@ -3,12 +3,12 @@
 use std::fmt::{Display, Write};
 
 /// A path that grows into a request target.
-pub(crate) struct Target {
+pub(crate) struct PathBuilder {
     text: String,
     has_query: bool,
 }
 
-impl Target {
+impl PathBuilder {
     /// `base` is written as it is.
     pub fn new(base: &str) -> Self {
         Self { text: base.into(), has_query: false }
@@ -22,7 +22,7 @@ impl Target {
     }
 
     /// Adds text that is already a path.
-    pub fn then(mut self, path: &str) -> Self {
+    pub fn literal(mut self, path: &str) -> Self {
         self.text.push_str(path);
         self
     }
@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn names_cannot_break_out_of_their_segment() {
-        let target = Target::new("/v1/namespaces")
+        let target = PathBuilder::new("/v1/namespaces")
             .segment("default")
-            .then("/tasks")
+            .literal("/tasks")
             .segment("billing/eu:nightly?x")
             .query("after", Some("2026-03-28T12:00:00+01:00"))
             .query("count", None::<u32>)

@@ -4,7 +4,7 @@ use campanile_model::api::{EventId, LedgerView, Page, PriorityRequest, RunEventP
 use campanile_model::{Millis, RunId, RunState, Timestamp};
 use http::Method;
 
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -45,13 +45,13 @@ impl Client {
     /// node. If no node remembers so much, or `after` is from another cluster, the refusal has the code `events_gone`: list
     /// the runs, and begin without `after`.
     pub async fn run_events(&self, query: &EventQuery, wait: Millis) -> Result<RunEventPage> {
-        let target = self.target().then("/events");
+        let target = self.namespace_path().literal("/events");
         let target = target
             .query("after", query.after)
             .query("task", query.task.as_ref())
             .query("state", query.state.map(RunState::as_str))
             .query("wait", Some(wait));
-        self.send(Call::get(target.finish()).waits(wait.to_std())).await?.json()
+        self.send(Call::get(target.finish()).long_poll(wait.to_std())).await?.json()
     }
 
     /// What the latest attempt of a command has printed from a line on. If there is nothing more yet, the answer waits so
@@ -62,14 +62,14 @@ impl Client {
 
     /// The same of one attempt, counted from 1; by default of the latest.
     pub async fn attempt_logs(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Millis) -> Result<RunLog> {
-        let target = self.target().then("/runs").segment(&run.to_string()).then("/logs");
+        let target = self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/logs");
         let target = target.query("attempt", attempt).query("from", Some(from)).query("wait", Some(wait));
-        self.send(Call::get(target.finish()).waits(wait.to_std())).await?.json()
+        self.send(Call::get(target.finish()).long_poll(wait.to_std())).await?.json()
     }
 
     /// A task's runs, newest first.
     pub async fn list_runs(&self, task: &str, query: &RunQuery) -> Result<Page<RunView>> {
-        let target = self.target().then("/tasks").segment(task).then("/runs");
+        let target = self.namespace_path().literal("/tasks").segment(task).literal("/runs");
         let target = target
             .query("state", query.state.map(RunState::as_str))
             .query("limit", query.limit)
@@ -79,7 +79,7 @@ impl Client {
 
     /// A task's ledger, oldest line first.
     pub async fn ledger(&self, task: &str, query: &LedgerQuery) -> Result<LedgerView> {
-        let target = self.target().then("/tasks").segment(task).then("/ledger");
+        let target = self.namespace_path().literal("/tasks").segment(task).literal("/ledger");
         let target = target
             .query("after", query.after)
             .query("before", query.before)
@@ -89,13 +89,13 @@ impl Client {
     }
 
     pub async fn get_run(&self, id: RunId) -> Result<RunView> {
-        let target = self.target().then("/runs").segment(&id.to_string());
+        let target = self.namespace_path().literal("/runs").segment(&id.to_string());
         self.send(Call::get(target.finish())).await?.json()
     }
 
     /// The runs of the parts that a run is done in, in their order, each with what it left: a page at a time.
     pub async fn run_parts(&self, id: RunId, page_token: Option<&str>) -> Result<Page<RunView>> {
-        let target = self.target().then("/runs").segment(&id.to_string()).then("/parts");
+        let target = self.namespace_path().literal("/runs").segment(&id.to_string()).literal("/parts");
         self.send(Call::get(target.query("page_token", page_token).finish())).await?.json()
     }
 
@@ -107,22 +107,22 @@ impl Client {
 
     /// The same. A worker that has the run is told, and may end it by itself within this time.
     pub async fn cancel_run_within(&self, id: RunId, grace: Millis) -> Result<RunView> {
-        let target = self.target().then("/runs").segment(&id.to_string()).then("/cancel");
+        let target = self.namespace_path().literal("/runs").segment(&id.to_string()).literal("/cancel");
         let target = target.query("grace", (grace > Millis(0)).then_some(grace));
-        self.send(Call::new(Method::POST, target.finish(), Effect::Once)).await?.json()
+        self.send(Call::new(Method::POST, target.finish(), Idempotency::NonIdempotent)).await?.json()
     }
 
     /// Begins the next attempt of a run that waits for it after a failed one. Not repeated when its answer is lost: by then that
     /// attempt may have failed, too.
     pub async fn retry_run_now(&self, id: RunId) -> Result<RunView> {
-        let target = self.target().then("/runs").segment(&id.to_string()).then("/retry-now");
-        self.send(Call::new(Method::POST, target.finish(), Effect::Once)).await?.json()
+        let target = self.namespace_path().literal("/runs").segment(&id.to_string()).literal("/retry-now");
+        self.send(Call::new(Method::POST, target.finish(), Idempotency::NonIdempotent)).await?.json()
     }
 
     /// Changes who goes before a run that waits, and whom it goes before: -100 to 100.
     pub async fn prioritize_run(&self, id: RunId, priority: i8) -> Result<RunView> {
-        let target = self.target().then("/runs").segment(&id.to_string()).then("/priority");
-        let call = Call::new(Method::POST, target.finish(), Effect::Idempotent);
+        let target = self.namespace_path().literal("/runs").segment(&id.to_string()).literal("/priority");
+        let call = Call::new(Method::POST, target.finish(), Idempotency::Idempotent);
         self.send(call.json(&PriorityRequest { priority })?).await?.json()
     }
 }

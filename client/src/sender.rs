@@ -15,15 +15,15 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use tokio::time::Instant;
 
-use crate::call::{Answer, Call, Effect, Failure, Proof, judge};
+use crate::call::{Call, Failure, FailureKind, Idempotency, Reply, classify_response};
 use crate::error::{Error, ErrorKind, Result};
 use crate::options::Options;
 use crate::transport::Transport;
 
 /// The largest answer read: a full page of tasks with the largest payloads.
-const ANSWER_BYTES: usize = 512 << 20;
+const MAX_RESPONSE_BYTES: usize = 512 << 20;
 /// A node that had time to wait for something new says within this that there is nothing, or it has fallen silent.
-const NOTHING_NEW_WITHIN: Duration = Duration::from_secs(5);
+const LONG_POLL_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Sender {
@@ -51,141 +51,151 @@ impl Sender {
     }
 
     /// Boxed: each crate that awaits an `async fn` compiles it again, and this one with all of hyper's client.
-    pub fn send<'s>(&'s self, call: &'s Call) -> Pin<Box<dyn Future<Output = Result<Answer>> + Send + 's>> {
-        Box::pin(self.send_until_answered(call))
+    pub fn send<'s>(&'s self, call: &'s Call) -> Pin<Box<dyn Future<Output = Result<Reply>> + Send + 's>> {
+        Box::pin(self.send_with_retries(call))
     }
 
-    async fn send_until_answered(&self, call: &Call) -> Result<Answer> {
-        let patience = self.options.deadline.max(call.patience) + call.waits;
-        let deadline = Instant::now() + patience.min(call.useful_for);
-        let mut at = self.preferred.load(Ordering::Relaxed) % self.endpoints.len();
-        let mut progress = Progress::new(self.endpoints.len(), &self.options);
+    async fn send_with_retries(&self, call: &Call) -> Result<Reply> {
+        let timeout = self.options.deadline.max(call.min_timeout) + call.long_poll;
+        let deadline = Instant::now() + timeout.min(call.max_timeout);
+        let mut index = self.preferred.load(Ordering::Relaxed) % self.endpoints.len();
+        let mut retry_state = RetryState::new(self.endpoints.len(), &self.options);
         loop {
-            let failure = match self.attempt(at, call, deadline).await {
-                Ok(answer) => {
-                    self.preferred.store(at, Ordering::Relaxed);
-                    return Ok(answer);
+            let failure = match self.attempt(index, call, deadline).await {
+                Ok(reply) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Ok(reply);
                 }
                 Err(failure) => failure,
             };
-            let next = (at + 1) % self.endpoints.len();
-            if failure.proves == Proof::Nothing {
+            let next = (index + 1) % self.endpoints.len();
+            if failure.kind == FailureKind::Indeterminate {
                 // This call may have no time left to ask another. The next one does not begin with a silent node.
-                let _ = self.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+                let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
             }
-            let pause = progress.after(call.effect, failure)?;
+            let pause = retry_state.on_failure(call.idempotency, failure)?;
             let left = deadline.saturating_duration_since(Instant::now());
             if pause >= left {
-                return Err(progress.give_up());
+                return Err(retry_state.give_up());
             }
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            at = next;
+            index = next;
         }
     }
 
     /// Asks one endpoint once.
-    async fn attempt(&self, at: usize, call: &Call, deadline: Instant) -> std::result::Result<Answer, Failure> {
-        let mut request = build_request(&self.endpoints[at], &self.options.headers, call)
-            .map_err(|error| Failure::new(Proof::Final, Error::new(ErrorKind::InvalidRequest, error.to_string())))?;
+    async fn attempt(&self, index: usize, call: &Call, deadline: Instant) -> std::result::Result<Reply, Failure> {
+        let mut request = build_request(&self.endpoints[index], &self.options.headers, call).map_err(|error| {
+            Failure::new(FailureKind::Permanent, Error::new(ErrorKind::InvalidRequest, error.to_string()))
+        })?;
         if let Some(source) = &self.options.token_source {
-            let no_token = |error| Failure::new(Proof::NotHere, error);
-            let asked =
+            let no_token = |error| Failure::new(FailureKind::NodeUnavailable, error);
+            let authorization =
                 tokio::time::timeout(deadline.saturating_duration_since(Instant::now()), source.authorization()).await;
-            let asked = asked
+            let authorization = authorization
                 .unwrap_or_else(|_| Err(Error::new(ErrorKind::Unreachable, "the token source did not answer in time")));
-            request.headers_mut().insert(AUTHORIZATION, asked.map_err(no_token)?);
+            request.headers_mut().insert(AUTHORIZATION, authorization.map_err(no_token)?);
         }
-        let endpoint = &self.endpoints[at].authority;
-        let attempt = if call.waits.is_zero() {
-            self.options.attempt_timeout.max(call.patience)
+        let endpoint = &self.endpoints[index].authority;
+        let attempt = if call.long_poll.is_zero() {
+            self.options.attempt_timeout.max(call.min_timeout)
         } else {
-            call.waits + self.options.attempt_timeout.min(NOTHING_NEW_WITHIN)
+            call.long_poll + self.options.attempt_timeout.min(LONG_POLL_MARGIN)
         };
         let limit = deadline.saturating_duration_since(Instant::now()).min(attempt);
         let exchange = async {
             let response = self.transport.request(request).await.map_err(|error| {
-                let proves = if error.is_connect() { Proof::NotHere } else { Proof::Nothing };
+                let kind = if error.is_connect() { FailureKind::NodeUnavailable } else { FailureKind::Indeterminate };
                 let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
-                let message = if cause.is_some_and(hyper::Error::is_parse) && self.endpoints[at].scheme == Scheme::HTTP
-                {
-                    format!("{endpoint} does not speak HTTP; if it has TLS, say https://{endpoint}")
-                } else {
-                    format!("{endpoint}: {}", root_cause(&error))
-                };
-                Failure::new(proves, Error::new(ErrorKind::Unreachable, message).with_source(error))
+                let message =
+                    if cause.is_some_and(hyper::Error::is_parse) && self.endpoints[index].scheme == Scheme::HTTP {
+                        format!("{endpoint} does not speak HTTP; if it has TLS, say https://{endpoint}")
+                    } else {
+                        format!("{endpoint}: {}", root_cause(&error))
+                    };
+                Failure::new(kind, Error::new(ErrorKind::Unreachable, message).with_source(error))
             })?;
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES).collect().await.map_err(|error| {
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
                 let message = format!("{endpoint}: the answer broke off: {}", root_cause(error.as_ref()));
-                Failure::new(Proof::Nothing, Error::new(ErrorKind::Unreachable, message))
+                Failure::new(FailureKind::Indeterminate, Error::new(ErrorKind::Unreachable, message))
             })?;
-            judge(head.status, &head.headers, body.to_bytes(), endpoint.as_str())
+            classify_response(head.status, &head.headers, body.to_bytes(), endpoint.as_str())
         };
         match tokio::time::timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 let message = format!("{endpoint}: no answer within {} ms", limit.as_millis());
-                Err(Failure::new(Proof::Nothing, Error::new(ErrorKind::Unreachable, message)))
+                Err(Failure::new(FailureKind::Indeterminate, Error::new(ErrorKind::Unreachable, message)))
             }
         }
     }
 }
 
 /// What a call has met so far, and from that what it does next.
-struct Progress<'a> {
+struct RetryState<'a> {
     endpoints: usize,
     options: &'a Options,
     /// Failures in a row since the last pause.
     failures: usize,
-    pauses: u32,
+    back_offs: u32,
     /// A write may have taken effect at one of the endpoints that failed.
-    maybe_done: bool,
+    maybe_applied: bool,
     /// The longest pause a node has asked for since the last one.
-    asked: Duration,
-    last: Option<Error>,
+    retry_after: Duration,
+    last_error: Option<Error>,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> RetryState<'a> {
     fn new(endpoints: usize, options: &'a Options) -> Self {
-        Self { endpoints, options, failures: 0, pauses: 0, maybe_done: false, asked: Duration::ZERO, last: None }
+        Self {
+            endpoints,
+            options,
+            failures: 0,
+            back_offs: 0,
+            maybe_applied: false,
+            retry_after: Duration::ZERO,
+            last_error: None,
+        }
     }
 
     /// Takes a failure in: the pause before the next endpoint is tried, or the error that ends the call.
-    fn after(&mut self, effect: Effect, failure: Failure) -> Result<Duration> {
-        match (failure.proves, effect) {
-            (Proof::Final, _) => return Err(failure.error),
-            (Proof::Nothing, Effect::Once) => return Err(failure.error.into_unknown()),
-            (Proof::Nothing, Effect::Idempotent) => self.maybe_done = true,
+    fn on_failure(&mut self, idempotency: Idempotency, failure: Failure) -> Result<Duration> {
+        match (failure.kind, idempotency) {
+            (FailureKind::Permanent, _) => return Err(failure.error),
+            (FailureKind::Indeterminate, Idempotency::NonIdempotent) => return Err(failure.error.into_unknown()),
+            (FailureKind::Indeterminate, Idempotency::Idempotent) => self.maybe_applied = true,
             _ => {}
         }
-        self.asked = self.asked.max(failure.retry_after.unwrap_or_default());
+        self.retry_after = self.retry_after.max(failure.retry_after.unwrap_or_default());
         // What a node has said tells more than that others are silent.
-        if failure.error.problem().is_some() || self.last.as_ref().is_none_or(|last| last.problem().is_none()) {
-            self.last = Some(failure.error);
+        if failure.error.problem().is_some() || self.last_error.as_ref().is_none_or(|last| last.problem().is_none()) {
+            self.last_error = Some(failure.error);
         }
         self.failures += 1;
-        if failure.proves != Proof::Busy && self.failures < self.endpoints {
+        if failure.kind != FailureKind::ClusterBusy && self.failures < self.endpoints {
             return Ok(Duration::ZERO);
         }
-        if self.pauses == self.options.retries {
+        if self.back_offs == self.options.retries {
             return Err(self.give_up());
         }
-        let own = self.options.back_off_initial.saturating_mul(1 << self.pauses.min(16));
-        let pause = own.max(self.asked).min(self.options.back_off_max);
-        self.pauses += 1;
+        let exponential = self.options.back_off_initial.saturating_mul(1 << self.back_offs.min(16));
+        let pause = exponential.max(self.retry_after).min(self.options.back_off_max);
+        self.back_offs += 1;
         self.failures = 0;
-        self.asked = Duration::ZERO;
+        self.retry_after = Duration::ZERO;
         Ok(pause)
     }
 
     fn give_up(&mut self) -> Error {
-        let error = self.last.take().unwrap_or_else(|| Error::new(ErrorKind::Unreachable, "no endpoint was tried"));
+        let error =
+            self.last_error.take().unwrap_or_else(|| Error::new(ErrorKind::Unreachable, "no endpoint was tried"));
         // A pause is made when all have failed.
-        let have_all_failed = self.endpoints > 1 && self.pauses > 0 && error.kind() == ErrorKind::Unreachable;
-        let error = if have_all_failed { error.of_all(self.endpoints) } else { error };
-        match (self.maybe_done, error.kind()) {
+        let have_all_failed = self.endpoints > 1 && self.back_offs > 0 && error.kind() == ErrorKind::Unreachable;
+        let error = if have_all_failed { error.all_endpoints_failed(self.endpoints) } else { error };
+        match (self.maybe_applied, error.kind()) {
             (true, _) => error.into_unknown(),
             // A read whose every answer was lost or unreadable.
             (false, ErrorKind::InvalidAnswer) => error.into_unreachable(),
@@ -222,7 +232,7 @@ struct Endpoint {
 
 /// `host:port`, `http://host:port` or `https://host:port`.
 fn parse_endpoint(text: &str) -> Result<Endpoint> {
-    let invalid = |why: &str| Error::new(ErrorKind::InvalidRequest, format!("endpoint {text:?} {why}"));
+    let invalid = |reason: &str| Error::new(ErrorKind::InvalidRequest, format!("endpoint {text:?} {reason}"));
     let (scheme, rest) = match text.split_once("://") {
         None => (Scheme::HTTP, text),
         Some(("http", rest)) => (Scheme::HTTP, rest),
@@ -254,9 +264,9 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 mod tests {
     use super::*;
 
-    fn failure(proves: Proof, retry_after_secs: u64) -> Failure {
+    fn failure(kind: FailureKind, retry_after_secs: u64) -> Failure {
         let error = Error::new(ErrorKind::Unreachable, "gone");
-        Failure { error, proves, retry_after: Some(Duration::from_secs(retry_after_secs)) }
+        Failure { error, kind, retry_after: Some(Duration::from_secs(retry_after_secs)) }
     }
 
     fn options() -> Options {
@@ -271,10 +281,10 @@ mod tests {
     #[test]
     fn every_endpoint_is_tried_before_a_pause_and_pauses_grow() {
         let options = options();
-        let mut progress = Progress::new(3, &options);
+        let mut retry_state = RetryState::new(3, &options);
         let mut pauses = Vec::new();
         let error = loop {
-            match progress.after(Effect::None, failure(Proof::NotHere, 0)) {
+            match retry_state.on_failure(Idempotency::ReadOnly, failure(FailureKind::NodeUnavailable, 0)) {
                 Ok(pause) => pauses.push(pause.as_millis()),
                 Err(error) => break error,
             }
@@ -285,24 +295,32 @@ mod tests {
     }
 
     #[test]
-    fn busy_pauses_at_once_as_long_as_asked_within_the_bound() {
+    fn a_busy_cluster_backs_off_by_retry_after_up_to_the_maximum() {
         let options = options();
-        let mut progress = Progress::new(3, &options);
-        assert_eq!(progress.after(Effect::Once, failure(Proof::Busy, 2)).unwrap(), Duration::from_secs(2));
-        assert_eq!(progress.after(Effect::Once, failure(Proof::Busy, 60)).unwrap(), Duration::from_secs(5));
+        let mut retry_state = RetryState::new(3, &options);
+        assert_eq!(
+            retry_state.on_failure(Idempotency::NonIdempotent, failure(FailureKind::ClusterBusy, 2)).unwrap(),
+            Duration::from_secs(2)
+        );
+        assert_eq!(
+            retry_state.on_failure(Idempotency::NonIdempotent, failure(FailureKind::ClusterBusy, 60)).unwrap(),
+            Duration::from_secs(5)
+        );
     }
 
     #[test]
-    fn a_write_that_may_be_done_is_never_reported_as_not_done() {
+    fn a_write_that_may_have_applied_is_reported_as_unknown() {
         let options = options();
-        let mut progress = Progress::new(1, &options);
-        let error = progress.after(Effect::Once, failure(Proof::Nothing, 0)).unwrap_err();
+        let mut retry_state = RetryState::new(1, &options);
+        let error =
+            retry_state.on_failure(Idempotency::NonIdempotent, failure(FailureKind::Indeterminate, 0)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
 
-        let mut progress = Progress::new(1, &options);
-        progress.after(Effect::Idempotent, failure(Proof::Nothing, 0)).unwrap();
-        progress.after(Effect::Idempotent, failure(Proof::NotHere, 0)).unwrap();
-        let error = progress.after(Effect::Idempotent, failure(Proof::NotHere, 0)).unwrap_err();
+        let mut retry_state = RetryState::new(1, &options);
+        retry_state.on_failure(Idempotency::Idempotent, failure(FailureKind::Indeterminate, 0)).unwrap();
+        retry_state.on_failure(Idempotency::Idempotent, failure(FailureKind::NodeUnavailable, 0)).unwrap();
+        let error =
+            retry_state.on_failure(Idempotency::Idempotent, failure(FailureKind::NodeUnavailable, 0)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
     }
 

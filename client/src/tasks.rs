@@ -7,10 +7,10 @@ use http::Method;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use serde::Serialize;
 
-use crate::call::{Call, Effect};
+use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::path::Target;
+use crate::path::PathBuilder;
 
 /// What must hold for a write to take place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,12 +30,13 @@ impl Condition {
         // A repeated conditional write would meet its own first effect and call it somebody else's.
         match self {
             Self::None => Ok(call),
-            Self::Absent => Ok(Call { effect: Effect::Once, ..call.header(IF_NONE_MATCH, "*")? }),
+            Self::Absent => Ok(Call { idempotency: Idempotency::NonIdempotent, ..call.header(IF_NONE_MATCH, "*")? }),
             // What was updated is there a second time, too.
             Self::Present => call.header(IF_MATCH, "*"),
-            Self::Version(version) => {
-                Ok(Call { effect: Effect::Once, ..call.header(IF_MATCH, &format!("\"{version}\""))? })
-            }
+            Self::Version(version) => Ok(Call {
+                idempotency: Idempotency::NonIdempotent,
+                ..call.header(IF_MATCH, &format!("\"{version}\""))?
+            }),
         }
     }
 }
@@ -74,7 +75,7 @@ pub struct TaskQuery {
 }
 
 impl TaskQuery {
-    fn append(&self, target: Target) -> Result<Target> {
+    fn append(&self, target: PathBuilder) -> Result<PathBuilder> {
         let state = self.state.map(state_text).transpose()?;
         Ok(target
             .query("prefix", self.prefix.as_ref())
@@ -114,20 +115,21 @@ pub enum RunsOnDelete {
 }
 
 impl Client {
-    fn task(&self, name: &str) -> Target {
-        self.target().then("/tasks").segment(name)
+    fn task_path(&self, name: &str) -> PathBuilder {
+        self.namespace_path().literal("/tasks").segment(name)
     }
 
     /// Creates or updates a task. A definition equal to the current one changes nothing.
     pub async fn put_task(&self, name: &str, spec: &TaskSpec, condition: Condition) -> Result<TaskWritten> {
-        let call = Call::new(Method::PUT, self.task(name).finish(), Effect::Idempotent).json(spec)?;
+        let call = Call::new(Method::PUT, self.task_path(name).finish(), Idempotency::Idempotent).json(spec)?;
         self.send(condition.apply(call)?).await?.json()
     }
 
     /// Creates a task, named or not. With an idempotency key a lost answer is safe to ask for again.
     pub async fn create_task(&self, task: &NamedTask, idempotency_key: Option<&str>) -> Result<TaskWritten> {
-        let target = self.target().then("/tasks").finish();
-        let call = Call::new(Method::POST, target, Effect::Once).json(task)?.idempotency_key(idempotency_key)?;
+        let target = self.namespace_path().literal("/tasks").finish();
+        let call =
+            Call::new(Method::POST, target, Idempotency::NonIdempotent).json(task)?.idempotency_key(idempotency_key)?;
         self.send(call).await?.json()
     }
 
@@ -147,10 +149,10 @@ impl Client {
 
     /// [`create_batch`](Self::create_batch) of lines that are JSON already, each ended by a newline.
     pub async fn create_batch_raw(&self, lines: Bytes, idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
-        let target = self.target().then("/tasks:batch").finish();
-        let call = Call::new(Method::POST, target, Effect::Once).raw("application/x-ndjson", lines);
-        let answer = self.send(call.idempotency_key(idempotency_key)?).await?;
-        serde_json::Deserializer::from_slice(&answer.body).into_iter().collect::<serde_json::Result<_>>().map_err(
+        let target = self.namespace_path().literal("/tasks:batch").finish();
+        let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).raw("application/x-ndjson", lines);
+        let reply = self.send(call.idempotency_key(idempotency_key)?).await?;
+        serde_json::Deserializer::from_slice(&reply.body).into_iter().collect::<serde_json::Result<_>>().map_err(
             |error| {
                 Error::new(ErrorKind::InvalidAnswer, format!("a line of the batch's answer: {error}"))
                     .with_source(error)
@@ -159,47 +161,47 @@ impl Client {
     }
 
     pub async fn get_task(&self, name: &str) -> Result<TaskView> {
-        self.send(Call::get(self.task(name).finish())).await?.json()
+        self.send(Call::get(self.task_path(name).finish())).await?.json()
     }
 
     pub async fn list_tasks(&self, query: &TaskQuery) -> Result<Page<TaskView>> {
-        let target = query.append(self.target().then("/tasks"))?.finish();
+        let target = query.append(self.namespace_path().literal("/tasks"))?.finish();
         self.send(Call::get(target)).await?.json()
     }
 
     /// Deletes a task. When an answer was lost and the call repeated, a task that is gone by then is reported as
     /// `task_not_found`.
-    pub async fn delete_task(&self, name: &str, how: DeleteTask) -> Result<TaskWritten> {
-        let runs = (how.runs == RunsOnDelete::Cancel).then_some("cancel");
-        let target = self.task(name).query("runs", runs).finish();
-        let call = Call::new(Method::DELETE, target, Effect::Idempotent);
-        self.send(how.version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
+    pub async fn delete_task(&self, name: &str, options: DeleteTask) -> Result<TaskWritten> {
+        let runs = (options.runs == RunsOnDelete::Cancel).then_some("cancel");
+        let target = self.task_path(name).query("runs", runs).finish();
+        let call = Call::new(Method::DELETE, target, Idempotency::Idempotent);
+        self.send(options.version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
     /// Pauses a task; with a version, only that one.
     pub async fn pause_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
-        let call = Call::new(Method::POST, self.task(name).then("/pause").finish(), Effect::Idempotent);
+        let call = Call::new(Method::POST, self.task_path(name).literal("/pause").finish(), Idempotency::Idempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
     /// Resumes a task; with a version, only that one.
     pub async fn resume_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
-        let call = Call::new(Method::POST, self.task(name).then("/resume").finish(), Effect::Idempotent);
+        let call = Call::new(Method::POST, self.task_path(name).literal("/resume").finish(), Idempotency::Idempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
     /// Resumes a task. A one-shot that came due during the pause is recorded as paused instead of firing.
     pub async fn resume_task_skipping(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
-        let target = self.task(name).then("/resume").query("skip", Some(true)).finish();
+        let target = self.task_path(name).literal("/resume").query("skip", Some(true)).finish();
         // The task may have finished with the first call, and a second call would be refused for that.
-        let call = Call::new(Method::POST, target, Effect::Once);
+        let call = Call::new(Method::POST, target, Idempotency::NonIdempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
     /// Fires a task now, beside its schedules. With an idempotency key a lost answer is safe to ask for again.
     pub async fn trigger_task(&self, name: &str, idempotency_key: Option<&str>) -> Result<Triggered> {
-        let target = self.task(name).then("/trigger").finish();
-        let call = Call::new(Method::POST, target, Effect::Once).idempotency_key(idempotency_key)?;
+        let target = self.task_path(name).literal("/trigger").finish();
+        let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).idempotency_key(idempotency_key)?;
         self.send(call).await?.json()
     }
 
@@ -210,14 +212,15 @@ impl Client {
         request: &TriggerRequest,
         idempotency_key: Option<&str>,
     ) -> Result<Triggered> {
-        let target = self.task(name).then("/trigger").finish();
-        let call = Call::new(Method::POST, target, Effect::Once).idempotency_key(idempotency_key)?;
+        let target = self.task_path(name).literal("/trigger").finish();
+        let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).idempotency_key(idempotency_key)?;
         self.send(call.json(request)?).await?.json()
     }
 
     /// The occurrences to come of a task, after an instant or from now on.
     pub async fn preview_task(&self, name: &str, count: usize, after: Option<Timestamp>) -> Result<Preview> {
-        let target = self.task(name).then("/preview").query("count", Some(count)).query("after", after).finish();
+        let target =
+            self.task_path(name).literal("/preview").query("count", Some(count)).query("after", after).finish();
         self.send(Call::get(target)).await?.json()
     }
 
@@ -229,7 +232,8 @@ impl Client {
 
     /// The same under a name, which chooses the times that `~` and `jitter` leave open.
     pub async fn preview_named(&self, task: &NamedTask, count: usize, after: Option<Timestamp>) -> Result<Preview> {
-        let target = self.target().then("/preview").query("count", Some(count)).query("after", after).finish();
-        self.send(Call::new(Method::POST, target, Effect::None).json(task)?).await?.json()
+        let target =
+            self.namespace_path().literal("/preview").query("count", Some(count)).query("after", after).finish();
+        self.send(Call::new(Method::POST, target, Idempotency::ReadOnly).json(task)?).await?.json()
     }
 }

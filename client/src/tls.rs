@@ -40,7 +40,8 @@ impl Tls {
         use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
         use crate::error::{Error, ErrorKind};
-        let invalid = |why: String| Error::new(ErrorKind::InvalidRequest, format!("the certificates given: {why}"));
+        let invalid =
+            |reason: String| Error::new(ErrorKind::InvalidRequest, format!("the certificates given: {reason}"));
         let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
         match ca {
             None => roots.roots = webpki_roots::TLS_SERVER_ROOTS.to_vec(),
@@ -77,7 +78,7 @@ impl Tls {
                 Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                     io::Error::other("it does not speak TLS; if it speaks HTTP, say http:// in the place of https://")
                 }
-                _ => campanile_seam::tls::in_plain_words(error),
+                _ => campanile_seam::tls::unwrap_explanation(error),
             }
         })?;
         Ok(Socket::Secure(Box::new(secure)))

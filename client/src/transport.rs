@@ -26,13 +26,13 @@ use tower::util::BoxCloneSyncService;
 use crate::tls::{Socket, Tls};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
-type AnswerBody = UnsyncBoxBody<Bytes, io::Error>;
+type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// Takes requests where they are answered.
 #[derive(Debug)]
 pub(crate) enum Transport {
     Sockets(Box<Client<Connector, Full<Bytes>>>),
-    InProcess(BoxCloneSyncService<Request<Full<Bytes>>, Response<AnswerBody>, Infallible>),
+    InProcess(BoxCloneSyncService<Request<Full<Bytes>>, Response<ResponseBody>, Infallible>),
 }
 
 impl Transport {
@@ -44,9 +44,9 @@ impl Transport {
         connections_per_endpoint: usize,
         ca: Option<&str>,
     ) -> crate::error::Result<Self> {
-        const IDLE: Duration = Duration::from_secs(20);
+        const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
         let client = Builder::new(Spawn)
-            .pool_idle_timeout(IDLE)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(connections_per_endpoint)
             .build(Connector { connect_timeout, tls: Tls::new(ca)? });
         Ok(Self::Sockets(Box::new(client)))
@@ -64,23 +64,23 @@ impl Transport {
         Self::InProcess(BoxCloneSyncService::new(service.map_response(boxed)))
     }
 
-    pub async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<AnswerBody>, Error> {
+    pub async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<ResponseBody>, Error> {
         match self {
             Self::Sockets(client) => client.request(request).await.map(boxed),
             Self::InProcess(service) => match service.clone().oneshot(request).await {
-                Ok(answer) => Ok(answer),
+                Ok(response) => Ok(response),
                 Err(never) => match never {},
             },
         }
     }
 }
 
-fn boxed<B>(answer: Response<B>) -> Response<AnswerBody>
+fn boxed<B>(response: Response<B>) -> Response<ResponseBody>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    answer.map(|body| body.map_err(io::Error::other).boxed_unsync())
+    response.map(|body| body.map_err(io::Error::other).boxed_unsync())
 }
 
 /// Runs hyper's connection tasks.

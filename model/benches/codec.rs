@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use campanile_model::{
-    Command, Decision, Entry, FireLine, HttpMethod, HttpTarget, Json, Level, Millis, Next, PreparedPut, PutMode,
+    Command, Decision, Entry, FireItem, HttpMethod, HttpTarget, Json, Level, Millis, Next, PreparedPut, PutMode,
     PutTask, Schedule, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp, codec,
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-const LINES: u64 = 512;
+const ITEMS: u64 = 512;
 const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
 fn next(n: u64) -> Next {
@@ -19,14 +19,14 @@ fn next(n: u64) -> Next {
 
 /// Fires of recurring tasks.
 fn fires() -> Entry {
-    let line = |n| FireLine {
+    let item = |n| FireItem {
         task: TaskId(1 << 40 | n),
         version: 1,
         scheduled_at: next(n).scheduled_at,
         decision: Decision::Fire,
         next: Some(next(n + 60_000)),
     };
-    Entry { time: START, commands: vec![Command::Fire { lines: (0..LINES).map(line).collect() }] }
+    Entry { time: START, commands: vec![Command::Fire { lines: (0..ITEMS).map(item).collect() }] }
 }
 
 /// The benchmark's task, submitted so many times.
@@ -59,12 +59,12 @@ fn puts() -> Entry {
             }),
         }))
     };
-    Entry { time: START, commands: (0..LINES).map(put).collect() }
+    Entry { time: START, commands: (0..ITEMS).map(put).collect() }
 }
 
 fn entries(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("codec");
-    group.throughput(Throughput::Elements(LINES));
+    group.throughput(Throughput::Elements(ITEMS));
     for (name, entry) in [("fires", fires()), ("puts", puts())] {
         let bytes = codec::encode(&entry, Level::NEWEST);
         group.bench_function(format!("encode {name}"), |bencher| {

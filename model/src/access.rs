@@ -13,8 +13,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use strum::VariantArray;
 
-use crate::codec::{Grown, Versioned, decode_grown, encode_grown};
-use crate::{Code, Command, Started, Target, Timestamp};
+use crate::codec::{Extended, Versioned, decode_extended, encode_extended};
+use crate::{Code, Command, RunSource, Target, Timestamp};
 
 /// Something that one may be allowed to do. Every route asks for one.
 #[derive(
@@ -71,7 +71,7 @@ impl Right {
     }
 
     /// Whether it is about the whole cluster. Who has a role for one namespace does not have it.
-    pub fn is_of_cluster(self) -> bool {
+    pub fn is_cluster_wide(self) -> bool {
         matches!(self, Self::Observe | Self::Namespaces | Self::Cluster | Self::Access | Self::Audit)
     }
 }
@@ -92,7 +92,7 @@ pub const ROLES: [(&str, &[Right]); 5] = [
 ];
 
 /// The rights of a role that there always is.
-pub fn known_role(name: &str) -> Option<&'static [Right]> {
+pub fn built_in_role(name: &str) -> Option<&'static [Right]> {
     ROLES.iter().find(|(role, _)| *role == name).map(|(_, rights)| *rights)
 }
 
@@ -106,14 +106,14 @@ pub struct Role {
 
 impl Encode for Role {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_grown(encoder, &self.rights, self.tokens_expire_with_maker.then_some(&true))
+        encode_extended(encoder, &self.rights, self.tokens_expire_with_maker.then_some(&true))
     }
 }
 
 impl<Context> Decode<Context> for Role {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (rights, more) = decode_grown(decoder)?;
-        Ok(Self { rights, tokens_expire_with_maker: more.unwrap_or_default() })
+        let (rights, extra) = decode_extended(decoder)?;
+        Ok(Self { rights, tokens_expire_with_maker: extra.unwrap_or_default() })
     }
 }
 
@@ -133,12 +133,12 @@ pub struct Grant {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Runs may be claimed from these queues only. Without any, from all.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "some_queues")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "non_empty_queues")]
     pub queues: Vec<String>,
 }
 
 /// Who makes a list of queues and finds none does not mean all of them.
-fn some_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+fn non_empty_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let queues = Vec::<String>::deserialize(deserializer)?;
     if queues.is_empty() {
         return Err(D::Error::custom("there is no queue in it; leave it out for all of them"));
@@ -168,14 +168,14 @@ pub struct AccessToken {
 impl Encode for AccessToken {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { hash, grants, created_at, created_by, expires_at, used_at, makers } = self;
-        let made = Grown(created_by, (!makers.is_empty()).then_some(makers));
-        (hash, grants, created_at, made, expires_at, used_at).encode(encoder)
+        let creators = Extended(created_by, (!makers.is_empty()).then_some(makers));
+        (hash, grants, created_at, creators, expires_at, used_at).encode(encoder)
     }
 }
 
 impl<Context> Decode<Context> for AccessToken {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (hash, grants, created_at, Grown(created_by, makers), expires_at, used_at) = Decode::decode(decoder)?;
+        let (hash, grants, created_at, Extended(created_by, makers), expires_at, used_at) = Decode::decode(decoder)?;
         Ok(Self { hash, grants, created_at, created_by, expires_at, used_at, makers: makers.unwrap_or_default() })
     }
 }
@@ -206,8 +206,8 @@ impl AccessToken {
     /// Who answers for what is done with it. Nobody does for tokens of those who are trusted with the whole cluster, because they
     /// stand in the nodes' own files.
     pub fn maker(&self) -> Option<&str> {
-        let answers = ["token:", "jwt:"].iter().any(|kind| self.created_by.starts_with(kind));
-        answers.then_some(&self.created_by)
+        let is_accountable = ["token:", "jwt:"].iter().any(|kind| self.created_by.starts_with(kind));
+        is_accountable.then_some(&self.created_by)
     }
 }
 
@@ -215,19 +215,19 @@ impl AccessToken {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rights {
     All,
-    Granted(Vec<Granted>),
+    Granted(Vec<ResolvedGrant>),
 }
 
 /// See [`Grant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Granted {
+pub struct ResolvedGrant {
     pub rights: Vec<Right>,
     pub namespace: Option<String>,
     pub queues: Vec<String>,
 }
 
-impl Granted {
-    fn holds_in(&self, namespace: Option<&str>) -> bool {
+impl ResolvedGrant {
+    fn applies_in(&self, namespace: Option<&str>) -> bool {
         self.namespace.is_none() || self.namespace.as_deref() == namespace
     }
 }
@@ -235,37 +235,37 @@ impl Granted {
 impl Rights {
     /// Of these grants. A role that is gone has no rights.
     pub fn of<E>(grants: &[Grant], role: impl Fn(&str) -> Result<Option<Role>, E>) -> Result<Self, E> {
-        let granted = |grant: &Grant| {
-            let rights = match known_role(&grant.role) {
+        let resolve = |grant: &Grant| {
+            let rights = match built_in_role(&grant.role) {
                 // Which networks are closed to webhooks the cluster says: for one namespace it takes a role that names this right.
                 Some(rights) => {
-                    let is_here = |right: &Right| *right != Right::Reach || grant.namespace.is_none();
-                    rights.iter().copied().filter(is_here).collect()
+                    let applies = |right: &Right| *right != Right::Reach || grant.namespace.is_none();
+                    rights.iter().copied().filter(applies).collect()
                 }
                 None => role(&grant.role)?.unwrap_or_default().rights,
             };
-            Ok(Granted { rights, namespace: grant.namespace.clone(), queues: grant.queues.clone() })
+            Ok(ResolvedGrant { rights, namespace: grant.namespace.clone(), queues: grant.queues.clone() })
         };
-        Ok(Self::Granted(grants.iter().map(granted).collect::<Result<_, E>>()?))
+        Ok(Self::Granted(grants.iter().map(resolve).collect::<Result<_, E>>()?))
     }
 
     /// These, in all namespaces and for the cluster, from all queues.
     pub fn everywhere(rights: Vec<Right>) -> Self {
-        Self::Granted(vec![Granted { rights, namespace: None, queues: Vec::new() }])
+        Self::Granted(vec![ResolvedGrant { rights, namespace: None, queues: Vec::new() }])
     }
 
     /// Whether they include this one in a namespace; without one, for the cluster.
     pub fn may(&self, right: Right, namespace: Option<&str>) -> bool {
         let Self::Granted(grants) = self else { return true };
-        let namespace = namespace.filter(|_| !right.is_of_cluster());
-        grants.iter().any(|grant| grant.rights.contains(&right) && grant.holds_in(namespace))
+        let namespace = namespace.filter(|_| !right.is_cluster_wide());
+        grants.iter().any(|grant| grant.rights.contains(&right) && grant.applies_in(namespace))
     }
 
     /// Whether a namespace is any business of theirs. Of others they are not told that there are any.
-    pub fn see(&self, namespace: &str) -> bool {
+    pub fn can_see(&self, namespace: &str) -> bool {
         let Self::Granted(grants) = self else { return true };
-        let is_of_namespace = |right: &Right| !right.is_of_cluster();
-        grants.iter().any(|grant| grant.holds_in(Some(namespace)) && grant.rights.iter().any(is_of_namespace))
+        let is_namespaced = |right: &Right| !right.is_cluster_wide();
+        grants.iter().any(|grant| grant.applies_in(Some(namespace)) && grant.rights.iter().any(is_namespaced))
     }
 
     /// Whether runs may be claimed from a queue.
@@ -273,27 +273,27 @@ impl Rights {
         let Self::Granted(grants) = self else { return true };
         grants.iter().any(|grant| {
             let has_queue = grant.queues.is_empty() || grant.queues.iter().any(|allowed| allowed == queue);
-            grant.rights.contains(&Right::Work) && grant.holds_in(Some(namespace)) && has_queue
+            grant.rights.contains(&Right::Work) && grant.applies_in(Some(namespace)) && has_queue
         })
     }
 
     /// Whether they include all of others': nobody gives what he does not have.
     pub fn cover(&self, others: &Self) -> bool {
-        let Self::Granted(mine) = self else { return true };
+        let Self::Granted(own_grants) = self else { return true };
         let Self::Granted(others) = others else { return false };
         others.iter().all(|other| {
             let namespace = other.namespace.as_deref();
             let may_work = |queue: Option<&String>| {
-                mine.iter().any(|grant| {
+                own_grants.iter().any(|grant| {
                     let has_queue = grant.queues.is_empty() || queue.is_some_and(|queue| grant.queues.contains(queue));
-                    grant.rights.contains(&Right::Work) && grant.holds_in(namespace) && has_queue
+                    grant.rights.contains(&Right::Work) && grant.applies_in(namespace) && has_queue
                 })
             };
             other.rights.iter().all(|right| match right {
                 Right::Work if other.queues.is_empty() => may_work(None),
                 Right::Work => other.queues.iter().all(|queue| may_work(Some(queue))),
                 // A right of the cluster is none in a namespace.
-                right => (right.is_of_cluster() && namespace.is_some()) || self.may(*right, namespace),
+                right => (right.is_cluster_wide() && namespace.is_some()) || self.may(*right, namespace),
             })
         })
     }
@@ -317,21 +317,23 @@ pub struct Actor {
 }
 
 /// So many share the room of the audit, at most, of all whom one issuer vouches for, or whose tokens one caller has made.
-const OF_ONE: u64 = 64;
+const BUCKETS_PER_SOURCE: u64 = 64;
 
 impl Actor {
     /// Whose room in the audit his rows take. Everybody has his own; but an issuer may give anybody as many names as he likes, and so
     /// may who makes tokens, so that all of them together have few.
-    pub fn share(&self) -> u64 {
+    pub fn audit_bucket(&self) -> u64 {
         // It may never change: every node has to find the same.
         let hash = |text: &str| xxhash_rust::xxh3::xxh3_64(text.as_bytes());
-        let answers = match self.name.strip_prefix("jwt:").and_then(|name| name.split_once(':')) {
+        let source = match self.name.strip_prefix("jwt:").and_then(|name| name.split_once(':')) {
             Some((issuer, _)) => Some(issuer),
             // What tells tokens of one name apart has no colon.
             None => self.groups.iter().map(String::as_str).find(|group| group.contains(':')),
         };
-        match answers {
-            Some(by) => hash(by) / OF_ONE * OF_ONE + hash(&self.name) % OF_ONE,
+        match source {
+            Some(source) => {
+                hash(source) / BUCKETS_PER_SOURCE * BUCKETS_PER_SOURCE + hash(&self.name) % BUCKETS_PER_SOURCE
+            }
             None => hash(&self.name),
         }
     }
@@ -339,14 +341,14 @@ impl Actor {
 
 /// A command, and who is behind it: the leader looks again whether he may.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Acting {
+pub struct Authenticated {
     pub by: Actor,
     pub command: Command,
 }
 
 /// What a client's command is: what it takes to be allowed to, and what is written down of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deed<'c> {
+pub struct AuditAction<'c> {
     pub did: &'static str,
     pub right: Right,
     pub namespace: Option<&'c str>,
@@ -356,7 +358,7 @@ pub struct Deed<'c> {
 
 impl Command {
     /// Nothing, of what only the cluster itself does.
-    pub fn deed(&self) -> Option<Deed<'_>> {
+    pub fn audit_action(&self) -> Option<AuditAction<'_>> {
         use Right::{Access, Namespaces, Operate, Run, Work, Write};
         let (did, right, namespace, to) = match self {
             Self::PutTask(put) => ("put_task", Write, &put.task.namespace, put.task.name.clone()),
@@ -367,8 +369,8 @@ impl Command {
             Self::DeleteTask(delete) => ("delete_task", Write, &delete.task.namespace, delete.task.name.clone()),
             Self::TriggerTask(trigger) => ("trigger_task", Run, &trigger.task.namespace, trigger.task.name.clone()),
             Self::StartRun(start) => match &start.what {
-                Started::Task(name) => ("trigger_task", Run, &start.namespace, name.clone()),
-                Started::Again(run) | Started::Letter(run) => ("retry_run", Run, &start.namespace, run.to_string()),
+                RunSource::Task(name) => ("trigger_task", Run, &start.namespace, name.clone()),
+                RunSource::Again(run) | RunSource::Letter(run) => ("retry_run", Run, &start.namespace, run.to_string()),
             },
             Self::RetryRun(retry) => ("retry_run", Run, &retry.namespace, retry.run.to_string()),
             Self::CancelRun { namespace, run } | Self::StopRun { namespace, run, .. } => {
@@ -393,33 +395,35 @@ impl Command {
             Self::DeleteSecret { namespace, name } => ("delete_secret", Operate, namespace, name.clone()),
             Self::SetQuota { namespace, .. } => ("set_quota", Namespaces, namespace, String::new()),
             Self::SetNetworks { namespace, .. } => ("set_networks", Namespaces, namespace, String::new()),
-            Self::CreateToken { name, .. } => return Some(Deed::of_cluster("create_token", Access, name)),
-            Self::RevokeToken { name } => return Some(Deed::of_cluster("revoke_token", Access, name)),
-            Self::ReplaceFileToken { name, .. } => return Some(Deed::of_cluster("replace_token", Access, name)),
-            Self::PutRole { name, .. } => return Some(Deed::of_cluster("put_role", Access, name)),
-            Self::DeleteRole { name } => return Some(Deed::of_cluster("delete_role", Access, name)),
-            Self::By(acting) => return acting.command.deed(),
+            Self::CreateToken { name, .. } => return Some(AuditAction::cluster_wide("create_token", Access, name)),
+            Self::RevokeToken { name } => return Some(AuditAction::cluster_wide("revoke_token", Access, name)),
+            Self::ReplaceFileToken { name, .. } => {
+                return Some(AuditAction::cluster_wide("replace_token", Access, name));
+            }
+            Self::PutRole { name, .. } => return Some(AuditAction::cluster_wide("put_role", Access, name)),
+            Self::DeleteRole { name } => return Some(AuditAction::cluster_wide("delete_role", Access, name)),
+            Self::By(authenticated) => return authenticated.command.audit_action(),
             _ => return None,
         };
-        Some(Deed { did, right, namespace: Some(namespace), to })
+        Some(AuditAction { did, right, namespace: Some(namespace), to })
     }
 
     /// What the task that it writes takes beside the right to write it.
-    pub fn takes_beside(&self) -> Vec<Right> {
+    pub fn extra_rights(&self) -> Vec<Right> {
         let Self::PutTask(put) = self else { return Vec::new() };
-        let is_to_exec = matches!(put.spec.target, Target::Exec(_));
-        let takes = [(is_to_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach)];
-        takes.into_iter().filter_map(|(takes, right)| takes.then_some(right)).collect()
+        let is_exec = matches!(put.spec.target, Target::Exec(_));
+        let candidates = [(is_exec, Right::Exec), (put.spec.reaches_denied(), Right::Reach)];
+        candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }
 
     /// The command itself, no matter who is behind it.
-    pub fn itself(&self) -> &Self {
-        if let Self::By(acting) = self { &acting.command } else { self }
+    pub fn inner(&self) -> &Self {
+        if let Self::By(authenticated) = self { &authenticated.command } else { self }
     }
 }
 
-impl Deed<'_> {
-    fn of_cluster(did: &'static str, right: Right, to: &str) -> Self {
+impl AuditAction<'_> {
+    fn cluster_wide(did: &'static str, right: Right, to: &str) -> Self {
         Self { did, right, namespace: None, to: to.to_owned() }
     }
 }
@@ -442,7 +446,7 @@ impl Secret {
         let allows = |allowed: &String| {
             let Some((host, port)) = destination else { return false };
             let pattern = allowed.strip_suffix(&format!(":{port}")).unwrap_or(allowed);
-            pattern.strip_prefix('*').map_or(pattern == host, |ending| host.ends_with(ending))
+            pattern.strip_prefix('*').map_or(pattern == host, |suffix| host.ends_with(suffix))
         };
         self.hosts.is_empty() || self.hosts.iter().any(allows)
     }
@@ -451,13 +455,13 @@ impl Secret {
 impl Encode for Secret {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { value, before, changed_at, hosts } = self;
-        encode_grown(encoder, &(value, before, changed_at), (!hosts.is_empty()).then_some(hosts))
+        encode_extended(encoder, &(value, before, changed_at), (!hosts.is_empty()).then_some(hosts))
     }
 }
 
 impl<Context> Decode<Context> for Secret {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((value, before, changed_at), hosts) = decode_grown(decoder)?;
+        let ((value, before, changed_at), hosts) = decode_extended(decoder)?;
         Ok(Self { value, before, changed_at, hosts: hosts.unwrap_or_default() })
     }
 }
@@ -496,28 +500,28 @@ mod tests {
     use super::*;
     use crate::{ExecTarget, HttpTarget, Level, PutMode, PutTask, TaskName, TaskSpec, TaskStatus};
 
-    fn any_grant() -> impl Strategy<Value = Granted> {
+    fn any_grant() -> impl Strategy<Value = ResolvedGrant> {
         let right = proptest::sample::select(Right::ALL);
         let namespace = proptest::option::of(proptest::sample::select(vec!["a".to_owned(), "b".to_owned()]));
         let queues = proptest::collection::vec(proptest::sample::select(vec!["x".to_owned(), "y".to_owned()]), 0..2);
         let rights = proptest::collection::vec(right, 0..4);
-        (rights, namespace, queues).prop_map(|(rights, namespace, queues)| Granted { rights, namespace, queues })
+        (rights, namespace, queues).prop_map(|(rights, namespace, queues)| ResolvedGrant { rights, namespace, queues })
     }
 
     /// Everything that can be asked, one by one: a right in a namespace and, of work, from a queue.
-    fn spelt_out(grants: &[Granted]) -> Vec<(Right, Option<&'static str>, Option<&'static str>)> {
+    fn expand(grants: &[ResolvedGrant]) -> Vec<(Right, Option<&'static str>, Option<&'static str>)> {
         let mut all = Vec::new();
         for grant in grants {
             for right in &grant.rights {
                 for namespace in [None, Some("a"), Some("b"), Some("c")] {
-                    let holds = match (&grant.namespace, namespace) {
+                    let applies = match (&grant.namespace, namespace) {
                         (None, None) => true,
-                        (None, Some(_)) => !right.is_of_cluster(),
-                        (Some(only), namespace) => namespace == Some(only) && !right.is_of_cluster(),
+                        (None, Some(_)) => !right.is_cluster_wide(),
+                        (Some(only), namespace) => namespace == Some(only) && !right.is_cluster_wide(),
                     };
                     for queue in ["x", "y", "z"] {
-                        let is_allowed = grant.queues.is_empty() || grant.queues.iter().any(|it| it == queue);
-                        if holds && (*right != Right::Work || is_allowed) {
+                        let is_allowed = grant.queues.is_empty() || grant.queues.iter().any(|allowed| allowed == queue);
+                        if applies && (*right != Right::Work || is_allowed) {
                             all.push((*right, namespace, Some(queue).filter(|_| *right == Right::Work)));
                         }
                     }
@@ -533,28 +537,28 @@ mod tests {
             mine in proptest::collection::vec(any_grant(), 0..4),
             others in proptest::collection::vec(any_grant(), 0..3),
         ) {
-            let (spelt, rights) = (spelt_out(&mine), Rights::Granted(mine.clone()));
+            let (expanded, rights) = (expand(&mine), Rights::Granted(mine.clone()));
             for right in Right::ALL {
-                let everywhere = spelt.iter().any(|(it, namespace, _)| it == right && namespace.is_none());
+                let everywhere = expanded.iter().any(|(granted, namespace, _)| granted == right && namespace.is_none());
                 prop_assert_eq!(rights.may(*right, None), everywhere);
                 for namespace in ["a", "b", "c"] {
-                    let here = spelt.iter().any(|(it, of, _)| it == right && *of == Some(namespace));
-                    let expected = if right.is_of_cluster() { everywhere } else { here };
+                    let here = expanded.iter().any(|(granted, scope, _)| granted == right && *scope == Some(namespace));
+                    let expected = if right.is_cluster_wide() { everywhere } else { here };
                     prop_assert_eq!(rights.may(*right, Some(namespace)), expected);
                 }
             }
             for namespace in ["a", "b", "c"] {
-                let is_seen = spelt.iter().any(|(_, of, _)| *of == Some(namespace));
-                prop_assert_eq!(rights.see(namespace), is_seen);
+                let is_seen = expanded.iter().any(|(_, scope, _)| *scope == Some(namespace));
+                prop_assert_eq!(rights.can_see(namespace), is_seen);
                 for queue in ["x", "y", "z"] {
-                    let expected = spelt.contains(&(Right::Work, Some(namespace), Some(queue)));
+                    let expected = expanded.contains(&(Right::Work, Some(namespace), Some(queue)));
                     prop_assert_eq!(rights.may_work(namespace, queue), expected);
                 }
             }
             // One who covers others may all that they may.
             if rights.cover(&Rights::Granted(others.clone())) {
-                for (right, namespace, queue) in spelt_out(&others) {
-                    let is_mine = spelt.contains(&(right, namespace, queue));
+                for (right, namespace, queue) in expand(&others) {
+                    let is_mine = expanded.contains(&(right, namespace, queue));
                     prop_assert!(is_mine, "{right} in {namespace:?} from {queue:?} is not {mine:?}'s to give");
                 }
             }
@@ -562,19 +566,19 @@ mod tests {
     }
 
     #[test]
-    fn a_task_takes_a_right_for_what_not_everybody_may() {
-        let takes = |target: Target, callback: Option<HttpTarget>| {
+    fn exec_and_denied_networks_need_extra_permissions() {
+        let extra_rights = |target: Target, callback: Option<HttpTarget>| {
             let task = TaskName { namespace: "a".into(), name: "b".into() };
             let spec = TaskSpec { callback, ..TaskSpec::new(Vec::new(), target) };
             let (mode, begins) = (PutMode::Create, TaskStatus::Active);
             let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
-            Command::PutTask(Box::new(put)).takes_beside()
+            Command::PutTask(Box::new(put)).extra_rights()
         };
         let webhook = |reach_denied| HttpTarget { reach_denied, ..HttpTarget::new("http://10.0.0.1/") };
         let exec = || Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-        assert!(takes(Target::Http(webhook(false)), Some(webhook(false))).is_empty());
-        assert_eq!(takes(Target::Http(webhook(true)), None), [Right::Reach]);
-        assert_eq!(takes(exec(), Some(webhook(true))), [Right::Exec, Right::Reach]);
+        assert!(extra_rights(Target::Http(webhook(false)), Some(webhook(false))).is_empty());
+        assert_eq!(extra_rights(Target::Http(webhook(true)), None), [Right::Reach]);
+        assert_eq!(extra_rights(exec(), Some(webhook(true))), [Right::Exec, Right::Reach]);
         let put = Command::PutRole {
             name: "inward".into(),
             role: Role { tokens_expire_with_maker: false, rights: vec![Right::Reach] },
@@ -583,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_without_queues_does_not_mean_all() {
+    fn an_empty_queue_list_is_rejected() {
         let read = |text: &str| serde_json::from_str::<Grant>(text);
         assert!(read(r#"{"role": "worker"}"#).is_ok_and(|grant| grant.queues.is_empty()));
         assert!(read(r#"{"role": "worker", "queues": ["a"]}"#).is_ok_and(|grant| grant.queues == ["a"]));
@@ -591,19 +595,21 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_more_room_in_the_audit_by_more_names() {
-        let share = |name: String| Actor { name, ..Actor::default() }.share();
-        let shares = |prefix: &str| (0..1000).map(|n| share(format!("{prefix}{n}"))).collect::<BTreeSet<_>>();
-        assert_eq!((shares("jwt:corp:anna").len(), shares("token:ci").len()), (64, 1000));
-        assert!(shares("jwt:corp:").is_disjoint(&shares("jwt:other:")));
-        let made = |name: String| Actor { name, groups: vec!["0f".into(), "token:boss".into()], ..Actor::default() };
-        let made: BTreeSet<_> = (0..1000).map(|n| made(format!("token:{n}")).share()).collect();
-        assert_eq!(made.len(), 64);
-        assert_ne!(share("token:ci".into()), share("file:ci".into()));
+    fn more_names_do_not_yield_more_audit_buckets() {
+        let bucket = |name: String| Actor { name, ..Actor::default() }.audit_bucket();
+        let buckets = |prefix: &str| (0..1000).map(|n| bucket(format!("{prefix}{n}"))).collect::<BTreeSet<_>>();
+        assert_eq!((buckets("jwt:corp:anna").len(), buckets("token:ci").len()), (64, 1000));
+        assert!(buckets("jwt:corp:").is_disjoint(&buckets("jwt:other:")));
+        let created_token =
+            |name: String| Actor { name, groups: vec!["0f".into(), "token:boss".into()], ..Actor::default() };
+        let created_buckets: BTreeSet<_> =
+            (0..1000).map(|n| created_token(format!("token:{n}")).audit_bucket()).collect();
+        assert_eq!(created_buckets.len(), 64);
+        assert_ne!(bucket("token:ci".into()), bucket("file:ci".into()));
     }
 
     #[test]
-    fn an_admin_gives_whatever_there_is_and_others_what_they_have() {
+    fn admin_covers_all_roles_and_others_only_their_permissions() {
         let none = |_: &str| Ok::<_, ()>(None);
         let rights = |role: &str, namespace: Option<&str>| {
             let grant = Grant { role: role.into(), namespace: namespace.map(str::to_owned), queues: Vec::new() };
@@ -622,7 +628,7 @@ mod tests {
         assert_eq!([None, Some("a")].map(may_reach), [true, false]);
         assert_eq!(
             rights("gone", None),
-            Rights::Granted(vec![Granted { rights: vec![], namespace: None, queues: vec![] }])
+            Rights::Granted(vec![ResolvedGrant { rights: vec![], namespace: None, queues: vec![] }])
         );
     }
 }

@@ -87,23 +87,23 @@ pub fn encode_without<T: Encode, L: Encode>(value: &T, last: &L, out: &mut Vec<u
 
 /// Reads such a form: in all of them the field is this.
 pub fn decode_with<T: Decode<()>, L: Encode>(name: &'static str, body: &[u8], last: &L) -> Result<T, CodecError> {
-    let mut whole = body.to_vec();
-    encode_body(last, &mut whole);
-    decode_body(name, &whole)
+    let mut padded = body.to_vec();
+    encode_body(last, &mut padded);
+    decode_body(name, &padded)
 }
 
 /// The last field of a row that once ended before it. While it holds nothing, nothing is written, and a build that does not
 /// know it reads the row; so it may hold something only from the feature level on that brought it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Later<T>(pub Option<Box<T>>);
+pub struct Trailing<T>(pub Option<Box<T>>);
 
-impl<T> Default for Later<T> {
+impl<T> Default for Trailing<T> {
     fn default() -> Self {
         Self(None)
     }
 }
 
-impl<T> std::ops::Deref for Later<T> {
+impl<T> std::ops::Deref for Trailing<T> {
     type Target = Option<Box<T>>;
 
     fn deref(&self) -> &Self::Target {
@@ -111,26 +111,26 @@ impl<T> std::ops::Deref for Later<T> {
     }
 }
 
-impl<T> std::ops::DerefMut for Later<T> {
+impl<T> std::ops::DerefMut for Trailing<T> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
     }
 }
 
-impl<T: Encode> Encode for Later<T> {
+impl<T: Encode> Encode for Trailing<T> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.0.as_ref().map_or(Ok(()), |value| value.encode(encoder))
     }
 }
 
-impl<Context, T: Decode<Context>> Decode<Context> for Later<T> {
+impl<Context, T: Decode<Context>> Decode<Context> for Trailing<T> {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let has_more = decoder.reader().peek_read(1).is_some();
         Ok(Self(if has_more { Some(Box::new(T::decode(decoder)?)) } else { None }))
     }
 }
 
-impl<'de, Context, T: Decode<Context>> BorrowDecode<'de, Context> for Later<T> {
+impl<'de, Context, T: Decode<Context>> BorrowDecode<'de, Context> for Trailing<T> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         Self::decode(decoder)
     }
@@ -138,44 +138,44 @@ impl<'de, Context, T: Decode<Context>> BorrowDecode<'de, Context> for Later<T> {
 
 /// In front of a value with fields that its first form did not have. Neither a number nor a yes or no begins with this byte,
 /// and each of these types begins with one of them, or with a list's length.
-const GROWN: u8 = 255;
+const EXTENDED_MARKER: u8 = 255;
 
 /// The same for a type that lies within others: while there is no more than its first form had, just that is written.
-pub(crate) fn encode_grown<E: Encoder>(
+pub(crate) fn encode_extended<E: Encoder>(
     encoder: &mut E,
-    first: &impl Encode,
-    more: Option<&impl Encode>,
+    base: &impl Encode,
+    extra: Option<&impl Encode>,
 ) -> Result<(), EncodeError> {
-    let Some(more) = more else { return first.encode(encoder) };
-    encoder.writer().write(&[GROWN])?;
-    first.encode(encoder)?;
-    more.encode(encoder)
+    let Some(extra) = extra else { return base.encode(encoder) };
+    encoder.writer().write(&[EXTENDED_MARKER])?;
+    base.encode(encoder)?;
+    extra.encode(encoder)
 }
 
-pub(crate) fn decode_grown<D: Decoder, A: Decode<D::Context>, B: Decode<D::Context>>(
+pub(crate) fn decode_extended<D: Decoder, A: Decode<D::Context>, B: Decode<D::Context>>(
     decoder: &mut D,
 ) -> Result<(A, Option<B>), DecodeError> {
-    let has_more = decoder.reader().peek_read(1) == Some(&[GROWN]);
-    if has_more {
+    let has_extra = decoder.reader().peek_read(1) == Some(&[EXTENDED_MARKER]);
+    if has_extra {
         decoder.reader().consume(1);
     }
-    let first = A::decode(decoder)?;
-    Ok((first, if has_more { Some(B::decode(decoder)?) } else { None }))
+    let base = A::decode(decoder)?;
+    Ok((base, if has_extra { Some(B::decode(decoder)?) } else { None }))
 }
 
 /// The same for a value that is written where no type of its own is.
 #[derive(Default)]
-pub(crate) struct Grown<A, B>(pub A, pub Option<B>);
+pub(crate) struct Extended<A, B>(pub A, pub Option<B>);
 
-impl<A: Encode, B: Encode> Encode for Grown<A, B> {
+impl<A: Encode, B: Encode> Encode for Extended<A, B> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_grown(encoder, &self.0, self.1.as_ref())
+        encode_extended(encoder, &self.0, self.1.as_ref())
     }
 }
 
-impl<Context, A: Decode<Context>, B: Decode<Context>> Decode<Context> for Grown<A, B> {
+impl<Context, A: Decode<Context>, B: Decode<Context>> Decode<Context> for Extended<A, B> {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        decode_grown(decoder).map(|(first, more)| Self(first, more))
+        decode_extended(decoder).map(|(base, extra)| Self(base, extra))
     }
 }
 
@@ -220,3 +220,8 @@ pub fn decode_body<T: Decode<()>>(name: &'static str, body: &[u8]) -> Result<T, 
     }
     Ok(value)
 }
+
+// The names of earlier releases.
+#[doc(hidden)]
+#[deprecated = "use the new name"]
+pub use self::Trailing as Later;

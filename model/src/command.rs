@@ -8,7 +8,7 @@
 //!
 //! [`Code::Conflict`]: crate::Code::Conflict
 
-mod lines;
+mod items;
 mod reply;
 mod task;
 mod work;
@@ -17,11 +17,11 @@ use bincode::{Decode, Encode};
 
 use crate::codec::Versioned;
 use crate::{
-    AboutWorker, AccessToken, Acting, AuditRow, Level, Millis, NetworkRules, NodeId, QueueSettings, Quota, Right, Role,
-    RunId, Secret, ShardId, TaskId, Timestamp, WorkerName, WorkerOrder,
+    AboutWorker, AccessToken, AuditRow, Authenticated, Level, Millis, NetworkRules, NodeId, QueueSettings, Quota,
+    Right, Role, RunId, Secret, ShardId, TaskId, Timestamp, WorkerName, WorkerOrder,
 };
 
-pub use lines::*;
+pub use items::*;
 pub use reply::*;
 pub use task::*;
 pub use work::*;
@@ -52,15 +52,15 @@ pub enum Command {
     },
     /// Occurrences decided: fired, or entered in the ledger as not fired.
     Fire {
-        lines: Vec<FireLine>,
+        lines: Vec<FireItem>,
     },
     /// Attempts that ended.
     Outcomes {
-        lines: Vec<OutcomeLine>,
+        lines: Vec<OutcomeItem>,
     },
     /// Attempts to be made: retries that are due, and repeats of attempts whose owner was lost.
     Attempts {
-        lines: Vec<AttemptLine>,
+        lines: Vec<AttemptItem>,
     },
     /// A node is there and ready to deliver; `shards` are moved as listed. Here and below, what would be left with a node
     /// that is not up moves on to one that is.
@@ -180,7 +180,7 @@ pub enum Command {
         priority: i8,
     },
     /// What somebody wants who has said who he is.
-    By(Box<Acting>),
+    By(Box<Authenticated>),
     /// Refused if there is one of this name.
     CreateToken {
         name: String,
@@ -262,11 +262,11 @@ impl Command {
     /// The feature level from which it may be written to the log.
     pub fn since(&self) -> Level {
         // Not by recursion: of `since().max(..)` rustc 1.95 makes a function that always answers the maximum, when it optimizes.
-        let own = self.itself().since_when();
-        if matches!(self, Self::By(_)) { own.max(Level::ACCESS) } else { own }
+        let level = self.inner().inner_since();
+        if matches!(self, Self::By(_)) { level.max(Level::ACCESS) } else { level }
     }
 
-    fn since_when(&self) -> Level {
+    fn inner_since(&self) -> Level {
         match self {
             Self::CreateNamespace { .. } | Self::DeleteNamespace { .. } | Self::FinishNamespace { .. } => {
                 Level::NAMESPACES
@@ -282,14 +282,14 @@ impl Command {
             Self::PutQueue { settings, .. } if settings.weak_after.is_some() => Level::PATIENCE,
             Self::PutQueue { settings, .. } if settings.retention.is_some() => Level::LETTERS,
             Self::PutQueue { settings, .. } if settings.lost_after.is_some() => Level::COMMANDS,
-            Self::StartRun(start) if matches!(start.what, Started::Letter(_)) => Level::ACCOUNTS,
+            Self::StartRun(start) if matches!(start.what, RunSource::Letter(_)) => Level::ACCOUNTS,
             Self::StartRun(_) | Self::StopRun { .. } | Self::PrioritizeRun { .. } => Level::FLOW,
             Self::RetryNow { .. } => Level::RETRY_NOW,
-            Self::Outcomes { lines } if lines.iter().any(|line| line.result == Outcome::Missed) => Level::ACCOUNTS,
-            Self::Complete(complete) if complete.lines.iter().any(|line| line.result == Completion::Declined) => {
+            Self::Outcomes { lines } if lines.iter().any(|item| item.result == Outcome::Missed) => Level::ACCOUNTS,
+            Self::Complete(complete) if complete.lines.iter().any(|item| item.result == Completion::Declined) => {
                 Level::ACCOUNTS
             }
-            Self::Complete(complete) if complete.lines.iter().any(|line| line.result.is_refusal()) => Level::ROOM,
+            Self::Complete(complete) if complete.lines.iter().any(|item| item.result.is_unrunnable()) => Level::ROOM,
             Self::PutRole { role, .. } if role.rights.contains(&Right::Reach) => Level::ROOM,
             Self::By(_)
             | Self::CreateToken { .. }
@@ -321,7 +321,7 @@ impl Command {
         match self {
             Self::Fire { lines } => 2 * lines.len(),
             Self::Outcomes { lines } => 2 * lines.len(),
-            Self::Attempts { lines } => lines.iter().map(|line| line.action.weight()).sum(),
+            Self::Attempts { lines } => lines.iter().map(|item| item.action.weight()).sum(),
             Self::DeleteTask(delete) if delete.cancel_runs => crate::limits::LEDGER_LINES as usize,
             Self::ExpireTask { max_lines, .. } | Self::TrimLedger { max_lines, .. } => 2 + *max_lines as usize,
             Self::ExpireKeys { max_keys, .. }
@@ -335,7 +335,7 @@ impl Command {
             Self::HearWorkers { workers } => 2 + workers.len(),
             Self::ForgetWorkers { workers } => 2 + workers.len(),
             // A row of the audit.
-            Self::By(acting) => 1 + acting.command.weight(),
+            Self::By(authenticated) => 1 + authenticated.command.weight(),
             Self::UseTokens { names } => 2 + names.len(),
             Self::Audit { rows } => 2 + rows.len(),
             Self::TrimAudit { max_rows, .. } => 2 + *max_rows as usize,

@@ -53,25 +53,25 @@ impl Fixtures {
         let added: BTreeSet<String> = self.types.keys().map(|name| (*name).to_owned()).collect();
         assert_eq!(&added, types, "every type that is written has an example");
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
-        let mut known: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+        let mut stored: BTreeSet<String> = text.lines().map(str::to_owned).collect();
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            known.extend(self.written.iter().cloned());
-            let text = known.iter().fold(String::new(), |text, line| text + line + "\n");
+            stored.extend(self.written.iter().cloned());
+            let text = stored.iter().fold(String::new(), |text, line| text + line + "\n");
             std::fs::create_dir_all(self.path.parent().expect("it has a folder")).expect("the folder can be made");
             std::fs::write(&self.path, text).expect("the file can be written");
         }
         for line in &self.written {
-            assert!(known.contains(line), "{}: not there, UPDATE_GOLDEN=1 adds it: {line}", self.path.display());
+            assert!(stored.contains(line), "{}: not there, UPDATE_GOLDEN=1 adds it: {line}", self.path.display());
         }
-        for line in &known {
+        for line in &stored {
             let [name, level, hex] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("not a fixture: {line}") };
             let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).expect("two digits"))
+                .map(|index| u8::from_str_radix(&hex[2 * index..2 * index + 2], 16).expect("two digits"))
                 .collect();
             let level = Level(level.parse().expect("a level"));
             let recode = self.types.get(name).unwrap_or_else(|| panic!("{name} is no longer known"));
             match recode(&bytes, level) {
-                Ok(again) => assert_eq!(again, bytes, "{name} of level {level} is written in another way"),
+                Ok(encoded) => assert_eq!(encoded, bytes, "{name} of level {level} is written in another way"),
                 Err(CodecError::Version { .. }) => {}
                 Err(error) => panic!("{name} of level {level}: {error}"),
             }
@@ -81,16 +81,16 @@ impl Fixtures {
 
 /// The names of all types with a version in the sources of these folders.
 pub fn types_in(folders: &[&str]) -> BTreeSet<String> {
-    let (mut left, mut types) = (folders.iter().map(PathBuf::from).collect::<Vec<_>>(), BTreeSet::new());
-    while let Some(path) = left.pop() {
+    let (mut pending, mut types) = (folders.iter().map(PathBuf::from).collect::<Vec<_>>(), BTreeSet::new());
+    while let Some(path) = pending.pop() {
         if path.extension().is_some_and(|extension| extension == "rs") {
             let source = std::fs::read_to_string(&path).expect("a source can be read");
             let names =
                 source.lines().filter_map(|line| line.trim_start().strip_prefix("const NAME: &'static str = \""));
             types.extend(names.filter_map(|name| name.split('"').next()).map(str::to_owned));
         } else if path.is_dir() {
-            let within = std::fs::read_dir(&path).expect("a folder can be read");
-            left.extend(within.flatten().map(|entry| entry.path()));
+            let entries = std::fs::read_dir(&path).expect("a folder can be read");
+            pending.extend(entries.flatten().map(|entry| entry.path()));
         }
     }
     types

@@ -6,8 +6,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Grown, Later, Versioned, decode_grown, encode_grown};
-use crate::{Fan, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
+use crate::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
+use crate::{FanOut, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
 /// Runs of one key are under way at one time, at most so many, whatever tasks they are of.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub enum DedupMode {
 
 /// What goes with a definition, or with a run that is started by hand, and is not shown: the leader fills it in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Carried {
+pub struct RunContext {
     /// What the templates come to: see [`Concurrency::key`], [`RateLimit::key`], [`Dedup::key`] and
     /// [`crate::QueueTarget::fair_key`].
     pub concurrency: Option<String>,
@@ -71,21 +71,21 @@ pub struct Carried {
     pub inherited: Option<Box<Inherited>>,
 }
 
-impl Encode for Carried {
+impl Encode for RunContext {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { concurrency, rate, dedup, fair, trace, inherited } = self;
-        (concurrency, rate, dedup, fair, Grown(trace, inherited.as_ref())).encode(encoder)
+        (concurrency, rate, dedup, fair, Extended(trace, inherited.as_ref())).encode(encoder)
     }
 }
 
-impl<Context> Decode<Context> for Carried {
+impl<Context> Decode<Context> for RunContext {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (concurrency, rate, dedup, fair, Grown(trace, inherited)) = Decode::decode(decoder)?;
+        let (concurrency, rate, dedup, fair, Extended(trace, inherited)) = Decode::decode(decoder)?;
         Ok(Self { concurrency, rate, dedup, fair, trace, inherited })
     }
 }
 
-bincode::impl_borrow_decode!(Carried);
+bincode::impl_borrow_decode!(RunContext);
 
 /// What a part or a replay takes over from the run that it works for. Its target sees these values instead of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -97,7 +97,7 @@ pub struct Inherited {
 
 /// What `apply` needs of a definition to start and to end its runs. Keys are what their templates came to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Flow {
+pub struct RunPolicy {
     pub concurrency: Option<Concurrency>,
     pub rate: Option<RateLimit>,
     pub dedup: Option<Dedup>,
@@ -109,33 +109,33 @@ pub struct Flow {
     /// Something follows the end of a run.
     pub is_followed: bool,
     pub trace: Option<String>,
-    pub fan: Option<Fan>,
+    pub fan: Option<FanOut>,
     pub inherited: Option<Box<Inherited>>,
 }
 
-impl Encode for Flow {
+impl Encode for RunPolicy {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited } = self;
-        let first =
-            (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Grown(trace, inherited.as_ref()));
-        encode_grown(encoder, &first, fan.as_ref())
+        let base =
+            (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited.as_ref()));
+        encode_extended(encoder, &base, fan.as_ref())
     }
 }
 
-impl<Context> Decode<Context> for Flow {
+impl<Context> Decode<Context> for RunPolicy {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (first, fan) = decode_grown(decoder)?;
-        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Grown(trace, inherited)) = first;
+        let (base, fan) = decode_extended(decoder)?;
+        let (concurrency, rate, dedup, start_by, deadline, priority, is_followed, Extended(trace, inherited)) = base;
         Ok(Self { concurrency, rate, dedup, start_by, deadline, priority, is_followed, trace, fan, inherited })
     }
 }
 
-bincode::impl_borrow_decode!(Flow);
+bincode::impl_borrow_decode!(RunPolicy);
 
-impl Flow {
+impl RunPolicy {
     /// Of a definition that says anything of it.
     pub fn of(spec: &TaskSpec) -> Option<Box<Self>> {
-        let carried = spec.carried.as_deref().cloned().unwrap_or_default();
+        let context = spec.carried.as_deref().cloned().unwrap_or_default();
         let is_followed = [&spec.on_success, &spec.on_failure, &spec.on_end].into_iter().any(Option::is_some)
             || spec.callback.is_some()
             || spec.part.is_some();
@@ -145,10 +145,10 @@ impl Flow {
             dedup: spec.dedup.clone(),
             start_by: spec.start_by,
             is_followed,
-            fan: Fan::of(spec),
+            fan: FanOut::of(spec),
             ..Self::default()
         };
-        flow.carry(&carried);
+        flow.apply_context(&context);
         if flow == Self::default() {
             return None;
         }
@@ -157,11 +157,11 @@ impl Flow {
     }
 
     /// The keys and the trace, for a run that takes the place of another one.
-    pub fn carried(&self) -> Carried {
-        Carried {
-            concurrency: self.concurrency.as_ref().map(|it| it.key.clone()),
-            rate: self.rate.as_ref().map(|it| it.key.clone()),
-            dedup: self.dedup.as_ref().map(|it| it.key.clone()),
+    pub fn context(&self) -> RunContext {
+        RunContext {
+            concurrency: self.concurrency.as_ref().map(|policy| policy.key.clone()),
+            rate: self.rate.as_ref().map(|policy| policy.key.clone()),
+            dedup: self.dedup.as_ref().map(|policy| policy.key.clone()),
             fair: None,
             trace: self.trace.clone(),
             inherited: self.inherited.clone(),
@@ -169,16 +169,16 @@ impl Flow {
     }
 
     /// Takes over the keys of a run that has a payload of its own, and its trace.
-    pub fn carry(&mut self, carried: &Carried) {
-        let Carried { concurrency, rate, dedup, trace, inherited, .. } = carried.clone();
+    pub fn apply_context(&mut self, context: &RunContext) {
+        let RunContext { concurrency, rate, dedup, trace, inherited, .. } = context.clone();
         let keys = [
-            (self.concurrency.as_mut().map(|it| &mut it.key), concurrency),
-            (self.rate.as_mut().map(|it| &mut it.key), rate),
-            (self.dedup.as_mut().map(|it| &mut it.key), dedup),
+            (self.concurrency.as_mut().map(|policy| &mut policy.key), concurrency),
+            (self.rate.as_mut().map(|policy| &mut policy.key), rate),
+            (self.dedup.as_mut().map(|policy| &mut policy.key), dedup),
         ];
-        for (place, key) in keys {
-            if let (Some(place), Some(key)) = (place, key) {
-                *place = key;
+        for (slot, key) in keys {
+            if let (Some(slot), Some(key)) = (slot, key) {
+                *slot = key;
             }
         }
         self.trace = trace.or(self.trace.take());
@@ -188,26 +188,26 @@ impl Flow {
 
 /// What a run has beside the others if its task, or the caller who started it, says anything of its flow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct RunFlow {
+pub struct RunPolicyState {
     /// As the version that fired it had it.
-    pub flow: Flow,
+    pub flow: RunPolicy,
     /// Its task's.
     pub namespace: String,
-    pub gate: Gate,
+    pub gate: Admission,
     /// Its next attempt has its time under the rate.
     pub is_paced: bool,
     /// It was cancelled, and its worker may end it by itself until then.
     pub cancelled_by: Option<Timestamp>,
     /// The run after whose end it was started.
     pub caused_by: Option<RunId>,
-    pub followed: Followed,
+    pub followed: OnEndState,
     /// Of one that is done in parts.
-    pub parts: Later<Parts>,
+    pub parts: Trailing<Parts>,
 }
 
 /// Where a run stands before the limit of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum Gate {
+pub enum Admission {
     #[default]
     Outside,
     /// In line, since then.
@@ -218,14 +218,14 @@ pub enum Gate {
     /// [`crate::Level::ACCOUNTS`].
     Slowed { since: Timestamp },
     /// It has to have a place and a time, and waits since then. Meanwhile it holds neither.
-    Both { since: Timestamp, lacks: Lack },
+    Both { since: Timestamp, lacks: BlockedOn },
     /// It has ended: this run of the same `dedup` key took its place.
     Replaced { by: RunId },
 }
 
 /// What keeps a run from going that has to have a place and a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Lack {
+pub enum BlockedOn {
     /// It stands behind a run with the same two keys, which waits for all of them.
     Turn,
     Time,
@@ -236,7 +236,7 @@ pub enum Lack {
 
 /// What followed the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum Followed {
+pub enum OnEndState {
     #[default]
     No,
     /// It has ended, and something is to follow.
@@ -252,29 +252,29 @@ pub enum Followed {
 /// The runs of one key: how many are under way, and who is next. Those that wait for a rate have a line of their own, and
 /// so have those that share two keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Line {
+pub struct WaitQueue {
     pub under_way: u64,
     pub waiting: u64,
     /// The first in line: its priority, and itself.
     pub first: Option<(i8, RunId)>,
     /// Of those that wait for a rate: what wakes them when the next time comes.
-    pub bell: Later<Bell>,
+    pub bell: Trailing<WakeTimer>,
 }
 
 /// The timer of a line, which is one of these runs' retry timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Bell {
+pub struct WakeTimer {
     pub run: RunId,
     pub at: Timestamp,
 }
 
-impl Versioned for Line {
+impl Versioned for WaitQueue {
     const NAME: &'static str = "line";
 }
 
 /// What [`TaskSpec`] has had since [`crate::Level::FLOW`], in the order in which it is written.
-pub(crate) type SpecMore = (
+pub(crate) type SpecFlowFields = (
     (Option<Concurrency>, Option<RateLimit>, Option<Dedup>, Option<Millis>),
     (Option<String>, Option<String>, Option<String>, Option<HttpTarget>),
-    Option<Box<Carried>>,
+    Option<Box<RunContext>>,
 );

@@ -39,13 +39,13 @@ impl fmt::Display for Partition {
 /// A place in a Raft log: its partition, the entry's index and the position inside that entry, packed as
 /// `partition << 56 | index << 16 | position` so that it is one integer, ordered within a partition as the log is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct LogPlace(pub u64);
+pub struct LogPosition(pub u64);
 
-impl LogPlace {
+impl LogPosition {
     /// Ids one log entry can give out. The builder of entries keeps below it.
     pub const POSITIONS_PER_ENTRY: u32 = 1 << 16;
     /// What tells places of one log apart.
-    const WITHIN: u64 = (1 << 56) - 1;
+    const LOCAL_MASK: u64 = (1 << 56) - 1;
 
     pub fn new(partition: Partition, index: u64, position: u32) -> Self {
         assert!(position < Self::POSITIONS_PER_ENTRY, "log entry {index} gives out more than 65536 ids");
@@ -58,7 +58,7 @@ impl LogPlace {
     }
 
     pub fn index(self) -> u64 {
-        (self.0 & Self::WITHIN) >> 16
+        (self.0 & Self::LOCAL_MASK) >> 16
     }
 
     pub fn position(self) -> u32 {
@@ -66,7 +66,7 @@ impl LogPlace {
     }
 }
 
-/// Defines an id that is a [`LogPlace`] with a one-letter prefix in its text form (`t81923`).
+/// Defines an id that is a [`LogPosition`] with a one-letter prefix in its text form (`t81923`).
 macro_rules! log_place_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
         $(#[$doc])*
@@ -74,13 +74,13 @@ macro_rules! log_place_id {
         pub struct $name(pub u64);
 
         impl $name {
-            pub fn at(place: LogPlace) -> Self {
+            pub fn at(place: LogPosition) -> Self {
                 Self(place.0)
             }
 
             /// The log entry that gave this id out.
-            pub fn place(self) -> LogPlace {
-                LogPlace(self.0)
+            pub fn place(self) -> LogPosition {
+                LogPosition(self.0)
             }
         }
 
@@ -145,13 +145,13 @@ pub struct ParseIdError {
 pub struct Token(pub u64);
 
 impl Token {
-    pub fn at(place: LogPlace) -> Self {
-        Self(place.0 & LogPlace::WITHIN)
+    pub fn at(position: LogPosition) -> Self {
+        Self(position.0 & LogPosition::LOCAL_MASK)
     }
 
     /// Of the log entry that gave it out.
     pub fn index(self) -> u64 {
-        LogPlace(self.0).index()
+        LogPosition(self.0).index()
     }
 }
 
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn occurrence_ids_read_back_what_they_print() {
+    fn occurrence_ids_round_trip() {
         for (millis, origin) in [
             (0, Origin::Schedule),
             (1763697600000, Origin::Manual(3)),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_for_one_id() {
+    fn non_canonical_ids_are_rejected() {
         for text in ["", "t", "81923", "t081923", "t-1", "t+1", "r1", "t1 "] {
             assert!(text.parse::<TaskId>().is_err(), "{text:?}");
         }
@@ -270,18 +270,18 @@ mod tests {
     }
 
     #[test]
-    fn places_are_ordered_as_the_log_is() {
-        let place = |index, position| LogPlace::new(Partition(3), index, position);
-        assert!(place(7, 65_535) < place(8, 0));
-        let last = place((1 << 40) - 1, 9);
+    fn positions_sort_in_log_order() {
+        let at = |index, position| LogPosition::new(Partition(3), index, position);
+        assert!(at(7, 65_535) < at(8, 0));
+        let last = at((1 << 40) - 1, 9);
         assert_eq!((last.partition(), last.index(), last.position()), (Partition(3), (1 << 40) - 1, 9));
-        assert_eq!(Token::at(place(7, 9)), Token::at(LogPlace::new(Partition::FIRST, 7, 9)));
+        assert_eq!(Token::at(at(7, 9)), Token::at(LogPosition::new(Partition::FIRST, 7, 9)));
     }
 
     #[test]
     fn sequential_tasks_spread_over_all_shards() {
         let used: std::collections::BTreeSet<_> = (0..4096)
-            .map(|n| ShardId::of(TaskId::at(LogPlace::new(Partition::FIRST, n / 64, (n % 64) as u32))))
+            .map(|n| ShardId::of(TaskId::at(LogPosition::new(Partition::FIRST, n / 64, (n % 64) as u32))))
             .collect();
         assert!(used.len() > 240, "only {} of 256 shards used", used.len());
     }

@@ -17,9 +17,9 @@ mod check;
 mod number;
 mod text;
 
-pub use check::{LEVELS, Unfit, check};
+pub use check::{InvalidJson, MAX_DEPTH, check};
 use number::decimal;
-pub(crate) use number::with_numbers;
+pub(crate) use number::map_numbers;
 pub use text::{Fields, Text, object};
 
 /// Any JSON value, as its text: numbers, strings and the order of fields stay as somebody wrote them. Only white space between
@@ -65,38 +65,38 @@ impl Json {
     }
 
     /// Whether both say the same, in whatever order their fields come and however their numbers and strings are written.
-    pub fn means(&self, other: &Self) -> bool {
-        self == other || self.value().is_some_and(|own| other.value() == Some(own))
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        self == other || self.canonical_value().is_some_and(|own| other.canonical_value() == Some(own))
     }
 
     /// As no double holds every number, each is a string here, which begins as nobody's strings do.
-    fn value(&self) -> Option<Value> {
-        let numbers_apart = with_numbers(&self.0, |number| {
+    fn canonical_value(&self) -> Option<Value> {
+        let quoted = map_numbers(&self.0, |number| {
             let (is_negative, digits, power) = decimal(number);
             format!(r#""\u0000{is_negative} {digits} {power}""#)
         });
-        serde_json::from_str(&numbers_apart).ok()
+        serde_json::from_str(&quoted).ok()
     }
 }
 
 /// A text without the white space that means nothing.
 fn compact(text: &str) -> String {
     let (mut in_string, mut is_escaped) = (false, false);
-    let stays = |c: &char| {
+    let keep = |c: &char| {
         let escapes = in_string && !is_escaped && *c == '\\';
         in_string ^= *c == '"' && !is_escaped;
         is_escaped = escapes;
         in_string || !c.is_ascii_whitespace()
     };
-    text.chars().filter(stays).collect()
+    text.chars().filter(keep).collect()
 }
 
 impl FromStr for Json {
-    type Err = Unfit;
+    type Err = InvalidJson;
 
     /// Takes whatever all readers take for the same.
-    fn from_str(text: &str) -> Result<Self, Unfit> {
-        check(text.as_bytes(), LEVELS).map(|text| Self(compact(text.as_str())))
+    fn from_str(text: &str) -> Result<Self, InvalidJson> {
+        check(text.as_bytes(), MAX_DEPTH).map(|text| Self(compact(text.as_str())))
     }
 }
 
@@ -142,6 +142,11 @@ impl<'de> Visitor<'de> for JsonVisitor {
     }
 }
 
+// The names of earlier releases.
+#[doc(hidden)]
+#[deprecated = "use the new name"]
+pub use self::{InvalidJson as Unfit, MAX_DEPTH as LEVELS};
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -159,33 +164,33 @@ mod tests {
     ];
 
     #[test]
-    fn a_text_stays_as_it_came_but_for_white_space() {
+    fn text_is_preserved_except_for_whitespace() {
         for text in TEXTS {
             let json: Json = text.parse().unwrap();
             assert_eq!(json.as_str(), text);
             assert_eq!(serde_json::to_string(&json).unwrap(), text);
             assert_eq!(serde_json::from_str::<Json>(text).unwrap(), json);
-            let deep = format!("{{\"a\": [ {text}\n]}}");
-            let read: BTreeMap<String, Vec<Json>> = serde_json::from_str(&deep).unwrap();
+            let nested = format!("{{\"a\": [ {text}\n]}}");
+            let read: BTreeMap<String, Vec<Json>> = serde_json::from_str(&nested).unwrap();
             assert_eq!(read["a"], [json]);
         }
-        let spread: Json = " {\t\"a b\" : [ 1 ,\r\n 2 ] } ".parse().unwrap();
-        assert_eq!(spread.as_str(), r#"{"a b":[1,2]}"#);
+        let spaced: Json = " {\t\"a b\" : [ 1 ,\r\n 2 ] } ".parse().unwrap();
+        assert_eq!(spaced.as_str(), r#"{"a b":[1,2]}"#);
     }
 
     #[test]
-    fn the_same_may_be_written_in_many_ways() {
-        let means = |one: &str, other: &str| one.parse::<Json>().unwrap().means(&other.parse().unwrap());
-        for (one, other) in [
+    fn equivalence_ignores_field_order_and_notation() {
+        let equivalent = |left: &str, right: &str| left.parse::<Json>().unwrap().is_equivalent(&right.parse().unwrap());
+        for (left, right) in [
             (r#"{"a":1,"b":[2,{"c":3,"d":null}]}"#, r#"{"b":[2.0,{"d":null,"c":3e0}],"a":1.00}"#),
             ("1E+2", "100"),
             ("-0", "0"),
             ("18446744073709551616", "1844674407370955161.6e1"),
             (r#""\u0041\/""#, r#""A/""#),
         ] {
-            assert!(means(one, other) && means(other, one), "{one} {other}");
+            assert!(equivalent(left, right) && equivalent(right, left), "{left} {right}");
         }
-        for (one, other) in [
+        for (left, right) in [
             ("18446744073709551616", "18446744073709551617"),
             ("1", "-1"),
             ("1", r#""1""#),
@@ -193,12 +198,12 @@ mod tests {
             (r#"{"a":1}"#, r#"{"a":1,"b":null}"#),
             ("null", "false"),
         ] {
-            assert!(!means(one, other) && !means(other, one), "{one} {other}");
+            assert!(!equivalent(left, right) && !equivalent(right, left), "{left} {right}");
         }
     }
 
     #[test]
-    fn who_has_only_a_value_gives_that() {
+    fn parsed_values_convert_to_and_from_json() {
         let value = serde_json::json!({"a": [1.5, "b"]});
         assert_eq!(serde_json::from_value::<Json>(value.clone()).unwrap(), Json::from_value(&value));
         assert_eq!(serde_json::to_value(Json::from_value(&value)).unwrap(), value);
@@ -212,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_writes_a_field_twice_has_the_last_one() {
+    fn the_last_duplicate_field_wins_when_serializing() {
         #[derive(Serialize)]
         struct Both {
             a: u8,

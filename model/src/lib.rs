@@ -7,6 +7,7 @@ mod access;
 pub mod api;
 pub mod codec;
 mod command;
+mod deprecated;
 mod error;
 #[cfg(feature = "fixtures")]
 pub mod fixtures;
@@ -33,13 +34,15 @@ mod work;
 
 pub use access::*;
 pub use command::*;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{Code, Rejection, with_causes};
 pub use flow::*;
-pub use ids::{LogPlace, NodeId, OccurrenceId, Origin, ParseIdError, Partition, RunId, ShardId, TaskId, Token};
+pub use ids::{LogPosition, NodeId, OccurrenceId, Origin, ParseIdError, Partition, RunId, ShardId, TaskId, Token};
 pub use json::Json;
 pub use level::Level;
 pub use namespace::*;
-pub use parts::{Broadcast, Fan, PARTS_AT_ONCE, Part, Parts};
+pub use parts::{Broadcast, FanOut, PARTS_AT_ONCE, Part, Parts};
 pub use ratio::Ratio;
 pub use run::*;
 pub use schedule::{Dst, Schedule};

@@ -6,8 +6,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Later, Versioned, decode_grown, encode_grown};
-use crate::{Json, Level, LogPlace, TaskState, Timestamp};
+use crate::codec::{Trailing, Versioned, decode_extended, encode_extended};
+use crate::{Json, Level, LogPosition, TaskState, Timestamp};
 
 /// The namespace that is always there.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -17,18 +17,18 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 pub struct Namespace {
     pub created_at: Timestamp,
     /// Where in the log that was, since [`Level::ROOM`].
-    pub place: Option<LogPlace>,
+    pub place: Option<LogPosition>,
     /// It is being deleted, and takes no new tasks.
     pub closing: bool,
     pub counts: Counts,
     /// Holds something wherever `networks` does, because that is read behind it.
-    pub quota: Later<Quota>,
-    pub networks: Later<NetworkRules>,
+    pub quota: Trailing<Quota>,
+    pub networks: Trailing<NetworkRules>,
 }
 
 impl Namespace {
     pub fn new(created_at: Timestamp, counts: Counts) -> Self {
-        Self { created_at, place: None, closing: false, counts, quota: Later(None), networks: Later(None) }
+        Self { created_at, place: None, closing: false, counts, quota: Trailing(None), networks: Trailing(None) }
     }
 
     pub fn quota(&self) -> Quota {
@@ -36,20 +36,20 @@ impl Namespace {
     }
 
     pub fn set_quota(&mut self, quota: Quota) {
-        self.quota = Later((quota != Quota::default() || self.networks.is_some()).then(|| Box::new(quota)));
+        self.quota = Trailing((quota != Quota::default() || self.networks.is_some()).then(|| Box::new(quota)));
     }
 
     pub fn set_networks(&mut self, networks: NetworkRules) {
         let quota = self.quota();
-        self.networks = Later((networks != NetworkRules::default()).then(|| Box::new(networks)));
+        self.networks = Trailing((networks != NetworkRules::default()).then(|| Box::new(networks)));
         self.set_quota(quota);
     }
 
     /// Whether a task that says that it is of this namespace is, and was not left by one that had the name before. Both may have been
     /// there at the same instant: the log's time stands still while a clock does.
-    pub fn is_of(&self, task: &TaskState) -> bool {
+    pub fn owns(&self, task: &TaskState) -> bool {
         match self.place {
-            Some(place) => task.id.place() > place,
+            Some(position) => task.id.place() > position,
             None => task.created_at >= self.created_at,
         }
     }
@@ -61,7 +61,7 @@ impl Versioned for Namespace {
 
 impl Encode for Namespace {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_grown(encoder, &self.created_at, self.place.as_ref())?;
+        encode_extended(encoder, &self.created_at, self.place.as_ref())?;
         self.closing.encode(encoder)?;
         self.counts.encode(encoder)?;
         self.quota.encode(encoder)?;
@@ -71,10 +71,10 @@ impl Encode for Namespace {
 
 impl<Context> Decode<Context> for Namespace {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (created_at, place) = decode_grown(decoder)?;
+        let (created_at, position) = decode_extended(decoder)?;
         Ok(Self {
             created_at,
-            place,
+            place: position,
             closing: Decode::decode(decoder)?,
             counts: Decode::decode(decoder)?,
             quota: Decode::decode(decoder)?,
@@ -118,48 +118,52 @@ pub struct Quota {
 }
 
 /// What it has had since [`Level::TENANCY`].
-type QuotaMore = (Option<u32>, Option<u32>, Option<u32>);
+type QuotaExtension = (Option<u32>, Option<u32>, Option<u32>);
 
 impl Quota {
     /// What there is too much of, if there is no room for so many more.
-    pub fn exceeded(self, name: &str, counts: Counts, more: Counts) -> Option<String> {
-        let tasks = ("tasks", counts.tasks, more.tasks, self.tasks);
-        let runs = ("live runs", counts.live_runs, more.live_runs, self.live_runs);
-        [tasks, runs].into_iter().find_map(|(what, there_are, more, allowed)| {
-            let allowed = allowed.filter(|allowed| more > 0 && there_are.saturating_add(more) > *allowed)?;
-            let more = if more == 1 { String::new() } else { format!(", {more} more are asked for") };
-            Some(format!("namespace {name:?} has {there_are} {what}{more}, and {allowed} are allowed"))
+    pub fn exceeded(self, name: &str, counts: Counts, added: Counts) -> Option<String> {
+        let tasks = ("tasks", counts.tasks, added.tasks, self.tasks);
+        let runs = ("live runs", counts.live_runs, added.live_runs, self.live_runs);
+        [tasks, runs].into_iter().find_map(|(resource, current, added, allowed)| {
+            let allowed = allowed.filter(|allowed| added > 0 && current.saturating_add(added) > *allowed)?;
+            let added = if added == 1 { String::new() } else { format!(", {added} more are asked for") };
+            Some(format!("namespace {name:?} has {current} {resource}{added}, and {allowed} are allowed"))
         })
     }
 
     /// Why a payload is too long, if it is.
-    pub fn refuses(self, name: &str, payload: Option<&Json>) -> Option<String> {
+    pub fn payload_error(self, name: &str, payload: Option<&Json>) -> Option<String> {
         let (length, allowed) = (payload?.len(), self.payload_bytes?);
         let is_too_long = length > allowed as usize;
         is_too_long.then(|| format!("the payload has {length} bytes, and namespace {name:?} allows {allowed}"))
     }
 
-    fn more(&self) -> QuotaMore {
+    fn extension(&self) -> QuotaExtension {
         (self.payload_bytes, self.requests_per_second, self.webhooks_in_flight)
     }
 
     /// The feature level from which it may be written to the log.
     pub fn since(&self) -> Level {
-        if self.more() == QuotaMore::default() { Level::ACCESS } else { Level::TENANCY }
+        if self.extension() == QuotaExtension::default() { Level::ACCESS } else { Level::TENANCY }
     }
 }
 
 impl Encode for Quota {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let more = self.more();
-        encode_grown(encoder, &(self.tasks, self.live_runs), (more != QuotaMore::default()).then_some(&more))
+        let extension = self.extension();
+        encode_extended(
+            encoder,
+            &(self.tasks, self.live_runs),
+            (extension != QuotaExtension::default()).then_some(&extension),
+        )
     }
 }
 
 impl<Context> Decode<Context> for Quota {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((tasks, live_runs), more): (_, Option<QuotaMore>) = decode_grown(decoder)?;
-        let (payload_bytes, requests_per_second, webhooks_in_flight) = more.unwrap_or_default();
+        let ((tasks, live_runs), extension): (_, Option<QuotaExtension>) = decode_extended(decoder)?;
+        let (payload_bytes, requests_per_second, webhooks_in_flight) = extension.unwrap_or_default();
         Ok(Self { tasks, live_runs, payload_bytes, requests_per_second, webhooks_in_flight })
     }
 }
@@ -187,14 +191,14 @@ mod tests {
     use crate::codec;
 
     #[test]
-    fn a_row_is_read_whatever_is_said_in_it() {
+    fn rows_round_trip_with_any_optional_fields() {
         let networks = NetworkRules { allow: vec!["10.0.0.0/8".into()], ..NetworkRules::default() };
         let quotas = [
             Quota::default(),
             Quota { tasks: Some(7), ..Quota::default() },
             Quota { webhooks_in_flight: Some(3), ..Quota::default() },
         ];
-        for (quota, place) in quotas.into_iter().zip([None, Some(LogPlace(7)), None]) {
+        for (quota, place) in quotas.into_iter().zip([None, Some(LogPosition(7)), None]) {
             for rules in [NetworkRules::default(), networks.clone()] {
                 let mut row = Namespace { place, ..Namespace::new(Timestamp::from_millis(5), Counts::default()) };
                 row.set_quota(quota);
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_known_before_is_written_as_before() {
+    fn a_quota_without_new_fields_keeps_its_old_encoding() {
         let quota = Quota { tasks: Some(7), live_runs: Some(9), ..Quota::default() };
         let (mut new, mut old) = (Vec::new(), Vec::new());
         codec::encode_body(&quota, &mut new);

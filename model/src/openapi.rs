@@ -63,9 +63,9 @@ impl ToSchema for Json {}
 
 impl PartialSchema for Schedule {
     fn schema() -> RefOr<Schema> {
-        let one = |name: &str, schema: RefOr<Schema>| {
-            let others = AdditionalProperties::<Schema>::FreeForm(false);
-            ObjectBuilder::new().property(name, schema).required(name).additional_properties(Some(others))
+        let variant = |name: &str, schema: RefOr<Schema>| {
+            let no_extra_fields = AdditionalProperties::<Schema>::FreeForm(false);
+            ObjectBuilder::new().property(name, schema).required(name).additional_properties(Some(no_extra_fields))
         };
         let text = |example: &str| {
             RefOr::T(ObjectBuilder::new().schema_type(Type::String).examples([serde_json::json!(example)]).into())
@@ -74,15 +74,15 @@ impl PartialSchema for Schedule {
         // Null is as good as nothing.
         let or_null = |schema| OneOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::Null)).item(schema);
         OneOfBuilder::new()
-            .item(one("at", reference("Timestamp")))
-            .item(one("delay", reference("Millis")))
-            .item(one("every", reference("Millis")))
+            .item(variant("at", reference("Timestamp")))
+            .item(variant("delay", reference("Millis")))
+            .item(variant("every", reference("Millis")))
             .item(
-                one("cron", text("0 30 2 * * *"))
+                variant("cron", text("0 30 2 * * *"))
                     .property("time_zone", or_null(text("Europe/Berlin")))
                     .property("dst", or_null(reference("Dst"))),
             )
-            .item(one("repeat", text("R3/2026-01-31T09:00:00+08:00/P1M")))
+            .item(variant("repeat", text("R3/2026-01-31T09:00:00+08:00/P1M")))
             .into()
     }
 }

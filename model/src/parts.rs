@@ -7,7 +7,7 @@ use crate::{Labels, Ratio, RunId, TaskId, TaskSpec};
 
 /// What a definition has to do with parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Fan {
+pub enum FanOut {
     /// Its runs are done in so many parts, and so many of them have to succeed.
     Whole { parts: u32, needed: u32 },
     /// Its run is one of them.
@@ -47,18 +47,18 @@ pub struct Parts {
     pub made: u32,
     pub succeeded: u32,
     pub failed: u32,
-    /// See [`crate::Carried::fair`].
+    /// See [`crate::RunContext::fair`].
     pub fair: Option<String>,
 }
 
 /// Parts that are made, or taken back, by one line of an entry.
 pub const PARTS_AT_ONCE: u32 = 32;
 
-impl Fan {
+impl FanOut {
     pub(crate) fn of(spec: &TaskSpec) -> Option<Self> {
         let ratio = spec.success_ratio.unwrap_or(Ratio::ONE);
-        let each = spec.broadcast.as_ref().map(|_| Self::Each(ratio));
-        spec.part.map(Self::Part).or(spec.shards.map(|parts| Self::whole(parts, ratio))).or(each)
+        let broadcast = spec.broadcast.as_ref().map(|_| Self::Each(ratio));
+        spec.part.map(Self::Part).or(spec.shards.map(|parts| Self::whole(parts, ratio))).or(broadcast)
     }
 
     /// So many parts, of which this share has to succeed.
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_the_parts_is_rounded_up() {
+    fn the_number_of_needed_parts_is_rounded_up() {
         let cases = [(3, 1000, 3), (3, 500, 2), (3, 334, 2), (3, 333, 1), (1000, 999, 999), (7, 0, 0)];
         for (parts, ratio, expected) in cases {
             assert_eq!(needed(parts, Ratio(ratio)), expected, "{ratio} of {parts}");

@@ -67,14 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_is_kept_as_it_was_written_or_refused() {
+    fn settings_are_exact_or_rejected() {
         for thousandths in 0..=100_000 {
             let text = format!("{}.{:03}", thousandths / 1000, thousandths % 1000);
             assert_eq!(serde_json::from_str::<Ratio>(&text).expect(&text), Ratio(thousandths));
         }
         for text in ["1.00049", "0.99999", "0.0001", "-0.0001", "0.2000001"] {
-            let refused = serde_json::from_str::<Ratio>(text).expect_err(text).to_string();
-            assert!(refused.contains("cannot be kept exactly"), "{refused}");
+            let error = serde_json::from_str::<Ratio>(text).expect_err(text).to_string();
+            assert!(error.contains("cannot be kept exactly"), "{error}");
         }
         let measured = Ratio::nearest(&mut serde_json::Deserializer::from_str("0.3333333333"));
         assert_eq!(measured.expect("it is rounded"), Some(Ratio(333)));

@@ -3,10 +3,10 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError, Later, Versioned};
+use crate::codec::{self, CodecError, Trailing, Versioned};
 use crate::{
-    Fan, Followed, Gate, Inherited, Lack, Lease, Level, Millis, NodeId, OccurrenceId, Origin, Part, Parts, RunFlow,
-    RunId, Stage, TaskId, Timestamp, Token, Work, read_node_worker,
+    Admission, BlockedOn, FanOut, Inherited, Lease, Level, Millis, NodeId, OccurrenceId, OnEndState, Origin, Part,
+    Parts, QueueStage, QueuedRun, RunId, RunPolicyState, TaskId, Timestamp, Token, parse_node_worker,
 };
 
 /// A run's row, in `live` while it can still change and in `runs` once it is finished.
@@ -31,23 +31,23 @@ pub struct Run {
     pub owner: NodeId,
     pub epoch: u64,
     /// When the next attempt is due: while `Retrying`, and while `Pending` if a rate holds it back or it
-    /// was returned too often (see [`Work::return_delay`]).
+    /// was returned too often (see [`QueuedRun::return_delay`]).
     pub retry_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first, at most [`crate::limits::ATTEMPT_HISTORY`].
     pub attempts: Vec<AttemptRecord>,
     /// Of a run for workers; one that nodes deliver has none.
-    pub work: Option<Box<Work>>,
+    pub work: Option<Box<QueuedRun>>,
     /// The finished run that somebody wanted again, and got this one for.
     pub retry_of: Option<RunId>,
     /// It has a payload of its own, in the place of its task's.
     pub own_payload: bool,
     /// What holds it back, and what follows it.
-    pub flow: Later<RunFlow>,
+    pub flow: Trailing<RunPolicyState>,
 }
 
 /// The last fields, from [`Run::work`] on, as they are of a run in the form before, which did not have them.
-const NO_MORE: (Option<Box<Work>>, Option<RunId>, bool) = (None, None, false);
+const V1_DEFAULTS: (Option<Box<QueuedRun>>, Option<RunId>, bool) = (None, None, false);
 
 impl Versioned for Run {
     const NAME: &'static str = "run";
@@ -59,7 +59,7 @@ impl Versioned for Run {
     }
 
     fn decode_previous(body: &[u8]) -> Result<Self, CodecError> {
-        codec::decode_with(Self::NAME, body, &NO_MORE)
+        codec::decode_with(Self::NAME, body, &V1_DEFAULTS)
     }
 }
 
@@ -89,7 +89,7 @@ impl Run {
         Some(trace.split_once(' ').map_or((trace, None), |(parent, state)| (parent, Some(state))))
     }
 
-    /// See [`Work::returns`].
+    /// See [`QueuedRun::returns`].
     pub fn returns(&self) -> u32 {
         self.work.as_ref().map_or(0, |work| work.returns)
     }
@@ -102,7 +102,7 @@ impl Run {
     /// The lease of the worker that has it.
     pub fn lease(&self) -> Option<&Lease> {
         match &self.work.as_ref()?.stage {
-            Stage::Leased(lease) if self.state == RunState::Running => Some(lease),
+            QueueStage::Leased(lease) if self.state == RunState::Running => Some(lease),
             _ => None,
         }
     }
@@ -110,8 +110,8 @@ impl Run {
     /// The node that makes its attempt, or has made its last. None, where a worker does.
     pub fn node(&self) -> Option<NodeId> {
         match self.work.as_ref().map(|work| &work.stage) {
-            Some(Stage::Leased(lease)) => read_node_worker(&lease.worker),
-            Some(Stage::Outside | Stage::Waiting { .. }) => None,
+            Some(QueueStage::Leased(lease)) => parse_node_worker(&lease.worker),
+            Some(QueueStage::Outside | QueueStage::Waiting { .. }) => None,
             None => Some(self.owner).filter(|owner| *owner != NodeId::default()),
         }
     }
@@ -123,50 +123,53 @@ impl Run {
 
     /// In a queue, until a worker claims it.
     pub fn is_in_queue(&self) -> bool {
-        self.work.as_ref().is_some_and(|work| matches!(work.stage, Stage::Waiting { .. }))
+        self.work.as_ref().is_some_and(|work| matches!(work.stage, QueueStage::Waiting { .. }))
     }
 
     /// In line, until there are fewer runs of its key under way, or until its time under a rate has come.
-    pub fn is_in_line(&self) -> bool {
-        self.flow
-            .as_ref()
-            .is_some_and(|flow| !matches!(flow.gate, Gate::Outside | Gate::Through | Gate::Replaced { .. }))
+    pub fn waits_for_limit(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| {
+            !matches!(flow.gate, Admission::Outside | Admission::Through | Admission::Replaced { .. })
+        })
     }
 
     /// Its own, which may have been changed since it was fired: of a run that is for a queue, or has a line to stand in.
     pub fn priority(&self) -> Option<i8> {
         let flow = self.flow.as_deref().map(|flow| &flow.flow);
-        let in_line = flow.filter(|flow| flow.concurrency.is_some() || flow.rate.is_some());
-        let in_queue = self.work.as_ref().map(|work| work.route.priority);
-        in_queue.or(in_line.map(|flow| flow.priority))
+        let limited = flow.filter(|flow| flow.concurrency.is_some() || flow.rate.is_some());
+        let queue_priority = self.work.as_ref().map(|work| work.route.priority);
+        queue_priority.or(limited.map(|flow| flow.priority))
     }
 
     /// In line, until its time under the rate of its key has come.
-    pub fn is_slowed(&self) -> bool {
+    pub fn waits_for_rate(&self) -> bool {
         let gate = self.flow.as_ref().map(|flow| flow.gate);
-        matches!(gate, Some(Gate::Slowed { .. } | Gate::Both { lacks: Lack::Time | Lack::TimeToKeep, .. }))
+        matches!(
+            gate,
+            Some(Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. })
+        )
     }
 
     /// What a run lacks that waits for a place and a time.
-    pub fn lacks(&self) -> Option<Lack> {
+    pub fn blocked_on(&self) -> Option<BlockedOn> {
         match self.flow.as_ref()?.gate {
-            Gate::Both { lacks, .. } => Some(lacks),
+            Admission::Both { lacks, .. } => Some(lacks),
             _ => None,
         }
     }
 
     /// When a run that waits for others is too late to be begun, if it ever is.
-    pub fn given_up_at(&self) -> Option<Timestamp> {
-        let of_run = self.ends_by().filter(|_| self.is_in_queue() || self.is_in_line());
-        let last = of_run.into_iter().chain(self.starts_by().map(|span| self.due_at.saturating_add(span))).min();
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        let deadline = self.ends_by().filter(|_| self.is_in_queue() || self.waits_for_limit());
+        let last = deadline.into_iter().chain(self.starts_by().map(|span| self.due_at.saturating_add(span))).min();
         // At that very time it may still be begun.
         last.map(|last| last.saturating_add(Millis(1)))
     }
 
     /// See [`crate::TaskSpec::deadline`]. Only a run for workers, or with a flow, knows its own.
     pub fn ends_by(&self) -> Option<Timestamp> {
-        let of_work = self.work.as_ref().and_then(|work| work.route.deadline);
-        let deadline = of_work.or_else(|| self.flow.as_ref()?.flow.deadline);
+        let queue_deadline = self.work.as_ref().and_then(|work| work.route.deadline);
+        let deadline = queue_deadline.or_else(|| self.flow.as_ref()?.flow.deadline);
         deadline.map(|deadline| self.fired_at.saturating_add(deadline))
     }
 
@@ -177,7 +180,7 @@ impl Run {
     }
 
     /// What becomes of it when it is too late.
-    pub fn given_up_as(&self) -> RunState {
+    pub fn expiry_state(&self) -> RunState {
         let begins_by = self.starts_by().map(|span| self.due_at.saturating_add(span));
         let is_missed = begins_by.is_some_and(|last| self.ends_by().is_none_or(|until| last <= until));
         if is_missed { RunState::Missed } else { RunState::Failed }
@@ -186,13 +189,13 @@ impl Run {
     /// The run to which it gave way, because that has the same `dedup` key.
     pub fn replaced_by(&self) -> Option<RunId> {
         match self.flow.as_ref()?.gate {
-            Gate::Replaced { by } => Some(by),
+            Admission::Replaced { by } => Some(by),
             _ => None,
         }
     }
 
     /// Why it has ended without an attempt that counts.
-    pub fn not_begun(&self) -> Option<&'static str> {
+    pub fn no_attempt_reason(&self) -> Option<&'static str> {
         match self.state {
             RunState::Cancelled if self.replaced_by().is_some() => Some("another run of its dedup key took its place"),
             RunState::Missed => Some("it was not begun by its start_by"),
@@ -203,18 +206,18 @@ impl Run {
     }
 
     /// Whether it has yet to start, behind an earlier run of its task. One that waits for anything else has started.
-    pub fn waits_for_its_turn(&self) -> bool {
-        let waits_otherwise = self.is_in_queue() || self.is_in_line() || self.retry_at.is_some();
+    pub fn is_buffered(&self) -> bool {
+        let waits_otherwise = self.is_in_queue() || self.waits_for_limit() || self.retry_at.is_some();
         self.state == RunState::Pending && !waits_otherwise
     }
 
     /// How many parts it is done in, and how many of them have to succeed.
     pub fn shards(&self) -> Option<(u32, u32)> {
         match self.flow.as_ref()?.flow.fan? {
-            Fan::Whole { parts, needed } => Some((parts, needed)),
+            FanOut::Whole { parts, needed } => Some((parts, needed)),
             // Nobody has counted the workers yet.
-            Fan::Each(_) => Some((0, 0)),
-            Fan::Part(_) => None,
+            FanOut::Each(_) => Some((0, 0)),
+            FanOut::Part(_) => None,
         }
     }
 
@@ -226,33 +229,33 @@ impl Run {
     /// Which part of another run it is.
     pub fn part(&self) -> Option<Part> {
         match self.flow.as_ref()?.flow.fan? {
-            Fan::Part(part) => Some(part),
-            Fan::Whole { .. } | Fan::Each(_) => None,
+            FanOut::Part(part) => Some(part),
+            FanOut::Whole { .. } | FanOut::Each(_) => None,
         }
     }
 
     /// It is to be done by each worker, and nobody has counted them yet.
-    fn is_for_each(&self) -> bool {
-        self.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(Fan::Each(_))))
+    fn is_uncounted_broadcast(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))))
     }
 
     /// Some of its parts are to be made, or to be told that it was cancelled; or, as it has ended before them, to be taken back.
-    pub fn has_parts_to_go(&self) -> bool {
+    pub fn has_pending_parts(&self) -> bool {
         let (Some((total, _)), Some(parts)) = (self.shards(), self.parts()) else { return false };
         match self.state {
-            RunState::Running => parts.made < total || self.is_for_each(),
+            RunState::Running => parts.made < total || self.is_uncounted_broadcast(),
             state => state.is_finished() && !parts.tasks.is_empty(),
         }
     }
 
     /// It is for the log to go on with it, without waiting for anybody: a timer rings for that at once.
-    pub fn goes_on_by_itself(&self) -> bool {
-        self.is_to_be_followed() || self.has_parts_to_go()
+    pub fn has_immediate_step(&self) -> bool {
+        self.is_on_end_due() || self.has_pending_parts()
     }
 
     /// It has ended, and something is to follow.
-    pub fn is_to_be_followed(&self) -> bool {
-        self.flow.as_ref().is_some_and(|flow| flow.followed == Followed::Due)
+    pub fn is_on_end_due(&self) -> bool {
+        self.flow.as_ref().is_some_and(|flow| flow.followed == OnEndState::Due)
     }
 }
 

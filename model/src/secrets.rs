@@ -12,10 +12,10 @@ use serde::{Deserialize, Deserializer};
 use crate::Level;
 
 /// What the names of headers end in that say who asks, or prove it.
-const CREDENTIALS: [&str; 10] =
+const CREDENTIAL_SUFFIXES: [&str; 10] =
     ["authorization", "cookie", "token", "secret", "signature", "password", "credential", "auth", "apikey", "-key"];
 /// More such endings, from [`Level::V16`] on.
-const MORE_CREDENTIALS: [&str; 14] = [
+const CREDENTIAL_SUFFIXES_V16: [&str; 14] = [
     "credentials",
     "jwt",
     "tokens",
@@ -32,25 +32,26 @@ const MORE_CREDENTIALS: [&str; 14] = [
     "accesskey",
 ];
 /// And in one that only says which request it is.
-const NO_CREDENTIAL: &str = "idempotency-key";
+const NON_CREDENTIAL_SUFFIX: &str = "idempotency-key";
 
 /// Variables in which nobody keeps a secret, such as crontabs have. Of others nobody knows: `DATABASE_URL` may have a password in it.
-const PLAIN: [&str; 12] =
+const PLAIN_VARIABLES: [&str; 12] =
     ["PATH", "SHELL", "HOME", "USER", "LOGNAME", "PWD", "TERM", "TMPDIR", "LANG", "TZ", "MAILTO", "MAILFROM"];
 
 /// What stands beside the names of secrets and is none: how they are meant, and what parts a user from his password.
-const BESIDE: [&str; 5] = ["bearer", "basic", "token", "apikey", ":"];
+const HARMLESS_WORDS: [&str; 5] = ["bearer", "basic", "token", "apikey", ":"];
 
 /// Whether a command's variable may have a secret in it.
 pub fn is_secret_variable(name: &str) -> bool {
-    !PLAIN.contains(&name) && !name.starts_with("LC_")
+    !PLAIN_VARIABLES.contains(&name) && !name.starts_with("LC_")
 }
 
 /// Whether a header has a secret in it, as its name tells.
 pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    let more = MORE_CREDENTIALS.iter().filter(|_| level >= Level::V16);
-    CREDENTIALS.iter().chain(more).any(|end| name.ends_with(end)) && !name.ends_with(NO_CREDENTIAL)
+    let extra = CREDENTIAL_SUFFIXES_V16.iter().filter(|_| level >= Level::V16);
+    CREDENTIAL_SUFFIXES.iter().chain(extra).any(|suffix| name.ends_with(suffix))
+        && !name.ends_with(NON_CREDENTIAL_SUFFIX)
 }
 
 /// The name in `{{ secrets.NAME }}`.
@@ -64,8 +65,8 @@ pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
     let (mut parts, mut rest) = (Vec::new(), text);
     while let Some(begin) = rest.find("{{") {
         let Some(length) = rest[begin..].find("}}").map(|end| end + 2) else { break };
-        let place = &rest[begin..begin + length];
-        parts.extend([(&rest[..begin], None), (place, reference(place))]);
+        let placeholder = &rest[begin..begin + length];
+        parts.extend([(&rest[..begin], None), (placeholder, reference(placeholder))]);
         rest = &rest[begin + length..];
     }
     parts.push((rest, None));
@@ -74,21 +75,21 @@ pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
 
 /// Whether something in a text is meant as the name of a secret and is none: `{{ secret.x }}`, `{{ secrets. }}`, `{{ secrets.x`. What
 /// receivers fill in themselves (`{{ name }}`) is text.
-pub fn misnames_secrets(text: &str) -> bool {
-    let is_meant = |inside: &str| {
+pub fn has_malformed_reference(text: &str) -> bool {
+    let looks_like_reference = |inside: &str| {
         let inside = inside.trim_start_matches(|c: char| c == '{' || c.is_whitespace());
         inside.get(.."secret".len()).is_some_and(|word| word.eq_ignore_ascii_case("secret"))
     };
     let others = parts(text).into_iter().filter(|(_, name)| name.is_none());
-    others.flat_map(|(part, _)| part.split("{{").skip(1)).any(is_meant)
+    others.flat_map(|(part, _)| part.split("{{").skip(1)).any(looks_like_reference)
 }
 
 /// Whether a text names secrets, and has nothing beside them that may be one itself. Then everybody may read it.
-pub fn names_secrets(text: &str) -> bool {
-    let (named, beside): (Vec<_>, Vec<_>) = parts(text).into_iter().partition(|(_, name)| name.is_some());
-    let beside: String = beside.into_iter().map(|(part, _)| part).collect();
-    let is_known = |word: &str| BESIDE.iter().any(|known| word.eq_ignore_ascii_case(known));
-    !named.is_empty() && beside.split_whitespace().all(|word| is_known(word) || lacks_password(word))
+pub fn has_only_references(text: &str) -> bool {
+    let (references, literals): (Vec<_>, Vec<_>) = parts(text).into_iter().partition(|(_, name)| name.is_some());
+    let literals: String = literals.into_iter().map(|(part, _)| part).collect();
+    let is_harmless = |word: &str| HARMLESS_WORDS.iter().any(|harmless| word.eq_ignore_ascii_case(harmless));
+    !references.is_empty() && literals.split_whitespace().all(|word| is_harmless(word) || lacks_password(word))
 }
 
 /// Whether it is a URL that says who asks but for a secret: `pg://app:@db/`. What stands before it may be another one,
@@ -97,8 +98,8 @@ fn lacks_password(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let Some((user, _)) = rest.rsplit_once('@') else { return false };
     let is_scheme = scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
-    let is_named = user.split_once(':').map_or(user, |(_, password)| password).is_empty();
-    is_scheme && is_named && !rest.contains(['?', '#', ';', '=', '&'])
+    let has_no_password = user.split_once(':').map_or(user, |(_, password)| password).is_empty();
+    is_scheme && has_no_password && !rest.contains(['?', '#', ';', '=', '&'])
 }
 
 /// A text, which may be written as `{"secret": "NAME"}` if it is `{{ secrets.NAME }}`.
@@ -106,15 +107,15 @@ struct SecretText(String);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Named {
+struct SecretRef {
     secret: String,
 }
 
 impl<'de> Deserialize<'de> for SecretText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Written;
+        struct SecretTextVisitor;
 
-        impl<'de> Visitor<'de> for Written {
+        impl<'de> Visitor<'de> for SecretTextVisitor {
             type Value = SecretText;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -126,7 +127,7 @@ impl<'de> Deserialize<'de> for SecretText {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<SecretText, A::Error> {
-                let Named { secret } = Named::deserialize(MapAccessDeserializer::new(fields))?;
+                let SecretRef { secret } = SecretRef::deserialize(MapAccessDeserializer::new(fields))?;
                 let text = format!("{{{{ secrets.{secret} }}}}");
                 if reference(&text) != Some(secret.as_str()) {
                     return Err(Error::custom(format_args!("{secret:?} is not the name of a secret")));
@@ -135,7 +136,7 @@ impl<'de> Deserialize<'de> for SecretText {
             }
         }
 
-        deserializer.deserialize_any(Written)
+        deserializer.deserialize_any(SecretTextVisitor)
     }
 }
 
@@ -150,13 +151,18 @@ pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeM
     Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())
 }
 
+// The names of earlier releases.
+#[doc(hidden)]
+#[deprecated = "use the new name"]
+pub use self::{has_malformed_reference as misnames_secrets, has_only_references as names_secrets};
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::HttpTarget;
 
     #[test]
-    fn only_a_whole_place_names_a_secret() {
+    fn only_a_whole_placeholder_is_a_reference() {
         assert_eq!(reference("{{ secrets.billing-hook }}"), Some("billing-hook"));
         for other in
             ["secrets.x", "{{ payload.x }}", "{{ secrets. }}", "a {{ secrets.x }}", "{{ secrets.x }} {{ secrets.y }}"]
@@ -184,14 +190,14 @@ mod tests {
             ("secrets.x", false),
             ("", false),
         ] {
-            assert_eq!(names_secrets(text), expected, "{text}");
+            assert_eq!(has_only_references(text), expected, "{text}");
             assert_eq!(parts(text).into_iter().map(|(part, _)| part).collect::<String>(), text);
         }
     }
 
     #[test]
-    fn what_is_meant_as_a_name_and_is_none_is_found() {
-        for wrong in [
+    fn malformed_references_are_detected() {
+        for invalid in [
             "{{ secret.x }}",
             "{{ Secrets.x }}",
             "{{ secrets.x y }}",
@@ -203,15 +209,16 @@ mod tests {
             "{{ {{ secrets.x }}",
             "{{ secrets.x }}:{{secret}}",
         ] {
-            assert!(misnames_secrets(wrong), "{wrong}");
+            assert!(has_malformed_reference(invalid), "{invalid}");
         }
-        for fine in ["{{ secrets.x }}", "a{{secrets.x}}:{{ secrets.y }}", "{{ name }}", "{{ é", "{{", "secret.x", ""] {
-            assert!(!misnames_secrets(fine), "{fine}");
+        for valid in ["{{ secrets.x }}", "a{{secrets.x}}:{{ secrets.y }}", "{{ name }}", "{{ é", "{{", "secret.x", ""]
+        {
+            assert!(!has_malformed_reference(valid), "{valid}");
         }
     }
 
     #[test]
-    fn names_tell_what_is_no_secret() {
+    fn headers_and_variables_are_classified_by_name() {
         for name in ["Authorization", "proxy-authorization", "Cookie", "X_API_KEY", "X-Auth-Key", "X-Vault-Token"] {
             assert!(is_secret_header(name, Level::ROOM), "{name}");
         }
@@ -223,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_named_in_two_ways_and_read_in_one() {
+    fn both_reference_forms_normalize_to_a_placeholder() {
         let read = |signing: &str, header: &str| {
             let text = format!(r#"{{"url": "http://a/", "signing_secret": {signing}, "headers": {{"x": {header}}}}}"#);
             serde_json::from_str::<HttpTarget>(&text).map_err(|error| error.to_string())
@@ -232,7 +239,7 @@ mod tests {
         assert_eq!(named, read(r#""{{ secrets.hook }}""#, r#""{{ secrets.key }}""#).unwrap());
         assert_eq!(serde_json::to_value(named).unwrap()["signing_secret"], "{{ secrets.hook }}");
         assert_eq!(read("null", r#""b""#).unwrap().signing_secret, None);
-        for (wrong, says) in [
+        for (invalid, expected) in [
             (r#"{"secret": "a b"}"#, "is not the name of a secret"),
             (r#"{"secret": ""}"#, "is not the name of a secret"),
             (r#"{"secret": 7}"#, "expected a string"),
@@ -241,8 +248,8 @@ mod tests {
             ("{}", "missing field `secret`"),
             ("7", "expected a string or {\"secret\": \"NAME\"}"),
         ] {
-            for refused in [read(wrong, r#""b""#), read("null", wrong)] {
-                assert!(refused.as_ref().is_err_and(|why| why.contains(says)), "{wrong}: {refused:?}");
+            for result in [read(invalid, r#""b""#), read("null", invalid)] {
+                assert!(result.as_ref().is_err_and(|why| why.contains(expected)), "{invalid}: {result:?}");
             }
         }
     }

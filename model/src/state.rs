@@ -6,9 +6,10 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError, Later, Versioned, decode_grown, encode_grown};
+use crate::codec::{self, CodecError, Trailing, Versioned, decode_extended, encode_extended};
 use crate::{
-    Flow, Level, LogPlace, Millis, NodeId, OnFinish, Overlap, Retention, Route, RunId, TaskId, Timestamp, Token,
+    Level, LogPosition, Millis, NodeId, OnFinish, Overlap, QueueBinding, Retention, RunId, RunPolicy, TaskId,
+    Timestamp, Token,
 };
 
 /// The part of a task that changes when it fires. Its definition is a [`crate::TaskSpec`] row of its own; what `apply`
@@ -58,7 +59,7 @@ pub struct TaskState {
     /// The run of a one-shot's scheduled occurrence: its ledger line.
     pub one_shot_run: Option<(Timestamp, RunId)>,
     /// Where a following occurrence of the same kind is added, instead of a line of its own.
-    pub open_line: Option<OpenLine>,
+    pub open_line: Option<OpenRange>,
     /// Ledger lines that are rows, not counting a one-shot's.
     pub lines: u32,
     /// Ledger lines of the current version, counting a one-shot's.
@@ -68,13 +69,13 @@ pub struct TaskState {
     /// The part of `tally` whose lines retention has folded away.
     pub folded: Tally,
     /// Where its runs wait for workers, if they do.
-    pub route: Option<Route>,
+    pub route: Option<QueueBinding>,
     /// What holds its runs back, and whether something follows them.
-    pub flow: Later<Flow>,
+    pub flow: Trailing<RunPolicy>,
 }
 
 /// What [`TaskState::route`] is in the form before, which did not have it.
-const NO_ROUTE: Option<Route> = None;
+const NO_ROUTE: Option<QueueBinding> = None;
 
 impl Versioned for TaskState {
     const NAME: &'static str = "task";
@@ -139,7 +140,7 @@ pub struct Next {
 
 /// A range line that the next occurrence may extend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct OpenLine {
+pub struct OpenRange {
     pub first: Timestamp,
     pub reason: Reason,
     pub version: u32,
@@ -218,18 +219,18 @@ impl Encode for Tally {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { fired, triggered, overlap, buffer_full, beyond_window, .. } = self;
         let Self { policy_skip, coalesced, paused, deduplicated, not_started, .. } = self;
-        let first = (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused);
-        let more = (deduplicated, not_started);
-        encode_grown(encoder, &first, (more != (&0, &0)).then_some(&more))
+        let base = (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused);
+        let extra = (deduplicated, not_started);
+        encode_extended(encoder, &base, (extra != (&0, &0)).then_some(&extra))
     }
 }
 
 impl<Context> Decode<Context> for Tally {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        type First = (u64, u64, u64, u64, u64, u64, u64, u64);
-        let (first, more): (First, Option<(u64, u64)>) = decode_grown(decoder)?;
-        let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = first;
-        let (deduplicated, not_started) = more.unwrap_or_default();
+        type Base = (u64, u64, u64, u64, u64, u64, u64, u64);
+        let (base, extra): (Base, Option<(u64, u64)>) = decode_extended(decoder)?;
+        let (fired, triggered, overlap, buffer_full, beyond_window, policy_skip, coalesced, paused) = base;
+        let (deduplicated, not_started) = extra.unwrap_or_default();
         Ok(Self {
             fired,
             triggered,
@@ -249,10 +250,10 @@ bincode::impl_borrow_decode!(Tally);
 
 impl Tally {
     pub fn add(&mut self, reason: Reason, count: u64) {
-        *self.slot(reason) += count;
+        *self.counter(reason) += count;
     }
 
-    fn slot(&mut self, reason: Reason) -> &mut u64 {
+    fn counter(&mut self, reason: Reason) -> &mut u64 {
         match reason {
             Reason::Overlap => &mut self.overlap,
             Reason::BufferFull => &mut self.buffer_full,
@@ -303,7 +304,7 @@ pub enum Timer {
     /// A finished or deleted task may be removed.
     Expire(TaskId),
     /// Leases of workers end, those that were given or renewed at this place of the log.
-    Leases(LogPlace),
+    Leases(LogPosition),
 }
 
 /// A member's row: what the conductor has committed about it.

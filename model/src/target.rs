@@ -8,7 +8,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Grown, decode_grown, encode_grown};
+use crate::codec::{Extended, decode_extended, encode_extended};
 use crate::{Labels, Millis, secrets};
 
 /// Where a run goes.
@@ -86,13 +86,13 @@ impl QueueTarget {
 impl Encode for QueueTarget {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { name, fair_key, labels } = self;
-        encode_grown(encoder, &(name, fair_key), (!labels.is_empty()).then_some(labels))
+        encode_extended(encoder, &(name, fair_key), (!labels.is_empty()).then_some(labels))
     }
 }
 
 impl<Context> Decode<Context> for QueueTarget {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((name, fair_key), labels) = decode_grown(decoder)?;
+        let ((name, fair_key), labels) = decode_extended(decoder)?;
         Ok(Self { name, fair_key, labels: labels.unwrap_or_default() })
     }
 }
@@ -142,16 +142,16 @@ impl HttpTarget {
 impl Encode for HttpTarget {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { url, method, headers, signing_secret, follow_redirects, reach_denied } = self;
-        let first = (url, method, headers, signing_secret);
-        let more = Grown(*follow_redirects, reach_denied.then_some(*reach_denied));
-        encode_grown(encoder, &first, (*follow_redirects || *reach_denied).then_some(&more))
+        let base = (url, method, headers, signing_secret);
+        let extra = Extended(*follow_redirects, reach_denied.then_some(*reach_denied));
+        encode_extended(encoder, &base, (*follow_redirects || *reach_denied).then_some(&extra))
     }
 }
 
 impl<Context> Decode<Context> for HttpTarget {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((url, method, headers, signing_secret), more) = decode_grown(decoder)?;
-        let Grown(follow_redirects, reach_denied): Grown<bool, bool> = more.unwrap_or_default();
+        let ((url, method, headers, signing_secret), extra) = decode_extended(decoder)?;
+        let Extended(follow_redirects, reach_denied): Extended<bool, bool> = extra.unwrap_or_default();
         let reach_denied = reach_denied.unwrap_or_default();
         Ok(Self { url, method, headers, signing_secret, follow_redirects, reach_denied })
     }
@@ -207,10 +207,10 @@ pub struct ExecTarget {
     /// In octal digits, such as `027`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub umask: Option<String>,
-    #[serde(default, skip_serializing_if = "ExecLimits::are_none")]
+    #[serde(default, skip_serializing_if = "ExecLimits::is_unlimited")]
     pub limits: ExecLimits,
     /// Exit codes that mean success.
-    #[serde(default = "zero", skip_serializing_if = "is_zero")]
+    #[serde(default = "default_success", skip_serializing_if = "is_default_success")]
     pub success: Vec<i32>,
     /// Exit codes after which another attempt may help: all others where nothing is said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -240,7 +240,7 @@ pub struct ExecLimits {
 }
 
 impl ExecLimits {
-    fn are_none(&self) -> bool {
+    fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -256,7 +256,7 @@ impl ExecTarget {
             user: None,
             umask: None,
             limits: ExecLimits::default(),
-            success: zero(),
+            success: default_success(),
             retry: None,
             labels: Labels::new(),
         }
@@ -266,14 +266,14 @@ impl ExecTarget {
 impl Encode for ExecTarget {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels } = self;
-        let first = (argv, shell, env, cwd, user, umask, limits, success, retry);
-        encode_grown(encoder, &first, (!labels.is_empty()).then_some(labels))
+        let base = (argv, shell, env, cwd, user, umask, limits, success, retry);
+        encode_extended(encoder, &base, (!labels.is_empty()).then_some(labels))
     }
 }
 
 impl<Context> Decode<Context> for ExecTarget {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((argv, shell, env, cwd, user, umask, limits, success, retry), labels) = decode_grown(decoder)?;
+        let ((argv, shell, env, cwd, user, umask, limits, success, retry), labels) = decode_extended(decoder)?;
         let labels = labels.unwrap_or_default();
         Ok(Self { argv, shell, env, cwd, user, umask, limits, success, retry, labels })
     }
@@ -281,16 +281,16 @@ impl<Context> Decode<Context> for ExecTarget {
 
 bincode::impl_borrow_decode!(ExecTarget);
 
-fn zero() -> Vec<i32> {
+fn default_success() -> Vec<i32> {
     vec![0]
 }
 
-fn is_zero(codes: &Vec<i32>) -> bool {
+fn is_default_success(codes: &Vec<i32>) -> bool {
     *codes == [0]
 }
 
-fn is_false(it: &bool) -> bool {
-    !it
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
 /// A function that a service has registered with the node that it embeds.
@@ -313,13 +313,13 @@ impl HandlerTarget {
 impl Encode for HandlerTarget {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { name, labels } = self;
-        encode_grown(encoder, name, (!labels.is_empty()).then_some(labels))
+        encode_extended(encoder, name, (!labels.is_empty()).then_some(labels))
     }
 }
 
 impl<Context> Decode<Context> for HandlerTarget {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (name, labels) = decode_grown(decoder)?;
+        let (name, labels) = decode_extended(decoder)?;
         Ok(Self { name, labels: labels.unwrap_or_default() })
     }
 }
@@ -332,7 +332,7 @@ mod tests {
     use crate::codec::{decode_body, encode_body};
 
     #[test]
-    fn a_webhook_is_written_as_it_was_while_it_says_no_more() {
+    fn a_webhook_without_new_fields_keeps_its_old_encoding() {
         let encoded = |follow_redirects, reach_denied| {
             let target = HttpTarget { follow_redirects, reach_denied, ..HttpTarget::new("http://a/") };
             let mut bytes = Vec::new();
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_wants_no_labels_is_written_as_it_was() {
+    fn a_target_without_labels_keeps_its_old_encoding() {
         let encoded = |target: &Target| {
             let mut bytes = Vec::new();
             encode_body(target, &mut bytes);
@@ -358,9 +358,9 @@ mod tests {
         for mut target in [Target::Exec(exec), Target::Handler(HandlerTarget::new("x"))] {
             let plain = encoded(&target);
             target.labels_mut().unwrap().insert("zone".into(), "eu".into());
-            let choosy = encoded(&target);
+            let labelled = encoded(&target);
             // The kind of target, a byte that says that there is more, and what there was before.
-            assert_eq!((choosy[0], &choosy[2..=plain.len()]), (plain[0], &plain[1..]));
+            assert_eq!((labelled[0], &labelled[2..=plain.len()]), (plain[0], &plain[1..]));
         }
     }
 }

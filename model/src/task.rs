@@ -8,11 +8,11 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::codec::{Grown, Versioned, decode_grown, encode_grown, encoded_len};
-use crate::flow::SpecMore;
+use crate::codec::{Extended, Versioned, decode_extended, encode_extended, encoded_len};
+use crate::flow::SpecFlowFields;
 use crate::{
-    Broadcast, Carried, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, Schedule, Target,
-    Timestamp, secrets,
+    Broadcast, Concurrency, Dedup, HttpTarget, Json, Level, Millis, Part, RateLimit, Ratio, RunContext, Schedule,
+    Target, Timestamp, secrets,
 };
 
 /// One version of a task: immutable once written, kept while a run refers to it.
@@ -31,7 +31,7 @@ pub struct TaskSpec {
     #[serde(default)]
     pub priority: i8,
     /// Longest time one attempt may take: 30 s where nothing is said, and a day for one that is not a webhook's.
-    #[serde(default = "not_said")]
+    #[serde(default = "unset_timeout")]
     pub timeout: Millis,
     /// The run ends this long after it was fired, whatever is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +97,7 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub success_ratio: Option<Ratio>,
     #[serde(skip)]
-    pub carried: Option<Box<Carried>>,
+    pub carried: Option<Box<RunContext>>,
     /// The leader makes a task for each part of a run.
     #[serde(skip)]
     pub part: Option<Part>,
@@ -107,18 +107,18 @@ pub struct TaskSpec {
 }
 
 /// What a definition had at first.
-type SpecFirst = (
+type SpecBaseFields = (
     (Vec<Schedule>, Target, Option<Json>, BTreeMap<String, String>, i8, Millis, Option<Millis>, Overlap, CatchUp),
     (Retry, Delivery, Millis, Option<Timestamp>, Option<Timestamp>, Option<u32>, Option<u32>, Retention, OnFinish),
 );
 
-/// What it has had since [`Level::COMMANDS`], behind [`SpecMore`].
-type SpecFan = (Option<u32>, Option<Ratio>, Option<Part>);
+/// What it has had since [`Level::COMMANDS`], behind [`SpecFlowFields`].
+type SpecFanOutFields = (Option<u32>, Option<Ratio>, Option<Part>);
 
 /// What it has had since [`Level::BROADCAST`], behind that.
-type SpecEach = (Option<Broadcast>, Option<String>);
+type SpecBroadcastFields = (Option<Broadcast>, Option<String>);
 
-type SpecGrown = Grown<SpecMore, Grown<SpecFan, SpecEach>>;
+type SpecExtension = Extended<SpecFlowFields, Extended<SpecFanOutFields, SpecBroadcastFields>>;
 
 impl Encode for TaskSpec {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -127,29 +127,30 @@ impl Encode for TaskSpec {
         let Self { on_finish, concurrency, rate_limit, dedup, start_by, .. } = self;
         let Self { on_success, on_failure, on_end, callback, carried, shards, success_ratio, part, .. } = self;
         let Self { broadcast, for_worker, .. } = self;
-        let first = (
+        let base = (
             (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up),
             (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish),
         );
-        let more = ((concurrency, rate_limit, dedup, start_by), (on_success, on_failure, on_end, callback), carried);
-        let each = (broadcast, for_worker);
-        let fan = Grown((shards, success_ratio, part), (each != (&None, &None)).then_some(each));
-        let more = Grown(more, self.fans_out().then_some(fan));
-        encode_grown(encoder, &first, self.flows().then_some(&more))
+        let extra = ((concurrency, rate_limit, dedup, start_by), (on_success, on_failure, on_end, callback), carried);
+        let broadcast_fields = (broadcast, for_worker);
+        let fan_out_fields =
+            Extended((shards, success_ratio, part), (broadcast_fields != (&None, &None)).then_some(broadcast_fields));
+        let extra = Extended(extra, self.fans_out().then_some(fan_out_fields));
+        encode_extended(encoder, &base, self.uses_flow().then_some(&extra))
     }
 }
 
 impl<Context> Decode<Context> for TaskSpec {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (first, more): (SpecFirst, Option<SpecGrown>) = decode_grown(decoder)?;
-        let (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up) = first.0;
-        let (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish) = first.1;
-        let Grown(more, fan) = more.unwrap_or_default();
-        let (limits, follows, carried) = more;
-        let Grown((shards, success_ratio, part), each) = fan.unwrap_or_default();
-        let (broadcast, for_worker) = each.unwrap_or_default();
+        let (base, extra): (SpecBaseFields, Option<SpecExtension>) = decode_extended(decoder)?;
+        let (schedules, target, payload, labels, priority, timeout, deadline, overlap, catch_up) = base.0;
+        let (retry, delivery, jitter, start_at, end_at, remaining, pause_on_failure, retention, on_finish) = base.1;
+        let Extended(extra, fan_out_fields) = extra.unwrap_or_default();
+        let (limits, on_end_fields, carried) = extra;
+        let Extended((shards, success_ratio, part), broadcast_fields) = fan_out_fields.unwrap_or_default();
+        let (broadcast, for_worker) = broadcast_fields.unwrap_or_default();
         let (concurrency, rate_limit, dedup, start_by) = limits;
-        let (on_success, on_failure, on_end, callback) = follows;
+        let (on_success, on_failure, on_end, callback) = on_end_fields;
         Ok(Self {
             schedules,
             target,
@@ -203,7 +204,7 @@ impl<'de> Deserialize<'de> for TaskSpec {
     /// What a default is may depend on other fields.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut spec = Self::deserialize(deserializer)?;
-        if spec.timeout == not_said() {
+        if spec.timeout == unset_timeout() {
             spec.timeout = default_timeout(&spec.target);
         }
         Ok(spec)
@@ -251,20 +252,20 @@ impl TaskSpec {
 
     /// Whether its runs are done in parts, or are such: what definitions could not say before [`Level::COMMANDS`].
     fn fans_out(&self) -> bool {
-        self.shards.is_some() || self.success_ratio.is_some() || self.part.is_some() || self.is_for_each()
+        self.shards.is_some() || self.success_ratio.is_some() || self.part.is_some() || self.uses_broadcast()
     }
 
     /// Whether they are done by every worker, or are such a part: since [`Level::BROADCAST`].
-    fn is_for_each(&self) -> bool {
+    fn uses_broadcast(&self) -> bool {
         self.broadcast.is_some() || self.for_worker.is_some()
     }
 
     /// Whether it shares limits, or something follows its runs: what definitions could not say before [`Level::FLOW`].
-    fn flows(&self) -> bool {
+    fn uses_flow(&self) -> bool {
         let limited = self.concurrency.is_some() || self.rate_limit.is_some() || self.dedup.is_some();
-        let follows = [&self.on_success, &self.on_failure, &self.on_end].into_iter().any(Option::is_some);
+        let has_successor = [&self.on_success, &self.on_failure, &self.on_end].into_iter().any(Option::is_some);
         let others = self.start_by.is_some() || self.callback.is_some() || self.carried.is_some();
-        limited || follows || others || self.fans_out()
+        limited || has_successor || others || self.fans_out()
     }
 
     /// The feature level from which definitions can say all that it says.
@@ -275,11 +276,11 @@ impl TaskSpec {
             }
             _ if self.reaches_denied() => Level::ROOM,
             _ if self.receivers().into_iter().flatten().any(|http| http.follow_redirects) => Level::TENANCY,
-            _ if self.is_for_each() => Level::BROADCAST,
+            _ if self.uses_broadcast() => Level::BROADCAST,
             _ if self.fans_out() => Level::COMMANDS,
             Target::Exec(_) | Target::Handler(_) => Level::COMMANDS,
             Target::Queue(queue) if !queue.labels.is_empty() => Level::COMMANDS,
-            _ if self.flows() => Level::FLOW,
+            _ if self.uses_flow() => Level::FLOW,
             Target::Queue(_) => Level::WORK,
             Target::Http(_) => Level::FIRST,
         }
@@ -305,21 +306,23 @@ impl TaskSpec {
     /// The texts that are secrets, unless they name one, each with its field: signing secrets, headers that tell who asks, and
     /// variables of a command. Before [`Level::ROOM`] only signing secrets were.
     pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
-        let (mut found, are_all) = (Vec::new(), level >= Level::ROOM);
+        let (mut found, includes_all) = (Vec::new(), level >= Level::ROOM);
         let target = match &mut self.target {
             Target::Http(http) => Some(http),
             Target::Exec(exec) => {
-                let variables = exec.env.iter_mut().filter(|(name, _)| are_all && secrets::is_secret_variable(name));
+                let variables =
+                    exec.env.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_variable(name));
                 found.extend(variables.map(|(name, text)| (format!("target.exec.env.{name}"), text)));
                 None
             }
             Target::Queue(_) | Target::Handler(_) => None,
         };
-        for (place, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
+        for (prefix, http) in [("target.http", target), ("callback", self.callback.as_mut())] {
             let Some(http) = http else { continue };
-            found.extend(http.signing_secret.as_mut().map(|text| (format!("{place}.signing_secret"), text)));
-            let headers = http.headers.iter_mut().filter(|(name, _)| are_all && secrets::is_secret_header(name, level));
-            found.extend(headers.map(|(name, text)| (format!("{place}.headers.{name}"), text)));
+            found.extend(http.signing_secret.as_mut().map(|text| (format!("{prefix}.signing_secret"), text)));
+            let headers =
+                http.headers.iter_mut().filter(|(name, _)| includes_all && secrets::is_secret_header(name, level));
+            found.extend(headers.map(|(name, text)| (format!("{prefix}.headers.{name}"), text)));
         }
         found
     }
@@ -368,7 +371,7 @@ impl TaskSpec {
     }
 
     /// Whether all of its schedules have come when it has no next occurrence. Of several, `remaining` may have left some out.
-    pub fn comes_once(&self) -> bool {
+    pub fn has_only_one_time_schedules(&self) -> bool {
         self.schedules.iter().all(Schedule::is_once) && (self.is_one_shot() || self.remaining.is_none())
     }
 }
@@ -381,7 +384,7 @@ fn default_timeout(target: &Target) -> Millis {
 }
 
 /// Longer than any timeout.
-fn not_said() -> Millis {
+fn unset_timeout() -> Millis {
     Millis(u64::MAX)
 }
 
@@ -505,7 +508,7 @@ mod tests {
     use crate::ExecTarget;
 
     #[test]
-    fn what_is_secret_has_its_field() {
+    fn secrets_are_listed_with_their_field_paths() {
         let mut http = HttpTarget { signing_secret: Some("a".into()), ..HttpTarget::new("http://a/") };
         http.headers =
             [("X-Team", "b"), ("Authorization", "c")].map(|(name, text)| (name.to_owned(), text.to_owned())).into();

@@ -5,45 +5,46 @@
 
 use serde_json::{Value, json};
 
-use crate::json::with_numbers;
-use crate::{Carried, Code, Json, Level, Rejection, Target, TaskName, TaskSpec, limits};
+use crate::json::map_numbers;
+use crate::{Code, Json, Level, Rejection, RunContext, Target, TaskName, TaskSpec, limits};
 
 /// The fields that are templates, with what they say.
 fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
     let fair = if let Target::Queue(queue) = &spec.target { queue.fair_key.as_ref() } else { None };
     [
-        ("concurrency.key", spec.concurrency.as_ref().map(|it| &it.key)),
-        ("rate_limit.key", spec.rate_limit.as_ref().map(|it| &it.key)),
-        ("dedup.key", spec.dedup.as_ref().map(|it| &it.key)),
+        ("concurrency.key", spec.concurrency.as_ref().map(|policy| &policy.key)),
+        ("rate_limit.key", spec.rate_limit.as_ref().map(|policy| &policy.key)),
+        ("dedup.key", spec.dedup.as_ref().map(|policy| &policy.key)),
         ("target.queue.fair_key", fair),
     ]
 }
 
 /// The keys of a task's runs, as far as they are templates. `payload` is that of one run, where it has its own. All members make
 /// them in the same way, by the cluster's feature level.
-pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Result<Carried, Rejection> {
+pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Result<RunContext, Rejection> {
     let templates = templates(spec);
-    let is_open = |text: &&String| text.contains("{{");
-    let mut found = [None, None, None, None];
-    if templates.iter().any(|(_, text)| text.as_ref().is_some_and(is_open)) {
+    let has_placeholder = |text: &&String| text.contains("{{");
+    let mut rendered = [None, None, None, None];
+    if templates.iter().any(|(_, text)| text.as_ref().is_some_and(has_placeholder)) {
         let values = values(spec, task, payload.or(spec.payload.as_ref()), level);
-        for (place, (field, text)) in found.iter_mut().zip(templates) {
-            let Some(text) = text.filter(is_open) else { continue };
-            let key = fill_in(text, &values, level).and_then(check);
-            *place = Some(key.map_err(|why| Rejection::new(Code::InvalidField, why).with_field(field))?);
+        for (slot, (field, text)) in rendered.iter_mut().zip(templates) {
+            let Some(text) = text.filter(has_placeholder) else { continue };
+            let key = render(text, &values, level).and_then(check_key);
+            *slot = Some(key.map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?);
         }
     }
-    let [concurrency, rate, dedup, fair] = found;
-    Ok(Carried { concurrency, rate, dedup, fair, ..Carried::default() })
+    let [concurrency, rate, dedup, fair] = rendered;
+    Ok(RunContext { concurrency, rate, dedup, fair, ..RunContext::default() })
 }
 
 /// Refuses places that no run can fill, whatever payload it brings: labels that the task does not have, and the like.
-pub fn check_own_places(spec: &TaskSpec, task: &TaskName, level: Level) -> Result<(), Rejection> {
+pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, level: Level) -> Result<(), Rejection> {
     let values = values(spec, task, None, level);
     for (field, text) in templates(spec) {
-        let own = text.into_iter().flat_map(|text| paths(text)).filter(|path| root(path) != "payload");
-        for path in own {
-            value(path, &values, level).map_err(|why| Rejection::new(Code::InvalidField, why).with_field(field))?;
+        let static_paths = text.into_iter().flat_map(|text| paths(text)).filter(|path| root(path) != "payload");
+        for path in static_paths {
+            lookup(path, &values, level)
+                .map_err(|message| Rejection::new(Code::InvalidField, message).with_field(field))?;
         }
     }
     Ok(())
@@ -51,7 +52,7 @@ pub fn check_own_places(spec: &TaskSpec, task: &TaskName, level: Level) -> Resul
 
 /// What stands between the braces of a template that is whole.
 fn paths(template: &str) -> impl Iterator<Item = &str> {
-    template.split("{{").skip(1).filter_map(|place| place.split_once("}}")).map(|(path, _)| path.trim())
+    template.split("{{").skip(1).filter_map(|placeholder| placeholder.split_once("}}")).map(|(path, _)| path.trim())
 }
 
 fn root(path: &str) -> &str {
@@ -62,30 +63,30 @@ fn root(path: &str) -> &str {
 pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
     for (field, text) in templates(spec) {
         let Some(text) = text else { continue };
-        let mut places = text.split("{{").skip(1);
+        let mut placeholders = text.split("{{").skip(1);
         let is_path = |path: &str| !path.trim().is_empty() && path.matches('"').count().is_multiple_of(2);
-        let is_whole = |place: &str| place.split_once("}}").is_some_and(|(path, _)| is_path(path));
-        let refused = |code, why: String| Err(Rejection::new(code, why).with_field(field));
+        let is_well_formed = |placeholder: &str| placeholder.split_once("}}").is_some_and(|(path, _)| is_path(path));
+        let reject = |code, message: String| Err(Rejection::new(code, message).with_field(field));
         if text.is_empty() {
-            return refused(Code::InvalidField, "a key has at least one character".into());
+            return reject(Code::InvalidField, "a key has at least one character".into());
         }
         if text.len() > limits::KEY_BYTES {
-            let why = format!("the key's length in bytes is {}, the limit is {}", text.len(), limits::KEY_BYTES);
-            return refused(Code::LimitExceeded, why);
+            let message = format!("the key's length in bytes is {}, the limit is {}", text.len(), limits::KEY_BYTES);
+            return reject(Code::LimitExceeded, message);
         }
-        if text.contains(char::is_control) || !places.all(is_whole) {
-            let why = format!("{text:?} is not a key: text, with places such as {{{{ payload.customer }}}}");
-            return refused(Code::InvalidField, why);
+        if text.contains(char::is_control) || !placeholders.all(is_well_formed) {
+            let message = format!("{text:?} is not a key: text, with places such as {{{{ payload.customer }}}}");
+            return reject(Code::InvalidField, message);
         }
         for path in paths(text) {
-            let own = match &spec.target {
+            let target_root = match &spec.target {
                 Target::Http(_) => "host",
                 Target::Queue(_) => "queue",
                 Target::Exec(_) | Target::Handler(_) => "task",
             };
-            if !["payload", "labels", "task", "namespace", own].contains(&root(path)) {
+            if !["payload", "labels", "task", "namespace", target_root].contains(&root(path)) {
                 let known = "payload, labels, task, namespace, a webhook's host, and a queue";
-                return refused(Code::InvalidField, format!("{path:?} is nothing here: there are {known}"));
+                return reject(Code::InvalidField, format!("{path:?} is nothing here: there are {known}"));
             }
         }
     }
@@ -97,7 +98,7 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level
         // Two ids are two keys, however long they are: a number stands for its text.
         let as_text = |number: &str| if level < Level::ROOM { number.to_owned() } else { format!("\"{number}\"") };
         // It is JSON, or it would not be a payload.
-        serde_json::from_str(&with_numbers(json.as_str(), as_text)).unwrap_or_default()
+        serde_json::from_str(&map_numbers(json.as_str(), as_text)).unwrap_or_default()
     };
     let payload: Value = payload.map_or(Value::Null, read);
     let (host, queue) = match &spec.target {
@@ -117,19 +118,19 @@ fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level
     })
 }
 
-fn fill_in(template: &str, values: &Value, level: Level) -> Result<String, String> {
+fn render(template: &str, values: &Value, level: Level) -> Result<String, String> {
     let (mut text, mut rest) = (String::new(), template);
-    while let Some((before, behind)) = rest.split_once("{{") {
-        let (path, after) = behind.split_once("}}").ok_or("a place is not closed")?;
+    while let Some((before, inside)) = rest.split_once("{{") {
+        let (path, after) = inside.split_once("}}").ok_or("a place is not closed")?;
         text.push_str(before);
-        text.push_str(&value(path.trim(), values, level)?);
+        text.push_str(&lookup(path.trim(), values, level)?);
         rest = after;
     }
     text.push_str(rest);
     Ok(text)
 }
 
-fn value(path: &str, values: &Value, level: Level) -> Result<String, String> {
+fn lookup(path: &str, values: &Value, level: Level) -> Result<String, String> {
     match values.pointer(&pointer(path, level)) {
         Some(Value::String(value)) => Ok(value.clone()),
         Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
@@ -156,7 +157,7 @@ fn pointer(path: &str, level: Level) -> String {
     pointer
 }
 
-fn check(key: String) -> Result<String, String> {
+fn check_key(key: String) -> Result<String, String> {
     if key.is_empty() || key.len() > limits::KEY_BYTES || key.contains(char::is_control) {
         return Err(format!(
             "it comes to {key:?}: a key has 1 to {} bytes, and no control characters",
@@ -165,6 +166,11 @@ fn check(key: String) -> Result<String, String> {
     }
     Ok(key)
 }
+
+// The names of earlier releases.
+#[doc(hidden)]
+#[deprecated = "use the new name"]
+pub use self::check_static_placeholders as check_own_places;
 
 #[cfg(test)]
 mod tests {
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_what_is_written() {
+    fn numbers_render_as_written() {
         let task = TaskName { namespace: "default".into(), name: "mail".into() };
         let key = |payload: &str, level| {
             let payload = payload.parse().unwrap();
@@ -201,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_filled_from_what_a_run_is_about() {
+    fn placeholders_are_filled_from_the_task_and_payload() {
         for (template, expected) in [
             ("c-{{ payload.customer.id }}", "c-7"),
             ("{{payload.of.0}}{{ payload.of.1 }}!", "xtrue!"),
@@ -217,11 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_may_come_later_and_nothing_else() {
+    fn only_payload_placeholders_may_be_unresolved() {
         let task = TaskName { namespace: "default".into(), name: "mail".into() };
         let check = |template: &str| {
-            let refused = check_own_places(&limited_by(template), &task, Level::NEWEST);
-            refused.map_err(|refused| refused.field.unwrap())
+            let rejected = check_static_placeholders(&limited_by(template), &task, Level::NEWEST);
+            rejected.map_err(|rejected| rejected.field.unwrap())
         };
         for template in ["all", "{{ payload.nobody.knows }}-{{ labels.team }}", "{{ host }}/{{ task }}"] {
             assert_eq!(check(template), Ok(()), "{template}");
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_to_nothing_is_refused_by_its_field() {
+    fn invalid_keys_are_rejected_with_their_field() {
         for (template, payload) in [
             ("{{ payload.custom }}", None),
             ("{{ payload.customer }}", None),
@@ -242,8 +248,8 @@ mod tests {
             ("{{ payload }}", Some(json!("a\u{1}b"))),
             ("{{ payload }}", Some(json!("x".repeat(limits::KEY_BYTES + 1)))),
         ] {
-            let refused = key(template, payload).expect_err(template);
-            assert_eq!((refused.code, refused.field.as_deref()), (Code::InvalidField, Some("concurrency.key")));
+            let rejected = key(template, payload).expect_err(template);
+            assert_eq!((rejected.code, rejected.field.as_deref()), (Code::InvalidField, Some("concurrency.key")));
         }
         let long = "x".repeat(201);
         for template in

@@ -7,9 +7,9 @@ pub fn shorten(text: String, max: usize) -> String {
         return text;
     }
     let note = |cut: usize| format!(" [... {cut} bytes cut ...] ");
-    let kept = max.saturating_sub(note(text.len()).len());
-    let head = text.floor_char_boundary(kept / 2);
-    let tail = text.ceil_char_boundary(text.len() - (kept - head));
+    let budget = max.saturating_sub(note(text.len()).len());
+    let head = text.floor_char_boundary(budget / 2);
+    let tail = text.ceil_char_boundary(text.len() - (budget - head));
     [&text[..head], &note(tail - head), &text[tail..]].concat()
 }
 

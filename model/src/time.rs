@@ -70,31 +70,31 @@ impl FromStr for Timestamp {
 
     fn from_str(text: &str) -> Result<Self, ParseTimeError> {
         let error = |why: &str| ParseTimeError(format!("{text:?} {why}"));
-        let plain = to_the_millisecond(text).map_err(error)?;
-        let beyond = format!("is after {}, the last instant that can be scheduled", Self::LAST);
-        let instant: jiff::Timestamp = plain.parse().map_err(|_| {
-            error(if text.starts_with("9999-12-3") { &beyond } else { "names a day or time that there is not" })
+        let normalized = normalize_rfc3339(text).map_err(error)?;
+        let too_late = format!("is after {}, the last instant that can be scheduled", Self::LAST);
+        let instant: jiff::Timestamp = normalized.parse().map_err(|_| {
+            error(if text.starts_with("9999-12-3") { &too_late } else { "names a day or time that there is not" })
         })?;
         let instant = Self::from_jiff(instant);
-        if instant > Self::LAST { Err(error(&beyond)) } else { Ok(instant) }
+        if instant > Self::LAST { Err(error(&too_late)) } else { Ok(instant) }
     }
 }
 
 /// An instant in the form of RFC 3339, section 5.6, without the zeros after its milliseconds, of which jiff takes six.
 /// Nothing passes that would be read as something else: jiff takes a leap second for the one before it, and knows offsets
 /// of more than a day.
-fn to_the_millisecond(text: &str) -> Result<String, &'static str> {
-    const FORM: &str = "is not an RFC 3339 instant with offset, such as 2026-12-01T09:00:00Z";
+fn normalize_rfc3339(text: &str) -> Result<String, &'static str> {
+    const BAD_FORMAT: &str = "is not an RFC 3339 instant with offset, such as 2026-12-01T09:00:00Z";
     let matches = |text: &str, form: &str| {
-        let is_alike = |(byte, form): (u8, u8)| match form {
+        let byte_matches = |(byte, form): (u8, u8)| match form {
             b'0' => byte.is_ascii_digit(),
             b'T' => matches!(byte, b'T' | b't' | b' '),
             _ => byte == form,
         };
-        text.len() == form.len() && text.bytes().zip(form.bytes()).all(is_alike)
+        text.len() == form.len() && text.bytes().zip(form.bytes()).all(byte_matches)
     };
-    let (time, rest) = text.split_at_checked("0000-00-00T00:00:00".len()).ok_or(FORM)?;
-    let offset = rest.find(['Z', 'z', '+', '-']).ok_or(FORM)?;
+    let (time, rest) = text.split_at_checked("0000-00-00T00:00:00".len()).ok_or(BAD_FORMAT)?;
+    let offset = rest.find(['Z', 'z', '+', '-']).ok_or(BAD_FORMAT)?;
     let (fraction, offset) = rest.split_at(offset);
     let digits = fraction.strip_prefix('.').unwrap_or("0");
     let is_fraction = (fraction.is_empty() || fraction.starts_with('.')) && !digits.is_empty();
@@ -104,7 +104,7 @@ fn to_the_millisecond(text: &str) -> Result<String, &'static str> {
         || !is_offset
         || !digits.bytes().all(|b| b.is_ascii_digit())
     {
-        return Err(FORM);
+        return Err(BAD_FORMAT);
     }
     if &time[17..] == "60" {
         return Err("is a leap second, which the clocks of computers do not have");
@@ -126,15 +126,15 @@ impl Serialize for Timestamp {
 
 impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = deserializer.deserialize_str(Text("an instant such as \"2026-12-01T09:00:00Z\""))?;
+        let text = deserializer.deserialize_str(StringVisitor("an instant such as \"2026-12-01T09:00:00Z\""))?;
         text.parse().map_err(serde::de::Error::custom)
     }
 }
 
 /// Reads a text. A caller who gives something else is told what it should have been.
-struct Text(&'static str);
+struct StringVisitor(&'static str);
 
-impl Visitor<'_> for Text {
+impl Visitor<'_> for StringVisitor {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -246,7 +246,7 @@ impl Serialize for Millis {
 
 impl<'de> Deserialize<'de> for Millis {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = deserializer.deserialize_str(Text("a span of time such as \"60s\""))?;
+        let text = deserializer.deserialize_str(StringVisitor("a span of time such as \"60s\""))?;
         text.parse().map_err(serde::de::Error::custom)
     }
 }
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_parse_and_print_canonically() {
+    fn durations_parse_and_print_canonically() {
         for (text, millis, printed) in [
             ("60s", 60_000, "1m"),
             ("90s", 90_000, "90s"),
@@ -286,8 +286,8 @@ mod tests {
         for odd in ["1 hour", "5 s", "1h, 30m", "+5s", "00:30:00", "30min", "PT1,5S", "pt15m", "1.5000s", "2.0ms"] {
             assert!(odd.parse::<Millis>().is_err(), "{odd}");
         }
-        for fine in ["1.0005s", "10us", "PT0.0001S"] {
-            assert!(fine.parse::<Millis>().is_err_and(|error| error.0.contains("finer")), "{fine}");
+        for too_precise in ["1.0005s", "10us", "PT0.0001S"] {
+            assert!(too_precise.parse::<Millis>().is_err_and(|error| error.0.contains("finer")), "{too_precise}");
         }
     }
 
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instant_is_what_rfc_3339_says_and_nothing_is_cut_off() {
+    fn instants_must_be_rfc_3339_and_are_never_truncated() {
         let read = |text: &str| text.parse::<Timestamp>().map(|instant| instant.to_string()).map_err(|error| error.0);
         for (text, instant) in [
             ("2026-12-01T09:00:00Z", "2026-12-01T09:00:00.000Z"),

@@ -13,7 +13,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
-use crate::codec::{Grown, decode_grown, encode_grown};
+use crate::codec::{Extended, decode_extended, encode_extended};
 use crate::{Millis, NodeId, Target, TaskSpec, Timestamp, Token, limits};
 
 pub use queue::*;
@@ -26,16 +26,19 @@ pub type Labels = BTreeMap<String, String>;
 /// The label by which a node says which one it is. Its owner gives it others, and never this one.
 pub const NODE_LABEL: &str = "node";
 /// What is wanted for a run that some nodes cannot do: that it is none of these. A task cannot say so, as no label's key has a `=`.
-pub const OTHER_THAN: &str = "node!=";
+pub const EXCLUDED_NODES_LABEL: &str = "node!=";
 
 /// Whether a worker with these labels has all that are wanted.
-pub fn suits(wanted: &Labels, labels: &Labels) -> bool {
-    let is_other = |nodes: &str| nodes.split(',').all(|node| labels.get(NODE_LABEL).is_none_or(|own| own != node));
-    wanted.iter().all(|(key, value)| labels.get(key) == Some(value) || (key == OTHER_THAN && is_other(value)))
+pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
+    let is_not_excluded =
+        |nodes: &str| nodes.split(',').all(|node| labels.get(NODE_LABEL).is_none_or(|own| own != node));
+    selector
+        .iter()
+        .all(|(key, value)| labels.get(key) == Some(value) || (key == EXCLUDED_NODES_LABEL && is_not_excluded(value)))
 }
 
 /// When a silent worker is weak, if nothing is said but when it is lost.
-fn weak_before(lost_after: Millis) -> Millis {
+fn default_weak_after(lost_after: Millis) -> Millis {
     Millis(lost_after.0 / 4 * 3)
 }
 
@@ -45,29 +48,29 @@ pub fn node_labels(node: NodeId) -> Labels {
 }
 
 /// The nodes that cannot do a run that wants these labels.
-pub fn refused_by(wanted: &Labels) -> BTreeSet<NodeId> {
-    let nodes = wanted.get(OTHER_THAN).into_iter().flat_map(|nodes| nodes.split(','));
+pub fn excluded_nodes(selector: &Labels) -> BTreeSet<NodeId> {
+    let nodes = selector.get(EXCLUDED_NODES_LABEL).into_iter().flat_map(|nodes| nodes.split(','));
     nodes.filter_map(|node| node.parse().ok().map(NodeId)).collect()
 }
 
 /// Each of these spans that a run has waited is worth one point of priority, so that a low one is not passed for ever: from
 /// the lowest to the highest it is a quarter of an hour.
-const POINT: Millis = Millis::from_secs(5);
+const AGE_PER_PRIORITY_POINT: Millis = Millis::from_secs(5);
 
 /// Since when a run without a priority would have waited that is as urgent as this one. Wherever runs wait for each other, the
 /// earliest goes first: that never changes while they wait.
-pub fn as_if_since(priority: i8, since: Timestamp) -> Timestamp {
-    let points = i64::from(priority) * POINT.0 as i64;
+pub fn effective_wait_start(priority: i8, since: Timestamp) -> Timestamp {
+    let points = i64::from(priority) * AGE_PER_PRIORITY_POINT.0 as i64;
     Timestamp::from_millis(since.as_millis().saturating_sub(points))
 }
 
 /// Where a task's runs wait for workers: what `apply` needs of its definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct QueueBinding {
     pub namespace: String,
     pub queue: String,
     pub priority: i8,
-    pub share: Share,
+    pub share: FairnessBucket,
     /// See [`TaskSpec::timeout`].
     pub timeout: Millis,
     /// See [`TaskSpec::deadline`].
@@ -78,37 +81,37 @@ pub struct Route {
     pub worker: Option<String>,
 }
 
-impl Encode for Route {
+impl Encode for QueueBinding {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { namespace, queue, priority, share, timeout, deadline, labels, worker } = self;
-        let first = (namespace, queue, priority, share, timeout, deadline);
-        let has_more = !labels.is_empty() || worker.is_some();
-        encode_grown(encoder, &first, has_more.then_some(&Grown(labels, worker.as_ref())))
+        let base = (namespace, queue, priority, share, timeout, deadline);
+        let has_extra = !labels.is_empty() || worker.is_some();
+        encode_extended(encoder, &base, has_extra.then_some(&Extended(labels, worker.as_ref())))
     }
 }
 
-impl<Context> Decode<Context> for Route {
+impl<Context> Decode<Context> for QueueBinding {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((namespace, queue, priority, share, timeout, deadline), more) = decode_grown(decoder)?;
-        let Grown(labels, worker) = more.unwrap_or_default();
+        let ((namespace, queue, priority, share, timeout, deadline), extra) = decode_extended(decoder)?;
+        let Extended(labels, worker) = extra.unwrap_or_default();
         Ok(Self { namespace, queue, priority, share, timeout, deadline, labels, worker })
     }
 }
 
-bincode::impl_borrow_decode!(Route);
+bincode::impl_borrow_decode!(QueueBinding);
 
-impl Route {
+impl QueueBinding {
     /// Of a task whose runs wait until somebody claims them.
     pub fn of(namespace: &str, spec: &TaskSpec) -> Option<Self> {
         let queue = spec.target.queue()?;
-        let of_queue = if let Target::Queue(target) = &spec.target { Some(target) } else { None };
+        let queue_target = if let Target::Queue(target) = &spec.target { Some(target) } else { None };
         let fair = spec.carried.as_ref().and_then(|carried| carried.fair.as_deref());
-        let fair = fair.or(of_queue.and_then(|target| target.fair_key.as_deref()));
+        let fair = fair.or(queue_target.and_then(|target| target.fair_key.as_deref()));
         Some(Self {
             namespace: namespace.to_owned(),
             queue,
             priority: spec.priority,
-            share: Share::of(fair.unwrap_or_default()),
+            share: FairnessBucket::of(fair.unwrap_or_default()),
             // A node asks what it runs to end, and gives it a while for that.
             timeout: match spec.target {
                 Target::Exec(_) | Target::Handler(_) => Millis(spec.timeout.0 + limits::STOP_WITHIN.0),
@@ -121,23 +124,23 @@ impl Route {
     }
 
     /// The row in which its runs wait: the queue's, or beside it the one of the only worker that gets them.
-    pub fn place(&self) -> Cow<'_, str> {
+    pub fn queue_name(&self) -> Cow<'_, str> {
         match &self.worker {
-            Some(worker) => own_queue(&self.queue, worker).into(),
+            Some(worker) => private_queue(&self.queue, worker).into(),
             None => self.queue.as_str().into(),
         }
     }
 }
 
 /// What waits beside a queue for one worker alone. The row is there as long as anything does.
-pub fn own_queue(queue: &str, worker: &str) -> String {
+pub fn private_queue(queue: &str, worker: &str) -> String {
     format!("{queue}@{worker}")
 }
 
 /// The queue and the worker of such a name. (What nodes do waits in queues that begin with an `@`, and no other name has one.)
-pub fn read_own_queue(name: &str) -> Option<(&str, &str)> {
-    let behind = name.get(1..)?.find('@')? + 1;
-    Some((&name[..behind], &name[behind + 1..]))
+pub fn parse_private_queue(name: &str) -> Option<(&str, &str)> {
+    let separator = name.get(1..)?.find('@')? + 1;
+    Some((&name[..separator], &name[separator + 1..]))
 }
 
 /// What a node is called as a worker.
@@ -146,16 +149,16 @@ pub fn node_worker(node: NodeId) -> String {
 }
 
 /// The node that is called so. No other worker may be.
-pub fn read_node_worker(name: &str) -> Option<NodeId> {
+pub fn parse_node_worker(name: &str) -> Option<NodeId> {
     name.strip_prefix("node-")?.parse().ok().map(NodeId)
 }
 
 /// Runs of one share take turns with those of others. A hash of the definition's `fair_key`, so that there are not more of
 /// them than a queue can look through: of fifty small ones, about one in a hundred has to share with a given large one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Share(pub u16);
+pub struct FairnessBucket(pub u16);
 
-impl Share {
+impl FairnessBucket {
     /// How many there are.
     pub const COUNT: u16 = 4096;
 
@@ -167,10 +170,10 @@ impl Share {
 
 /// What a run for workers has beside the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Work {
+pub struct QueuedRun {
     /// As the version that fired it had it.
-    pub route: Route,
-    pub stage: Stage,
+    pub route: QueueBinding,
+    pub stage: QueueStage,
     /// An attempt has left a checkpoint.
     pub checkpoint: bool,
     /// The last attempt that a worker gave back: it may not have heard the answer, and say so again.
@@ -181,10 +184,10 @@ pub struct Work {
     pub returns: u32,
 }
 
-impl Work {
+impl QueuedRun {
     /// For a run that is not in its queue yet.
-    pub fn new(route: Route) -> Self {
-        Self { route, stage: Stage::Outside, checkpoint: false, released: None, begun: false, returns: 0 }
+    pub fn new(route: QueueBinding) -> Self {
+        Self { route, stage: QueueStage::Outside, checkpoint: false, released: None, begun: false, returns: 0 }
     }
 
     /// How long the run stays out of its queue after its latest return. The answer to a claim can get lost once, so the
@@ -195,35 +198,35 @@ impl Work {
     }
 }
 
-/// Written before [`Work::returns`], where the encoding otherwise has a boolean or the mark of a grown value.
+/// Written before [`QueuedRun::returns`], where the encoding otherwise has a boolean or the mark of a grown value.
 const HAS_RETURNS: u8 = 2;
 
-impl Encode for Work {
+impl Encode for QueuedRun {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { route, stage, checkpoint, released, begun, returns } = self;
-        (route, Grown(stage, released.as_ref())).encode(encoder)?;
+        (route, Extended(stage, released.as_ref())).encode(encoder)?;
         if *returns > 0 {
             (HAS_RETURNS, returns).encode(encoder)?;
         }
-        Grown(checkpoint, begun.then_some(())).encode(encoder)
+        Extended(checkpoint, begun.then_some(())).encode(encoder)
     }
 }
 
-impl<Context> Decode<Context> for Work {
+impl<Context> Decode<Context> for QueuedRun {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (route, Grown(stage, released)) = Decode::decode(decoder)?;
+        let (route, Extended(stage, released)) = Decode::decode(decoder)?;
         let has_returns = decoder.reader().peek_read(1) == Some(&[HAS_RETURNS]);
         let (_, returns): (u8, u32) = if has_returns { Decode::decode(decoder)? } else { (0, 0) };
-        let Grown(checkpoint, begun): Grown<bool, ()> = Decode::decode(decoder)?;
+        let Extended(checkpoint, begun): Extended<bool, ()> = Decode::decode(decoder)?;
         Ok(Self { route, stage, checkpoint, released, begun: begun.is_some(), returns })
     }
 }
 
-bincode::impl_borrow_decode!(Work);
+bincode::impl_borrow_decode!(QueuedRun);
 
 /// How far a run for workers has come.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Stage {
+pub enum QueueStage {
     /// It is not in its queue: it waits for an earlier run of its task or for its retry.
     Outside,
     /// In its queue, since then.
@@ -254,37 +257,37 @@ pub struct Lease {
 
 /// The log's time may jump by this much when another node comes to lead: what a worker is told that it has, it has by any
 /// clock.
-pub const CLOCKS_DIFFER: Millis = Millis::from_secs(1);
+pub const LEASE_CLOCK_MARGIN: Millis = Millis::from_secs(1);
 
 impl Lease {
     /// How long its worker may be silent. Until its first beat that is only `confirm_within`.
-    pub fn may_be_silent(&self, confirm_within: Millis) -> Millis {
+    pub fn max_silence(&self, confirm_within: Millis) -> Millis {
         if self.confirmed { self.period } else { self.period.min(confirm_within) }
     }
 
     /// From now on it lasts so long again, or until the attempt has taken as long as it may. Answers how long the worker may
     /// count on it.
-    pub fn renew(&mut self, now: Timestamp, lasts: Millis) -> Millis {
-        let lasts = lasts.min(self.times_out.since(now));
+    pub fn renew(&mut self, now: Timestamp, duration: Millis) -> Millis {
+        let duration = duration.min(self.times_out.since(now));
         self.renewed_at = now;
-        self.until = now.saturating_add(lasts).min(self.times_out).saturating_add(CLOCKS_DIFFER);
-        lasts
+        self.until = now.saturating_add(duration).min(self.times_out).saturating_add(LEASE_CLOCK_MARGIN);
+        duration
     }
 
     /// The attempt may take no longer than that.
-    pub fn end_by(&mut self, by: Timestamp) {
-        self.times_out = self.times_out.min(by);
-        self.until = self.until.min(self.times_out.saturating_add(CLOCKS_DIFFER));
+    pub fn end_by(&mut self, deadline: Timestamp) {
+        self.times_out = self.times_out.min(deadline);
+        self.until = self.until.min(self.times_out.saturating_add(LEASE_CLOCK_MARGIN));
     }
 
     /// How long the worker may count on it, from when it was renewed.
-    pub fn lasts(&self) -> Millis {
-        Millis(self.until.since(self.renewed_at).0.saturating_sub(CLOCKS_DIFFER.0))
+    pub fn duration(&self) -> Millis {
+        Millis(self.until.since(self.renewed_at).0.saturating_sub(LEASE_CLOCK_MARGIN.0))
     }
 
     /// Whether it ends because the attempt has taken as long as it may, and not for want of a beat.
-    pub fn is_last(&self) -> bool {
-        self.until >= self.times_out.saturating_add(CLOCKS_DIFFER)
+    pub fn ends_at_timeout(&self) -> bool {
+        self.until >= self.times_out.saturating_add(LEASE_CLOCK_MARGIN)
     }
 }
 
@@ -295,53 +298,58 @@ mod tests {
     use crate::codec::{decode_body, encode_body};
 
     #[test]
-    fn what_waits_for_one_worker_is_told_from_other_queues() {
+    fn private_queue_names_are_distinct_and_round_trip() {
         for (queue, worker) in [("mail", "w"), ("@exec", "node-1"), ("@handler.x", "node-1"), ("m", "a@b")] {
-            assert_eq!(read_own_queue(&own_queue(queue, worker)), Some((queue, worker)));
-            assert_eq!(read_own_queue(queue), None);
+            assert_eq!(parse_private_queue(&private_queue(queue, worker)), Some((queue, worker)));
+            assert_eq!(parse_private_queue(queue), None);
         }
     }
 
     #[test]
-    fn what_some_nodes_have_refused_is_for_the_others() {
-        let wanted = Labels::from([(OTHER_THAN.to_owned(), "1,12".to_owned())]);
-        assert_eq!(refused_by(&wanted), [NodeId(1), NodeId(12)].into());
-        let suited = [1, 2, 12].map(|node| suits(&wanted, &node_labels(NodeId(node))));
-        assert_eq!(suited, [false, true, false]);
+    fn a_selector_excludes_nodes_that_cannot_execute_the_run() {
+        let selector = Labels::from([(EXCLUDED_NODES_LABEL.to_owned(), "1,12".to_owned())]);
+        assert_eq!(excluded_nodes(&selector), [NodeId(1), NodeId(12)].into());
+        let matched = [1, 2, 12].map(|node| labels_match(&selector, &node_labels(NodeId(node))));
+        assert_eq!(matched, [false, true, false]);
         // Anyone who asks for just these gets them.
-        let mut asks = node_labels(NodeId(1));
-        asks.extend(wanted.clone());
-        assert!(suits(&wanted, &asks) && suits(&wanted, &Labels::new()));
-        assert!(refused_by(&Labels::new()).is_empty());
+        let mut claimed_labels = node_labels(NodeId(1));
+        claimed_labels.extend(selector.clone());
+        assert!(labels_match(&selector, &claimed_labels) && labels_match(&selector, &Labels::new()));
+        assert!(excluded_nodes(&Labels::new()).is_empty());
     }
 
     #[test]
-    fn what_was_given_back_is_written_if_there_is_any() {
-        let route = Route::of("a", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
-        let mut work = Work { checkpoint: true, ..Work::new(route) };
-        let mut written = || {
+    fn release_fields_are_encoded_only_when_set() {
+        let route = QueueBinding::of("a", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
+        let mut work = QueuedRun { checkpoint: true, ..QueuedRun::new(route) };
+        let mut encode = || {
             let mut bytes = Vec::new();
             encode_body(&work, &mut bytes);
-            assert_eq!(decode_body::<Work>("work", &bytes).unwrap(), work);
+            assert_eq!(decode_body::<QueuedRun>("work", &bytes).unwrap(), work);
             (work.released, work.begun) = (Some(Token(7)), true);
             bytes
         };
-        let [first, grown] = [written(), written()];
-        assert_eq!((&first[first.len() - 2..], &grown[first.len() - 2..]), (&[0, 1][..], &[255, 0, 7, 255, 1][..]));
+        let [base, extended] = [encode(), encode()];
+        assert_eq!((&base[base.len() - 2..], &extended[base.len() - 2..]), (&[0, 1][..], &[255, 0, 7, 255, 1][..]));
     }
 
     #[test]
-    fn nodes_are_told_from_other_workers() {
-        assert_eq!(read_node_worker(&node_worker(NodeId(12))), Some(NodeId(12)));
+    fn only_node_worker_names_parse_as_nodes() {
+        assert_eq!(parse_node_worker(&node_worker(NodeId(12))), Some(NodeId(12)));
         for name in ["node-", "node-a", "my-node-1", "1"] {
-            assert_eq!(read_node_worker(name), None, "{name}");
+            assert_eq!(parse_node_worker(name), None, "{name}");
         }
     }
 
     #[test]
-    fn shares_are_spread_and_never_change() {
-        assert_eq!([Share::of(""), Share::of("a")], [Share(0x2d0), Share(0xe6c)]);
-        let shares: std::collections::BTreeSet<_> = (0..1000).map(|n| Share::of(&format!("customer-{n}"))).collect();
-        assert!(shares.len() > 850 && shares.iter().all(|share| share.0 < Share::COUNT), "{}", shares.len());
+    fn fairness_buckets_are_spread_and_stable() {
+        assert_eq!([FairnessBucket::of(""), FairnessBucket::of("a")], [FairnessBucket(0x2d0), FairnessBucket(0xe6c)]);
+        let buckets: std::collections::BTreeSet<_> =
+            (0..1000).map(|n| FairnessBucket::of(&format!("customer-{n}"))).collect();
+        assert!(
+            buckets.len() > 850 && buckets.iter().all(|bucket| bucket.0 < FairnessBucket::COUNT),
+            "{}",
+            buckets.len()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Hands the effects of applied entries to the parts that act on them.
 //!
 //! Applying never waits for a subscriber. One that falls behind misses effects, is told so once, and reads the tables
-//! instead. And none is woken for entries that do not concern it: how far it has come all the same says [`Told`].
+//! instead. And none is woken for entries that do not concern it: how far it has come all the same says [`Cursor`].
 
 use campanile_seam::{planted, sometimes};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::metrics::Metrics;
 
 /// What a subscriber receives.
 #[derive(Clone, Debug)]
-pub enum Delivery {
+pub enum EffectEvent {
     /// What one batch of entries would have somebody do.
     Effects(Arc<Effects>),
     /// Some effects were missed, the last of them by the entry `until`: read the tables.
@@ -23,54 +23,54 @@ pub enum Delivery {
 
 /// How far a subscriber has been told what concerns it. Clones are the same.
 #[derive(Clone, Debug, Default)]
-pub struct Told(Arc<Indexes>);
+pub struct Cursor(Arc<Indexes>);
 
 #[derive(Debug, Default)]
 struct Indexes {
     /// The last batch that concerned it, whether it has arrived or was missed.
-    meant: AtomicU64,
+    last_relevant: AtomicU64,
     /// What concerned it up to here is on its way or has arrived.
-    until: AtomicU64,
+    sent_until: AtomicU64,
 }
 
-impl Told {
+impl Cursor {
     /// How far somebody has followed the log who has taken in what he was told up to the index `taken`. Further than that, if
     /// nothing has concerned him since.
-    pub fn followed(&self, taken: u64) -> u64 {
+    pub fn current_index(&self, processed: u64) -> u64 {
         // In this order: whatever was meant up to `until` is seen to have been.
-        let until = self.0.until.load(Ordering::Acquire);
-        if self.0.meant.load(Ordering::Acquire) <= taken { taken.max(until) } else { taken }
+        let until = self.0.sent_until.load(Ordering::Acquire);
+        if self.0.last_relevant.load(Ordering::Acquire) <= processed { processed.max(until) } else { processed }
     }
 }
 
 /// A subscription. Dropping it ends it.
 #[derive(Debug)]
 pub struct EffectStream {
-    receiver: mpsc::Receiver<Delivery>,
-    told: Told,
+    receiver: mpsc::Receiver<EffectEvent>,
+    cursor: Cursor,
 }
 
 impl EffectStream {
     /// The next delivery, in log order; `None` when the replica has stopped.
-    pub async fn next(&mut self) -> Option<Delivery> {
+    pub async fn next(&mut self) -> Option<EffectEvent> {
         self.receiver.recv().await
     }
 
     /// The next delivery if it is there already.
-    pub fn try_next(&mut self) -> Option<Delivery> {
+    pub fn try_next(&mut self) -> Option<EffectEvent> {
         self.receiver.try_recv().ok()
     }
 
-    pub fn told(&self) -> &Told {
-        &self.told
+    pub fn cursor(&self) -> &Cursor {
+        &self.cursor
     }
 }
 
 struct Subscriber {
     name: &'static str,
-    concerns: fn(&Effect) -> bool,
-    sender: mpsc::Sender<Delivery>,
-    told: Told,
+    is_relevant: fn(&Effect) -> bool,
+    sender: mpsc::Sender<EffectEvent>,
+    cursor: Cursor,
     /// It has missed something, up to here, and does not know yet.
     missed: Option<u64>,
 }
@@ -81,10 +81,10 @@ impl Subscriber {
         if self.sender.is_closed() {
             return false;
         }
-        self.tell_missed();
-        if effects.list.iter().any(self.concerns) {
-            self.told.0.meant.store(effects.index, Ordering::Release);
-            if self.missed.is_some() || self.sender.try_send(Delivery::Effects(effects.clone())).is_err() {
+        self.notify_lagged();
+        if effects.list.iter().any(self.is_relevant) {
+            self.cursor.0.last_relevant.store(effects.index, Ordering::Release);
+            if self.missed.is_some() || self.sender.try_send(EffectEvent::Effects(effects.clone())).is_err() {
                 if self.missed.is_none() {
                     sometimes!(EffectsLagged);
                     tracing::warn!(subscriber = self.name, "effects missed; it will read the tables");
@@ -94,14 +94,14 @@ impl Subscriber {
             }
         }
         if self.missed.is_none() {
-            self.told.0.until.store(effects.index, Ordering::Release);
+            self.cursor.0.sent_until.store(effects.index, Ordering::Release);
         }
         true
     }
 
-    fn tell_missed(&mut self) {
+    fn notify_lagged(&mut self) {
         if let Some(until) = self.missed
-            && self.sender.try_send(Delivery::Lagged { until }).is_ok()
+            && self.sender.try_send(EffectEvent::Lagged { until }).is_ok()
         {
             self.missed = None;
         }
@@ -121,11 +121,11 @@ impl Publisher {
     }
 
     /// Batches from now on that have an effect which `concerns` the subscriber, at most `capacity` of them waiting.
-    pub fn subscribe(&self, name: &'static str, capacity: usize, concerns: fn(&Effect) -> bool) -> EffectStream {
+    pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
-        let told = Told::default();
-        self.lock().push(Subscriber { name, concerns, sender, told: told.clone(), missed: None });
-        EffectStream { receiver, told }
+        let cursor = Cursor::default();
+        self.lock().push(Subscriber { name, is_relevant, sender, cursor: cursor.clone(), missed: None });
+        EffectStream { receiver, cursor }
     }
 
     pub fn publish(&self, effects: Effects) {
@@ -136,13 +136,13 @@ impl Publisher {
     /// The state was replaced as a whole by that of the index `until`: everybody has missed something.
     pub fn publish_gap(&self, until: u64) {
         sometimes!(SnapshotInstalled);
-        if planted!(GapNotTold) {
+        if planted!(GapNotReported) {
             return;
         }
         self.lock().retain_mut(|subscriber| {
-            subscriber.told.0.meant.store(until, Ordering::Release);
+            subscriber.cursor.0.last_relevant.store(until, Ordering::Release);
             subscriber.missed = Some(until);
-            subscriber.tell_missed();
+            subscriber.notify_lagged();
             !subscriber.sender.is_closed()
         });
     }
@@ -166,7 +166,7 @@ mod tests {
         Effects { index, time: Timestamp::from_millis(0), list: vec![Effect::ShardsMoved] }
     }
 
-    fn of_tasks(index: u64) -> Effects {
+    fn task_effects(index: u64) -> Effects {
         Effects { list: vec![Effect::TrimDue { task: TaskId(1) }], ..effects(index) }
     }
 
@@ -174,59 +174,59 @@ mod tests {
         true
     }
 
-    fn seen(stream: &mut EffectStream) -> Vec<u64> {
+    fn drain(stream: &mut EffectStream) -> Vec<u64> {
         std::iter::from_fn(|| stream.try_next())
-            .map(|delivery| match delivery {
-                Delivery::Effects(effects) => effects.index,
-                Delivery::Lagged { .. } => 0,
+            .map(|event| match event {
+                EffectEvent::Effects(effects) => effects.index,
+                EffectEvent::Lagged { .. } => 0,
             })
             .collect()
     }
 
     #[test]
-    fn a_slow_subscriber_is_told_once_and_goes_on() {
+    fn a_slow_subscriber_is_notified_once_and_continues() {
         let publisher = Publisher::default();
         let mut slow = publisher.subscribe("slow", 2, any);
         let mut fast = publisher.subscribe("fast", 100, any);
         (1..=5).for_each(|index| publisher.publish(effects(index)));
-        assert_eq!(seen(&mut slow), [1, 2]);
+        assert_eq!(drain(&mut slow), [1, 2]);
         (6..=7).for_each(|index| publisher.publish(effects(index)));
-        assert_eq!(seen(&mut slow), [0, 6], "told of the gap, then on; 7 did not fit");
+        assert_eq!(drain(&mut slow), [0, 6], "told of the gap, then on; 7 did not fit");
         publisher.publish(effects(8));
-        assert_eq!(seen(&mut slow), [0, 8]);
-        assert_eq!(seen(&mut fast), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(drain(&mut slow), [0, 8]);
+        assert_eq!(drain(&mut fast), [1, 2, 3, 4, 5, 6, 7, 8]);
     }
 
     #[test]
-    fn a_replaced_state_is_a_gap_for_everybody() {
+    fn a_replaced_state_is_reported_as_a_gap() {
         let publisher = Publisher::default();
         let mut stream = publisher.subscribe("any", 4, any);
         publisher.publish(effects(1));
         publisher.publish_gap(8);
         publisher.publish(effects(9));
-        assert_eq!(seen(&mut stream), [1, 0, 9]);
+        assert_eq!(drain(&mut stream), [1, 0, 9]);
     }
 
     #[test]
-    fn nobody_is_told_what_does_not_concern_him_and_he_has_followed_it_all_the_same() {
+    fn irrelevant_batches_are_skipped_but_advance_the_cursor() {
         let publisher = Publisher::default();
         let mut stream = publisher.subscribe("shards", 1, |effect| matches!(effect, Effect::ShardsMoved));
-        publisher.publish(of_tasks(1));
-        assert_eq!((stream.told().followed(0), seen(&mut stream)), (1, vec![]));
+        publisher.publish(task_effects(1));
+        assert_eq!((stream.cursor().current_index(0), drain(&mut stream)), (1, vec![]));
         publisher.publish(effects(2));
-        publisher.publish(of_tasks(3));
-        assert_eq!(stream.told().followed(1), 1, "he has yet to take in what came second");
-        assert_eq!((seen(&mut stream), stream.told().followed(2)), (vec![2], 3));
+        publisher.publish(task_effects(3));
+        assert_eq!(stream.cursor().current_index(1), 1, "he has yet to take in what came second");
+        assert_eq!((drain(&mut stream), stream.cursor().current_index(2)), (vec![2], 3));
         (4..=5).for_each(|index| publisher.publish(effects(index)));
-        publisher.publish(of_tasks(6));
-        assert_eq!((seen(&mut stream), stream.told().followed(4)), (vec![4], 4), "he has missed the fifth");
-        publisher.publish(of_tasks(7));
-        assert!(matches!(stream.try_next(), Some(Delivery::Lagged { until: 5 })));
-        assert_eq!(stream.told().followed(5), 7, "with the tables he knows that, too");
+        publisher.publish(task_effects(6));
+        assert_eq!((drain(&mut stream), stream.cursor().current_index(4)), (vec![4], 4), "he has missed the fifth");
+        publisher.publish(task_effects(7));
+        assert!(matches!(stream.try_next(), Some(EffectEvent::Lagged { until: 5 })));
+        assert_eq!(stream.cursor().current_index(5), 7, "with the tables he knows that, too");
         publisher.publish_gap(20);
-        assert_eq!(stream.told().followed(7), 7);
-        publisher.publish(of_tasks(21));
-        assert_eq!(stream.told().followed(7), 7, "he has yet to read the new state");
-        assert_eq!((seen(&mut stream), stream.told().followed(20)), (vec![0], 21));
+        assert_eq!(stream.cursor().current_index(7), 7);
+        publisher.publish(task_effects(21));
+        assert_eq!(stream.cursor().current_index(7), 7, "he has yet to read the new state");
+        assert_eq!((drain(&mut stream), stream.cursor().current_index(20)), (vec![0], 21));
     }
 }

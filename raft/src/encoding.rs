@@ -18,99 +18,103 @@ use crate::types::{Content, Entry, LogId, Membership, PeerNode, StoredMembership
 
 /// A log id: term and index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct LogIdForm {
+pub struct StoredLogId {
     pub term: u64,
     pub index: u64,
 }
 
-impl Versioned for LogIdForm {
+impl Versioned for StoredLogId {
     const NAME: &'static str = "log id";
 }
 
-impl From<LogId> for LogIdForm {
+impl From<LogId> for StoredLogId {
     fn from(id: LogId) -> Self {
         Self { term: term_of(&id), index: id.index }
     }
 }
 
-impl From<LogIdForm> for LogId {
-    fn from(form: LogIdForm) -> Self {
-        log_id(form.term, form.index)
+impl From<StoredLogId> for LogId {
+    fn from(stored: StoredLogId) -> Self {
+        log_id(stored.term, stored.index)
     }
 }
 
 /// A vote: the candidate of a term, and whether a quorum has made it the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct VoteForm {
+pub struct StoredVote {
     pub term: u64,
     pub node: u64,
     pub committed: bool,
 }
 
-impl Versioned for VoteForm {
+impl Versioned for StoredVote {
     const NAME: &'static str = "vote";
 }
 
-impl From<&Vote> for VoteForm {
+impl From<&Vote> for StoredVote {
     fn from(vote: &Vote) -> Self {
         Self { term: vote.leader_id().term(), node: *vote.leader_id().node_id(), committed: vote.is_committed() }
     }
 }
 
-impl From<VoteForm> for Vote {
-    fn from(form: VoteForm) -> Self {
-        if form.committed { Self::new_committed(form.term, form.node) } else { Self::new(form.term, form.node) }
+impl From<StoredVote> for Vote {
+    fn from(stored: StoredVote) -> Self {
+        if stored.committed {
+            Self::new_committed(stored.term, stored.node)
+        } else {
+            Self::new(stored.term, stored.node)
+        }
     }
 }
 
 /// Whose log it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct OwnerForm {
+pub struct StoredOwner {
     pub node: u64,
 }
 
-impl Versioned for OwnerForm {
+impl Versioned for StoredOwner {
     const NAME: &'static str = "owner of a log";
 }
 
 /// A membership: one voter set, or two while it changes, and where every member is reached.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct MembershipForm {
+pub struct StoredMembers {
     pub voters: Vec<BTreeSet<u64>>,
     pub nodes: BTreeMap<u64, PeerNode>,
 }
 
-impl Versioned for MembershipForm {
+impl Versioned for StoredMembers {
     const NAME: &'static str = "membership";
 }
 
-impl From<&Membership> for MembershipForm {
+impl From<&Membership> for StoredMembers {
     fn from(membership: &Membership) -> Self {
         Self { voters: membership.get_joint_config().clone(), nodes: crate::types::members(membership) }
     }
 }
 
-impl TryFrom<MembershipForm> for Membership {
+impl TryFrom<StoredMembers> for Membership {
     type Error = RecordError;
 
-    fn try_from(form: MembershipForm) -> Result<Self, RecordError> {
-        Self::new(form.voters, form.nodes).map_err(|error| RecordError::Membership(error.to_string()))
+    fn try_from(stored: StoredMembers) -> Result<Self, RecordError> {
+        Self::new(stored.voters, stored.nodes).map_err(|error| RecordError::Membership(error.to_string()))
     }
 }
 
 /// What the state stores beside its rows: how far it has applied, and the membership at that point.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Mark {
-    pub applied: Option<LogIdForm>,
-    pub membership_at: Option<LogIdForm>,
-    pub membership: MembershipForm,
+pub struct AppliedMeta {
+    pub applied: Option<StoredLogId>,
+    pub membership_at: Option<StoredLogId>,
+    pub membership: StoredMembers,
 }
 
-impl Versioned for Mark {
+impl Versioned for AppliedMeta {
     const NAME: &'static str = "applied mark";
 }
 
-impl Mark {
+impl AppliedMeta {
     pub fn new(applied: Option<LogId>, membership: &StoredMembership) -> Self {
         Self {
             applied: applied.map(Into::into),
@@ -163,7 +167,7 @@ pub fn encode_record(entry: &Entry, level: Level, out: &mut Vec<u8>) {
         }
         EntryPayload::Membership(membership) => {
             out.put_u8(KIND_MEMBERSHIP);
-            codec::encode_into(&MembershipForm::from(membership), level, out);
+            codec::encode_into(&StoredMembers::from(membership), level, out);
         }
     }
     let crc = crc32fast::hash(&out[start + CRC_BYTES..]);
@@ -194,7 +198,7 @@ pub fn decode_record(mut record: Bytes) -> Result<Entry, RecordError> {
     let payload = match record.get_u8() {
         KIND_BLANK => EntryPayload::Blank,
         KIND_NORMAL => EntryPayload::Normal(Content::from_bytes(record)?),
-        KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode::<MembershipForm>(&record)?.try_into()?),
+        KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode::<StoredMembers>(&record)?.try_into()?),
         kind => return Err(RecordError::Kind(kind)),
     };
     Ok(Entry { log_id: log_id(term, index), payload })
@@ -222,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_back() {
+    fn records_round_trip() {
         for entry in entries() {
             let mut record = Vec::new();
             encode_record(&entry, Level::FIRST, &mut record);
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_byte_is_noticed() {
+    fn every_corrupt_byte_is_detected() {
         for entry in entries() {
             let mut record = Vec::new();
             encode_record(&entry, Level::FIRST, &mut record);
@@ -250,7 +254,7 @@ mod tests {
 
     /// The commands are decoded only when the entry is applied, which is too late to refuse it.
     #[test]
-    fn commands_of_another_version_do_not_get_into_the_log() {
+    fn commands_of_another_version_are_rejected() {
         let version = <campanile_model::Entry as Versioned>::VERSION;
         for other in [0, version + 1, u8::MAX] {
             let mut record = Vec::new();

@@ -38,7 +38,7 @@ pub enum StartError {
          writes that others count on; restore the whole directory, or delete it, start under an id never used before with \
          --join, and remove the old one"
     )]
-    LogCut { until: u64, found: u64 },
+    LogTruncated { until: u64, found: u64 },
     #[error(
         "this node has acknowledged entries up to {until}, as node {by} knows, which leads; its log ends at {found}: the data \
          directory is an older copy, or has lost writes that others count on, and must not vote; delete it, start under an id \

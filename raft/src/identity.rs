@@ -28,7 +28,7 @@ const TAGGED: u32 = 0x7a66_ed16;
 
 impl ClusterId {
     /// A new id. `level` is the highest feature level that all founders know: older builds send no tag.
-    pub fn draw(level: Level) -> Self {
+    pub fn generate(level: Level) -> Self {
         let random: u128 = seam::rng().random();
         Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
     }
@@ -73,7 +73,7 @@ struct File {
 }
 
 /// What else is on a disk.
-pub struct Found {
+pub struct DiskContents {
     /// Where the log ends, if there is one.
     pub log: Option<u64>,
     pub state: bool,
@@ -93,7 +93,7 @@ pub struct Build {
 pub struct Identity {
     node: NodeId,
     build: Build,
-    written: Arc<Mutex<Written>>,
+    persisted: Arc<Mutex<Persisted>>,
     /// Held by the thread that writes the file, which takes as long as the disk does. `written` is asked for at each peer call.
     writing: Arc<Mutex<()>>,
     disk: Arc<dyn Disk>,
@@ -101,22 +101,22 @@ pub struct Identity {
 
 /// What the file says, other than the node's id.
 #[derive(Clone, Copy, Default)]
-struct Written {
+struct Persisted {
     cluster: Option<ClusterId>,
     log_until: Option<u64>,
 }
 
 impl Identity {
     /// Reads the identity of this disk, or gives an empty disk to `node`.
-    pub fn open(disk: Arc<dyn Disk>, node: NodeId, build: Build, found: Found) -> Result<Self, StartError> {
-        let disk_has_data = found.log.is_some() || found.state;
+    pub fn open(disk: Arc<dyn Disk>, node: NodeId, build: Build, contents: DiskContents) -> Result<Self, StartError> {
+        let disk_has_data = contents.log.is_some() || contents.state;
         let Some(content) = disk.read_file(FILE)? else {
             if disk_has_data {
                 return Err(StartError::NoIdentity);
             }
-            let (written, writing) = (Arc::default(), Arc::default());
-            let identity = Self { node, build, written, writing, disk };
-            identity.change(|_| Some(Written::default()))?;
+            let (persisted, writing) = (Arc::default(), Arc::default());
+            let identity = Self { node, build, persisted, writing, disk };
+            identity.change(|_| Some(Persisted::default()))?;
             return Ok(identity);
         };
         let file: File =
@@ -127,9 +127,9 @@ impl Identity {
         if file.node != node.0 {
             return Err(StartError::OtherNode { found: NodeId(file.node), configured: node });
         }
-        match (file.log_until, found.log) {
+        match (file.log_until, contents.log) {
             (Some(_), None) => return Err(StartError::NoLog),
-            (Some(until), Some(found)) if found < until => return Err(StartError::LogCut { until, found }),
+            (Some(until), Some(found)) if found < until => return Err(StartError::LogTruncated { until, found }),
             _ => {}
         }
         let cluster = match file.cluster {
@@ -139,8 +139,8 @@ impl Identity {
         if cluster.is_none() && disk_has_data {
             return Err(StartError::NoIdentity);
         }
-        let written = Written { cluster, log_until: file.log_until };
-        Ok(Self { node, build, written: Arc::new(Mutex::new(written)), writing: Arc::default(), disk })
+        let persisted = Persisted { cluster, log_until: file.log_until };
+        Ok(Self { node, build, persisted: Arc::new(Mutex::new(persisted)), writing: Arc::default(), disk })
     }
 
     pub fn node(&self) -> NodeId {
@@ -163,34 +163,36 @@ impl Identity {
         self.lock().cluster
     }
 
-    fn lock(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn lock(&self) -> MutexGuard<'_, Persisted> {
+        self.persisted.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Makes this node one of `cluster`, durably. A node never changes its cluster: false if it is in another.
     pub fn join(&self, cluster: ClusterId) -> std::io::Result<bool> {
-        self.change(|written| written.cluster.is_none().then_some(Written { cluster: Some(cluster), ..written }))?;
+        self.change(|persisted| {
+            persisted.cluster.is_none().then_some(Persisted { cluster: Some(cluster), ..persisted })
+        })?;
         Ok(self.cluster() == Some(cluster))
     }
 
     /// Writes down how far this disk's log reaches, if that is further than was written before: the next start refuses a
     /// log that ends before. All up to there has to be committed, or it could be cut off rightly, and synced.
-    pub fn log_reaches(&self, until: u64) -> std::io::Result<()> {
-        self.change(|written| {
-            let is_further = written.log_until.is_none_or(|before| before < until);
-            is_further.then_some(Written { log_until: Some(until), ..written })
+    pub fn record_log_end(&self, until: u64) -> std::io::Result<()> {
+        self.change(|persisted| {
+            let is_further = persisted.log_until.is_none_or(|before| before < until);
+            is_further.then_some(Persisted { log_until: Some(until), ..persisted })
         })
     }
 
     /// Writes the file anew, if `change` wants it, and only then tells others.
-    fn change(&self, change: impl FnOnce(Written) -> Option<Written>) -> std::io::Result<()> {
+    fn change(&self, change: impl FnOnce(Persisted) -> Option<Persisted>) -> std::io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let before = *self.lock();
-        let Some(written) = change(before) else { return Ok(()) };
-        let cluster = written.cluster.map(|cluster| cluster.to_string());
-        let file = File { version: 1, node: self.node.0, cluster, log_until: written.log_until };
+        let Some(persisted) = change(before) else { return Ok(()) };
+        let cluster = persisted.cluster.map(|cluster| cluster.to_string());
+        let file = File { version: 1, node: self.node.0, cluster, log_until: persisted.log_until };
         self.disk.write_file(FILE, &serde_json::to_vec(&file)?)?;
-        *self.lock() = written;
+        *self.lock() = persisted;
         Ok(())
     }
 }
@@ -203,30 +205,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_ends_before_it_did_is_refused() {
+    fn a_truncated_log_is_rejected() {
         let disk = MemDisk::new().attach();
         let open = |log| {
             let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
-            Identity::open(disk.clone(), NodeId(1), build, Found { log, state: false })
+            Identity::open(disk.clone(), NodeId(1), build, DiskContents { log, state: false })
         };
         let identity = open(None).unwrap();
         assert!(identity.join(ClusterId(7)).unwrap() && !identity.join(ClusterId(8)).unwrap());
-        identity.log_reaches(5).unwrap();
-        identity.log_reaches(3).unwrap();
+        identity.record_log_end(5).unwrap();
+        identity.record_log_end(3).unwrap();
         assert!(open(Some(5)).is_ok() && open(Some(9)).is_ok());
-        assert!(matches!(open(Some(4)), Err(StartError::LogCut { until: 5, found: 4 })));
+        assert!(matches!(open(Some(4)), Err(StartError::LogTruncated { until: 5, found: 4 })));
         assert!(matches!(open(None), Err(StartError::NoLog)));
     }
 
     #[test]
-    fn what_other_builds_have_written_is_read() {
+    fn files_of_older_and_newer_builds_are_read() {
         let first = r#"{"version":1,"node":1,"cluster":"00000000000000000000000000000007"}"#;
         let later = first.replace('}', r#","log_until":5,"later":{}}"#);
         for file in [first, later.as_str()] {
             let disk = MemDisk::new().attach();
             disk.write_file(FILE, file.as_bytes()).unwrap();
             let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
-            let identity = Identity::open(disk, NodeId(1), build, Found { log: Some(5), state: true }).unwrap();
+            let identity = Identity::open(disk, NodeId(1), build, DiskContents { log: Some(5), state: true }).unwrap();
             assert_eq!(identity.cluster(), Some(ClusterId(7)));
         }
     }

@@ -31,7 +31,7 @@ pub fn address_of(raft: &Raft, node: NodeId) -> Option<String> {
 ///
 /// Openraft's clock ticks for elections and heartbeats, some eighty times a second. A leader that is the only member
 /// needs neither. So the clock stands until another member is in its log, or until it leads no more.
-pub async fn follow(raft: Raft, mut position: watch::Receiver<Position>, leadership: watch::Sender<Leadership>) {
+pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership: watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {
         let now = {
@@ -39,8 +39,8 @@ pub async fn follow(raft: Raft, mut position: watch::Receiver<Position>, leaders
             let position = position.borrow_and_update();
             let term = metrics.vote.leader_id().term();
             let is_leader = metrics.state == ServerState::Leader;
-            let is_by_itself = metrics.membership_config.nodes().all(|(id, _)| *id == metrics.id);
-            raft.runtime_config().tick(!(is_leader && is_by_itself));
+            let is_only_member = metrics.membership_config.nodes().all(|(id, _)| *id == metrics.id);
+            raft.runtime_config().tick(!(is_leader && is_only_member));
             Leadership {
                 leader: metrics.current_leader.map(NodeId),
                 term,

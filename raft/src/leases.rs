@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use campanile_model::NodeId;
-use campanile_seam::filled;
+use campanile_seam::probe_fill;
 
 /// A lease is used up to this long before its end, so that what starts under it has left before it ends.
 const LEASE_MARGIN: Duration = Duration::from_millis(100);
@@ -20,7 +20,7 @@ pub struct Leases {
     /// Leader: nodes that get leases, with the incarnation that does.
     holders: BTreeMap<NodeId, u64>,
     /// Index of the tables that say so.
-    holders_at: u64,
+    granted_at: u64,
     /// Until when this node may deliver as a follower.
     until: Option<Instant>,
     /// Grants, and the index of the tables that this node must know before each counts; oldest first.
@@ -31,18 +31,18 @@ pub struct Leases {
 
 impl Leases {
     /// This node begins to lead: from here on its lease is its leadership, and nobody has one of it yet.
-    pub fn lead(&mut self) {
+    pub fn start_leading(&mut self) {
         *self = Self { resigned: self.resigned, ..Self::default() };
     }
 
     /// Leader: from now on exactly these incarnations get leases, because the tables at this index say that they are up.
-    pub fn grant_to(&mut self, holders: BTreeMap<NodeId, u64>, holders_at: u64) {
-        (self.holders, self.holders_at) = (holders, holders_at);
+    pub fn grant_to(&mut self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
+        (self.holders, self.granted_at) = (holders, granted_at);
     }
 
     /// Leader: whether this incarnation gets a lease, and the index of the tables by which.
-    pub fn of(&self, node: NodeId, incarnation: u64) -> (bool, u64) {
-        (self.holders.get(&node) == Some(&incarnation), self.holders_at)
+    pub fn grant_for(&self, node: NodeId, incarnation: u64) -> (bool, u64) {
+        (self.holders.get(&node) == Some(&incarnation), self.granted_at)
     }
 
     /// Leader: who gets leases.
@@ -59,18 +59,18 @@ impl Leases {
     }
 
     /// Takes a lease that counts from when these tables are known.
-    pub fn take(&mut self, holders_at: u64, until: Instant) {
+    pub fn accept(&mut self, granted_at: u64, until: Instant) {
         if self.pending.len() == PENDING_GRANTS {
             // Far behind: the newest grants are the ones it may yet live to use.
             self.pending.pop_front();
         }
-        self.pending.push_back((holders_at, until));
-        filled!("pending grants", self.pending.len(), PENDING_GRANTS);
+        self.pending.push_back((granted_at, until));
+        probe_fill!("pending grants", self.pending.len(), PENDING_GRANTS);
     }
 
     /// Whether this node may start a delivery as a follower that knows the tables of this index.
-    pub fn may_deliver(&mut self, known: u64, now: Instant) -> bool {
-        while let Some((_, until)) = self.pending.pop_front_if(|(index, _)| *index <= known) {
+    pub fn may_deliver(&mut self, applied: u64, now: Instant) -> bool {
+        while let Some((_, until)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
             self.until = self.until.max(Some(until));
         }
         self.until.is_some_and(|until| may_start(now, until))
@@ -87,15 +87,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_once_its_tables_are_known_and_ends_before_its_time() {
+    fn a_lease_is_valid_from_its_index_until_the_margin() {
         let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
         let second = Duration::from_secs(1);
-        leases.take(7, now + second);
+        leases.accept(7, now + second);
         assert!(!leases.may_deliver(6, now));
         assert!(leases.may_deliver(7, now));
         assert!(leases.may_deliver(7, now + second - LEASE_MARGIN - Duration::from_millis(1)));
         assert!(!leases.may_deliver(7, now + second - LEASE_MARGIN));
-        leases.lead();
+        leases.start_leading();
         assert!(!leases.may_deliver(9, now));
     }
 }

@@ -37,37 +37,37 @@ impl Levels {
     }
 
     /// Takes over what the state says.
-    pub fn follow(&self, cluster: Level) -> Result<(), TooNew> {
+    pub fn update(&self, cluster: Level) -> Result<(), TooNew> {
         self.current.store(cluster.0, Ordering::Release);
         if cluster > self.newest { Err(TooNew { cluster, newest: self.newest }) } else { Ok(()) }
     }
 
-    pub fn spoken(&self) -> Spoken {
-        Spoken { from: self.current(), to: self.newest }
+    pub fn range(&self) -> LevelRange {
+        LevelRange { from: self.current(), to: self.newest }
     }
 }
 
 /// The levels that a node speaks with others, as its calls say: `1-2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spoken {
+pub struct LevelRange {
     pub from: Level,
     pub to: Level,
 }
 
-impl Spoken {
+impl LevelRange {
     /// Whether there is a level that both speak.
-    pub fn meets(self, other: Self) -> bool {
+    pub fn overlaps(self, other: Self) -> bool {
         self.from <= other.to && other.from <= self.to
     }
 }
 
-impl fmt::Display for Spoken {
+impl fmt::Display for LevelRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.from, self.to)
     }
 }
 
-impl FromStr for Spoken {
+impl FromStr for LevelRange {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -82,19 +82,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn builds_meet_at_a_level_that_both_know() {
-        let spoken = |text: &str| text.parse::<Spoken>().unwrap();
-        assert!(spoken("1-2").meets(spoken("2-3")));
-        assert!(spoken("1-1").meets(spoken("1-2")));
-        assert!(!spoken("1-1").meets(spoken("2-2")));
-        assert_eq!(spoken("1-2").to_string(), "1-2");
-        assert!("2".parse::<Spoken>().is_err());
+    fn ranges_overlap_if_they_share_a_level() {
+        let range = |text: &str| text.parse::<LevelRange>().unwrap();
+        assert!(range("1-2").overlaps(range("2-3")));
+        assert!(range("1-1").overlaps(range("1-2")));
+        assert!(!range("1-1").overlaps(range("2-2")));
+        assert_eq!(range("1-2").to_string(), "1-2");
+        assert!("2".parse::<LevelRange>().is_err());
     }
 
     #[test]
     fn a_level_beyond_the_build_is_refused() {
         let levels = Levels::new(Level(1));
-        assert_eq!(levels.follow(Level(1)), Ok(()));
-        assert_eq!(levels.follow(Level(2)), Err(TooNew { cluster: Level(2), newest: Level(1) }));
+        assert_eq!(levels.update(Level(1)), Ok(()));
+        assert_eq!(levels.update(Level(2)), Err(TooNew { cluster: Level(2), newest: Level(1) }));
     }
 }

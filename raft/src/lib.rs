@@ -11,33 +11,33 @@
 
 #![cfg_attr(madsim, allow(clippy::useless_conversion, reason = "tokio's instant and std's are one type under madsim"))]
 
-mod beats;
+mod bootstrap;
+mod clock_guard;
+mod compaction;
 mod config;
 mod effects;
-mod elections;
+mod election_timeout;
 mod encoding;
 mod error;
-mod flushes;
-mod formation;
 #[cfg(test)]
 mod formats_tests;
+mod heartbeat;
 mod identity;
+mod leaderless;
 mod leadership;
 mod leases;
 mod levels;
+mod liveness;
 mod log_store;
 mod membership;
 pub mod metrics;
 mod network;
-mod presence;
 mod proposer;
 mod read_index;
 mod replica;
 mod running;
 pub mod runtime;
-mod silence;
-mod stamping;
-mod standing;
+mod self_check;
 mod state_machine;
 mod status;
 #[cfg(test)]
@@ -45,15 +45,15 @@ mod storage_tests;
 mod types;
 
 pub use config::{Limits, ReplicaConfig, SnapshotPolicy, Timing};
-pub use effects::{Delivery, EffectStream, Told};
+pub use effects::{Cursor, EffectEvent, EffectStream};
 pub use error::{MembershipError, ProposeError, ReadError, StartError};
 pub use identity::ClusterId;
 pub use leadership::Leadership;
 pub use levels::Levels;
+pub use liveness::PeerStatus;
 #[cfg(madsim)]
-pub use network::impostor::{is_let_in, is_member};
-pub use network::wire::{AboutRun, Asked, Offer};
-pub use presence::Heard;
-pub use proposer::{Lane, Prepare, Prepared, Refused};
+pub use network::fake_peer::{is_accepted_as_member, is_accepted_as_peer};
+pub use network::wire::{Capacity, RunQuery, RunQueryReply};
+pub use proposer::{Lane, Prepare, Prepared, RejectedItems};
 pub use replica::Replica;
 pub use status::{NodeStatus, Role, Status};

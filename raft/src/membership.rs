@@ -13,29 +13,29 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 use tokio::sync::{Mutex, watch};
 
-use crate::beats::Beats;
 use crate::error::{MembershipError, ProposeError};
+use crate::heartbeat::Heartbeats;
 use crate::identity::Identity;
 use crate::leadership::{Leadership, address_of};
 use crate::network::channel::CallError;
 use crate::network::client::{Peers, Traffic};
-use crate::network::wire::{self, HelloAnswer, MembersAnswer, MembersMessage};
+use crate::network::wire::{self, HelloResponse, MembersRequest, MembersResponse};
 use crate::proposer::{Lane, Proposer};
 use crate::state_machine::Raft;
 use crate::types::{PeerNode, StoredMembership, TypeConfig};
 
 /// How long the newcomer may take to answer a greeting.
-const HELLO: Duration = Duration::from_secs(1);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TRIES: u32 = 8;
-const HELLO_AGAIN: Duration = Duration::from_millis(250);
+const HELLO_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a newcomer may take to catch up, snapshot included.
-const CATCH_UP: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a change may take to be committed.
-const CHANGE: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Between two attempts to finish what was left half made.
-const FINISH_AGAIN: Duration = Duration::from_millis(250);
+const FINISH_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a transfer of leadership may take.
-const TRANSFER: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Changes members. Clones are the same.
 #[derive(Clone)]
@@ -47,30 +47,30 @@ struct Inner {
     identity: Identity,
     raft: Raft,
     peers: Peers,
-    beats: Beats,
+    heartbeats: Heartbeats,
     leadership: watch::Receiver<Leadership>,
     store: Store,
     proposer: Proposer,
     /// Held while the voters are changed: one change at a time.
-    turn: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 /// What changes of members are made with.
-pub struct Parts {
+pub struct Deps {
     pub identity: Identity,
     pub raft: Raft,
     pub peers: Peers,
-    pub beats: Beats,
+    pub heartbeats: Heartbeats,
     pub leadership: watch::Receiver<Leadership>,
     pub store: Store,
     pub proposer: Proposer,
 }
 
 impl Members {
-    pub fn new(parts: Parts) -> Self {
-        let Parts { identity, raft, peers, beats, leadership, store, proposer } = parts;
-        let turn = Mutex::default();
-        Self { inner: Arc::new(Inner { identity, raft, peers, beats, leadership, store, proposer, turn }) }
+    pub fn new(deps: Deps) -> Self {
+        let Deps { identity, raft, peers, heartbeats, leadership, store, proposer } = deps;
+        let change_lock = Mutex::default();
+        Self { inner: Arc::new(Inner { identity, raft, peers, heartbeats, leadership, store, proposer, change_lock }) }
     }
 
     /// While this node leads, finishes what was left half made, until it stops. A change of voters has two steps, and
@@ -83,7 +83,7 @@ impl Members {
             let finishing = async {
                 metrics.borrow_and_update();
                 if !inner.finish_change().await {
-                    clock::sleep(FINISH_AGAIN).await;
+                    clock::sleep(FINISH_RETRY_DELAY).await;
                 } else if metrics.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -97,41 +97,41 @@ impl Members {
     }
 
     /// Makes the change, here or on the leader.
-    pub async fn change(&self, message: MembersMessage) -> Result<(), MembershipError> {
+    pub async fn change(&self, request: MembersRequest) -> Result<(), MembershipError> {
         let leadership = *self.inner.leadership.borrow();
         let leader = leadership.leader.ok_or(MembershipError::NoLeader)?;
         if leadership.is_leader {
-            return self.inner.change(message).await;
+            return self.inner.change(request).await;
         }
         let address = address_of(&self.inner.raft, leader).ok_or(MembershipError::NoLeader)?;
         let channel = self.inner.peers.channel(leader, &address, Traffic::Control);
-        match channel.call(wire::MEMBERS, &message, CATCH_UP + CHANGE).await {
-            Ok(MembersAnswer::Done) => Ok(()),
-            Ok(MembersAnswer::Failed(error)) => Err(error),
+        match channel.call(wire::MEMBERS, &request, CATCH_UP_TIMEOUT + CHANGE_TIMEOUT).await {
+            Ok(MembersResponse::Done) => Ok(()),
+            Ok(MembersResponse::Failed(error)) => Err(error),
             Err(error) if error.had_no_effect() => Err(MembershipError::NoLeader),
             Err(_) => Err(MembershipError::TimedOut),
         }
     }
 
     /// Answers another node. It is not passed on again.
-    pub async fn serve(&self, message: MembersMessage) -> MembersAnswer {
+    pub async fn serve(&self, request: MembersRequest) -> MembersResponse {
         if !self.inner.leadership.borrow().is_leader {
-            return MembersAnswer::Failed(MembershipError::NoLeader);
+            return MembersResponse::Failed(MembershipError::NoLeader);
         }
-        match self.inner.change(message).await {
-            Ok(()) => MembersAnswer::Done,
-            Err(error) => MembersAnswer::Failed(error),
+        match self.inner.change(request).await {
+            Ok(()) => MembersResponse::Done,
+            Err(error) => MembersResponse::Failed(error),
         }
     }
 }
 
 impl Inner {
-    async fn change(&self, message: MembersMessage) -> Result<(), MembershipError> {
-        match message {
-            MembersMessage::Add { node, peer } => self.add(node, peer, true).await,
-            MembersMessage::AddLearner { node, peer } => self.add(node, peer, false).await,
-            MembersMessage::Remove { node } => self.remove(node).await,
-            MembersMessage::Transfer { to } => self.transfer(to).await,
+    async fn change(&self, request: MembersRequest) -> Result<(), MembershipError> {
+        match request {
+            MembersRequest::Add { node, peer } => self.add(node, peer, true).await,
+            MembersRequest::AddLearner { node, peer } => self.add(node, peer, false).await,
+            MembersRequest::Remove { node } => self.remove(node).await,
+            MembersRequest::Transfer { to } => self.transfer(to).await,
         }
     }
 
@@ -144,16 +144,16 @@ impl Inner {
     }
 
     /// As a learner, until it has caught up, and then as a voter, if it is to vote: a newcomer never weakens the quorum.
-    async fn add(&self, node: NodeId, peer: String, votes: bool) -> Result<(), MembershipError> {
-        let known = self.membership().get_node(&node.0).is_some();
-        if self.is_voter(node) || known && !votes {
+    async fn add(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
+        let is_member = self.membership().get_node(&node.0).is_some();
+        if self.is_voter(node) || is_member && !as_voter {
             return Err(MembershipError::AlreadyMember(node));
         }
-        if !known && self.is_remembered(node)? {
+        if !is_member && self.has_node_row(node)? {
             let reason = format!("node {node} was a member before; ids are not used again");
             return Err(MembershipError::Refused(reason));
         }
-        let hello = self.greet(node, &peer).await;
+        let hello = self.hello_new_node(node, &peer).await;
         let hello = hello.map_err(|error| {
             MembershipError::Refused(match error {
                 CallError::Refused { status: 404, .. } => {
@@ -167,25 +167,26 @@ impl Inner {
             let reason = format!("node {node} is not of this cluster; start it with --join first");
             return Err(MembershipError::Refused(reason));
         }
-        if !known && !hello.empty {
+        if !is_member && !hello.empty {
             let reason = format!("node {node} has data of an earlier membership; ids are not used again");
             return Err(MembershipError::Refused(reason));
         }
         let level = self.identity.levels().current();
-        if hello.knows < level {
-            let reason = format!("node {node} knows feature levels up to {}, the cluster is at {level}", hello.knows);
+        if hello.max_level < level {
+            let reason =
+                format!("node {node} knows feature levels up to {}, the cluster is at {level}", hello.max_level);
             return Err(MembershipError::Refused(reason));
         }
         let member = PeerNode { peer, api: hello.api };
-        let catches_up = async {
+        let catch_up = async {
             let added = self.raft.add_learner(node.0, member, true).await;
-            if votes && added.is_ok() {
-                self.has_whole_log(node).await;
+            if as_voter && added.is_ok() {
+                self.wait_for_learner(node).await;
             }
             added
         };
-        written(seam::timeout(CATCH_UP, catches_up).await)?;
-        if !votes {
+        change_result(seam::timeout(CATCH_UP_TIMEOUT, catch_up).await)?;
+        if !as_voter {
             return Ok(());
         }
         self.change_voters(ChangeMembers::AddVoterIds(BTreeSet::from([node.0])), true).await
@@ -193,17 +194,17 @@ impl Inner {
 
     /// Waits until a learner has all of the log that there is now. openraft takes one for caught up that lacks thousands of
     /// entries, and where there are no more than that, one that has none.
-    async fn has_whole_log(&self, learner: NodeId) {
+    async fn wait_for_learner(&self, learner: NodeId) {
         let mut metrics = self.raft.data_metrics();
         let last = metrics.borrow_watched().last_log;
         loop {
-            let has_it = {
+            let is_caught_up = {
                 let metrics = metrics.borrow_and_update();
                 // If it has been removed, or another node leads, the change that comes next says so.
                 let matching = metrics.replication.as_ref().and_then(|all| all.get(&learner.0).copied());
                 matching.is_none_or(|matching| matching >= last)
             };
-            if has_it || metrics.changed().await.is_err() {
+            if is_caught_up || metrics.changed().await.is_err() {
                 return;
             }
         }
@@ -211,43 +212,43 @@ impl Inner {
 
     /// Makes both steps of a change of voters.
     async fn change_voters(&self, change: ChangeMembers<u64, PeerNode>, retain: bool) -> Result<(), MembershipError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.change_lock.lock().await;
         let before = *self.membership().log_id();
-        let made = written(seam::timeout(CHANGE, self.raft.change_membership(change, retain)).await);
+        let result = change_result(seam::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await);
         // Once the first step is in the log, an error is about the second: the change may yet be made.
-        made.map_err(|error| if *self.membership().log_id() == before { error } else { MembershipError::TimedOut })
+        result.map_err(|error| if *self.membership().log_id() == before { error } else { MembershipError::TimedOut })
     }
 
     /// The second step of a change whose first one stands alone. Whether nothing is left half made that this node could
     /// finish.
     async fn finish_change(&self) -> bool {
-        let is_left = || {
+        let is_joint = || {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             metrics.state == ServerState::Leader && metrics.membership_config.membership().get_joint_config().len() > 1
         };
-        if !is_left() || planted!(ChangeLeftHalfMade) {
+        if !is_joint() || planted!(ChangeLeftHalfMade) {
             return true;
         }
-        let _turn = self.turn.lock().await;
-        if !is_left() {
+        let _guard = self.change_lock.lock().await;
+        if !is_joint() {
             return true;
         }
         // To the newer of the two sets of voters, without those that are only in the older one.
-        let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let made = written(seam::timeout(CHANGE, self.raft.change_membership(nobody, false)).await);
-        match &made {
+        let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+        let result = change_result(seam::timeout(CHANGE_TIMEOUT, self.raft.change_membership(no_change, false)).await);
+        match &result {
             Ok(()) => {
                 sometimes!(ChangeFinished);
                 tracing::info!("finished a change of members that was left half made");
             }
             Err(error) => tracing::debug!(%error, "a change of members is half made; trying again to finish it"),
         }
-        made.is_ok()
+        result.is_ok()
     }
 
     /// Whether the state has a row of the node: it is, or was, a member.
-    fn is_remembered(&self, node: NodeId) -> Result<bool, MembershipError> {
+    fn has_node_row(&self, node: NodeId) -> Result<bool, MembershipError> {
         if !self.leadership.borrow().ready {
             return Err(MembershipError::NoLeader);
         }
@@ -255,7 +256,7 @@ impl Inner {
         Ok(rows.iter().any(|row| row.id == node))
     }
 
-    async fn remember(&self, node: NodeId) -> Result<(), MembershipError> {
+    async fn record_removal(&self, node: NodeId) -> Result<(), MembershipError> {
         match self.proposer.propose(Lane::Api, vec![Command::NodeRemoved { node }]).await {
             Ok(_) => Ok(()),
             Err(ProposeError::OutcomeUnknown) => Err(MembershipError::TimedOut),
@@ -266,20 +267,20 @@ impl Inner {
 
     /// Asks the newcomer who it is; a few times, since it may have started a moment ago and not have heard yet which
     /// cluster it is to join.
-    async fn greet(&self, node: NodeId, peer: &str) -> Result<HelloAnswer, CallError> {
+    async fn hello_new_node(&self, node: NodeId, peer: &str) -> Result<HelloResponse, CallError> {
         let channel = self.peers.channel(node, peer, Traffic::Control);
         let mut tries = 0;
         loop {
             tries += 1;
-            let result: Result<HelloAnswer, CallError> = channel.ask(wire::HELLO, HELLO).await;
-            let early = match &result {
+            let result: Result<HelloResponse, CallError> = channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await;
+            let is_starting = match &result {
                 Ok(hello) => hello.cluster.is_none(),
                 Err(error) => matches!(error, CallError::Unreachable(_)),
             };
-            if !early || tries == HELLO_TRIES {
+            if !is_starting || tries == HELLO_TRIES {
                 return result;
             }
-            clock::sleep(HELLO_AGAIN).await;
+            clock::sleep(HELLO_RETRY_DELAY).await;
         }
     }
 
@@ -294,9 +295,9 @@ impl Inner {
         if self.is_voter(node) {
             self.check_quorum_without(node).await?;
         }
-        if !self.is_remembered(node)? {
+        if !self.has_node_row(node)? {
             // First, so that it is remembered whatever happens to this leader in between.
-            self.remember(node).await?;
+            self.record_removal(node).await?;
         }
         let change = if self.is_voter(node) {
             ChangeMembers::RemoveVoters(BTreeSet::from([node.0]))
@@ -304,8 +305,8 @@ impl Inner {
             ChangeMembers::RemoveNodes(BTreeSet::from([node.0]))
         };
         self.change_voters(change, false).await?;
-        let left: BTreeMap<u64, PeerNode> = crate::types::members(self.membership().membership());
-        self.peers.keep_only(|member| left.contains_key(&member.0));
+        let remaining: BTreeMap<u64, PeerNode> = crate::types::members(self.membership().membership());
+        self.peers.retain(|member| remaining.contains_key(&member.0));
         Ok(())
     }
 
@@ -330,62 +331,63 @@ impl Inner {
     /// Whether a member answers, has its data, and receives the log.
     async fn is_working(&self, node: NodeId) -> bool {
         let ours = self.identity.cluster().map(|cluster| cluster.0);
-        let has_data = |hello: HelloAnswer| hello.cluster == ours && !hello.empty;
-        node == self.identity.node() || (self.reach(node).await.is_ok_and(has_data) && !self.beats.is_stalled(node))
+        let has_data = |hello: HelloResponse| hello.cluster == ours && !hello.empty;
+        node == self.identity.node()
+            || (self.hello_member(node).await.is_ok_and(has_data) && !self.heartbeats.is_stalled(node))
     }
 
     async fn transfer(&self, to: NodeId) -> Result<(), MembershipError> {
         if !self.is_voter(to) {
             let is_member = self.membership().get_node(&to.0).is_some();
-            let has_no_vote = || MembershipError::Refused(format!("node {to} has no vote, and cannot lead"));
-            return Err(if is_member { has_no_vote() } else { MembershipError::NotMember(to) });
+            let not_a_voter = || MembershipError::Refused(format!("node {to} has no vote, and cannot lead"));
+            return Err(if is_member { not_a_voter() } else { MembershipError::NotMember(to) });
         }
         if self.leadership.borrow().leader == Some(to) {
             return Ok(());
         }
-        if let Some(off_ms) = self.beats.clock_off_ms(to) {
+        if let Some(skew_ms) = self.heartbeats.excessive_skew_ms(to) {
             // It would lead, and not be allowed to fire.
-            let reason = format!("the clock of node {to} is {off_ms} ms off the leader's");
+            let reason = format!("the clock of node {to} is {skew_ms} ms off the leader's");
             return Err(MembershipError::Refused(reason));
         }
         let mut leadership = self.leadership.clone();
         let term = leadership.borrow().term;
         // Anyone who cannot be reached takes nothing over, and this node would lead no more.
-        let does_not = |error: CallError| MembershipError::Refused(format!("node {to} does not answer: {error}"));
-        self.reach(to).await.map_err(does_not)?;
-        self.beats.hand_over(to).await.map_err(|_| MembershipError::NoLeader)?;
+        let unreachable = |error: CallError| MembershipError::Refused(format!("node {to} does not answer: {error}"));
+        self.hello_member(to).await.map_err(unreachable)?;
+        self.heartbeats.transfer_leader(to).await.map_err(|_| MembershipError::NoLeader)?;
         let elected = async {
             let elected = leadership.wait_for(|now| now.term > term && now.leader.is_some()).await;
             elected.map(|now| now.leader)
         };
-        let gone = async {
-            while !matches!(self.reach(to).await, Err(CallError::Unreachable(_))) {
-                clock::sleep(HELLO_AGAIN).await;
+        let target_lost = async {
+            while !matches!(self.hello_member(to).await, Err(CallError::Unreachable(_))) {
+                clock::sleep(HELLO_RETRY_DELAY).await;
             }
         };
         tokio::select! {
             biased;
-            elected = seam::timeout(TRANSFER, elected) => match elected {
+            elected = seam::timeout(TRANSFER_TIMEOUT, elected) => match elected {
                 Some(Ok(leader)) if leader == Some(to) => Ok(()),
                 Some(Ok(_)) => Err(MembershipError::Refused(format!("another node than {to} was elected"))),
                 Some(Err(_)) => Err(MembershipError::NoLeader),
                 None => Err(MembershipError::TimedOut),
             },
-            () = gone => Err(MembershipError::TimedOut),
+            () = target_lost => Err(MembershipError::TimedOut),
         }
     }
 
     /// Greets a member.
-    async fn reach(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
+    async fn hello_member(&self, node: NodeId) -> Result<HelloResponse, CallError> {
         let address = address_of(&self.raft, node);
         let address = address.ok_or_else(|| CallError::Unreachable("it is no member any more".into()))?;
         let channel = self.peers.channel(node, &address, Traffic::Control);
-        channel.ask(wire::HELLO, HELLO).await
+        channel.call_empty(wire::HELLO, HELLO_TIMEOUT).await
     }
 }
 
 /// What became of a change of members.
-fn written<T>(
+fn change_result<T>(
     result: Option<Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
 ) -> Result<(), MembershipError> {
     match result {

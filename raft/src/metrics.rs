@@ -16,34 +16,34 @@ impl Counter {
     }
 }
 
-/// Bounds of the buckets of [`Spans`], in milliseconds.
+/// Bounds of the buckets of [`Histogram`], in milliseconds.
 const BOUNDS_MS: [u64; 11] = [1, 2, 5, 10, 15, 20, 50, 100, 200, 500, 1000];
 
 /// How long something took each time, as a histogram.
 #[derive(Debug, Default)]
-pub struct Spans {
+pub struct Histogram {
     /// Each bucket by itself, and the last for what took longer than all bounds.
     buckets: [Counter; BOUNDS_MS.len() + 1],
     micros: Counter,
 }
 
-impl Spans {
-    pub fn add(&self, span: Duration) {
-        let bucket = BOUNDS_MS.partition_point(|bound| Duration::from_millis(*bound) < span);
+impl Histogram {
+    pub fn add(&self, duration: Duration) {
+        let bucket = BOUNDS_MS.partition_point(|bound| Duration::from_millis(*bound) < duration);
         self.buckets[bucket].add(1);
-        self.micros.add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
+        self.micros.add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// Of each bound, in seconds, how many took no longer; then how many there are, and their sum in seconds.
-    pub fn all(&self) -> (Vec<(f64, u64)>, u64, f64) {
+    pub fn snapshot(&self) -> (Vec<(f64, u64)>, u64, f64) {
         let mut count = 0;
-        let mut below = Vec::new();
+        let mut cumulative = Vec::new();
         for (bound, bucket) in BOUNDS_MS.iter().zip(&self.buckets) {
             count += bucket.get();
-            below.push((*bound as f64 / 1000.0, count));
+            cumulative.push((*bound as f64 / 1000.0, count));
         }
         count += self.buckets[BOUNDS_MS.len()].get();
-        (below, count, self.micros.get() as f64 / 1e6)
+        (cumulative, count, self.micros.get() as f64 / 1e6)
     }
 }
 
@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_counted_up_to_their_bounds() {
-        let spans = Spans::default();
+    fn buckets_include_their_upper_bounds() {
+        let histogram = Histogram::default();
         for millis in [1, 2, 20, 21, 5000] {
-            spans.add(Duration::from_millis(millis));
+            histogram.add(Duration::from_millis(millis));
         }
-        let (below, count, sum) = spans.all();
-        let counts: Vec<u64> = below.iter().map(|(_, count)| *count).collect();
+        let (cumulative, count, sum) = histogram.snapshot();
+        let counts: Vec<u64> = cumulative.iter().map(|(_, count)| *count).collect();
         assert_eq!(counts, [1, 2, 2, 2, 2, 3, 4, 4, 4, 4, 4]);
-        assert_eq!((below[5].0, count, sum), (0.02, 5, 5.044));
+        assert_eq!((cumulative[5].0, count, sum), (0.02, 5, 5.044));
     }
 }

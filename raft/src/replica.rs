@@ -1,6 +1,6 @@
 //! A running replica: starts the parts in their order, and is what the rest of the node talks to.
 
-mod opening;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,40 +16,40 @@ use openraft::async_runtime::WatchReceiver;
 use rand::RngExt;
 use tokio::sync::{Semaphore, watch};
 
-use crate::beats::{self, Beats};
+use crate::bootstrap::Bootstrap;
+use crate::clock_guard::ClockGuard;
+use crate::compaction;
 use crate::config::ReplicaConfig;
 use crate::effects::{EffectStream, Publisher};
 use crate::error::{MembershipError, ProposeError, ReadError, StartError};
-use crate::flushes;
-use crate::formation::Formation;
-use crate::identity::{Build, ClusterId, Found, Identity};
+use crate::heartbeat::{self, Heartbeats};
+use crate::identity::{Build, ClusterId, DiskContents, Identity};
+use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{self, Leadership};
 use crate::levels::Levels;
+use crate::liveness::PeerStatus;
 use crate::membership::{self, Members};
 use crate::metrics::Metrics;
 use crate::network::client::{Peers, Traffic};
 use crate::network::server;
-use crate::network::wire::{self, AboutRun, AboutRunMessage, Asked, MembersMessage, Offer};
-use crate::presence::Heard;
+use crate::network::wire::{self, Capacity, MembersRequest, RunQuery, RunQueryReply, RunQueryRequest};
 use crate::proposer::{self, Lane, Prepare, Proposer};
 use crate::read_index::{self, Reads};
-use crate::running::Running;
-use crate::silence::Silence;
-use crate::stamping::Stamping;
-use crate::standing::{self, Standing};
+use crate::running::Components;
+use crate::self_check::{self, SelfCheck};
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::Status;
-use opening::{check, open, raft_config};
+use startup::{check, open, raft_config};
 
 /// How long another node may take to say what it knows of a run, beside what it waits for more.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
+const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the parts may take to end. Only a disk that hangs can make them: what is acknowledged is on it already.
-const END_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node's share of the cluster. Clones are the same replica.
 #[derive(Clone)]
 pub struct Replica {
-    node: Arc<Running>,
+    node: Arc<Components>,
     publisher: Publisher,
     leadership: watch::Receiver<Leadership>,
     peer_addr: SocketAddr,
@@ -71,10 +71,10 @@ impl Replica {
         prepare: Arc<dyn Prepare>,
         clock: Clock,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_parts(config, disk, prepare, clock))
+        Box::pin(Self::start_components(config, disk, prepare, clock))
     }
 
-    async fn start_parts(
+    async fn start_components(
         config: ReplicaConfig,
         disk: Arc<dyn Disk>,
         prepare: Arc<dyn Prepare>,
@@ -96,30 +96,32 @@ impl Replica {
             seam::run_blocking(move || open(disk, &build, cache_bytes, metrics, supervisor)).await?
         };
         let (log, store) = opened?;
-        let watching = supervisor.clone();
-        store.on_failed_read(move |error| watching.raise(format!("reading the state: {error}")));
-        let found =
-            Found { log: (!log.is_empty()).then(|| log.last_index().unwrap_or(0)), state: store.mark()?.1.is_some() };
+        let on_error = supervisor.clone();
+        store.on_failed_read(move |error| on_error.raise(format!("reading the state: {error}")));
+        let contents = DiskContents {
+            log: (!log.is_empty()).then(|| log.last_index().unwrap_or(0)),
+            state: store.last_applied()?.1.is_some(),
+        };
         let levels = build.levels.clone();
-        let level = levels.follow(store.level()).map_err(StartError::from);
-        let identity = level.and_then(|()| Identity::open(disk, config.node, build, found));
+        let level = levels.update(store.level()).map_err(StartError::from);
+        let identity = level.and_then(|()| Identity::open(disk, config.node, build, contents));
         let identity = identity.and_then(|identity| match log.owner(config.node)? {
             owner if owner == config.node => Ok(identity),
             found => Err(StartError::OtherLog { found, configured: config.node }),
         });
-        let identity = identity.and_then(|identity| match (store.mark()?.0, log.purged_index()) {
+        let identity = identity.and_then(|identity| match (store.last_applied()?.0, log.purged_index()) {
             (found, purged) if found < purged => Err(StartError::StateLost { found, purged }),
             _ => Ok(identity),
         });
         // What has begun ends with a refusal, and that is no fault of its own.
-        let identity = identity.inspect_err(|_| supervisor.expect_the_end())?;
+        let identity = identity.inspect_err(|_| supervisor.begin_shutdown())?;
 
         let publisher = Publisher::new(metrics.clone());
         let machine =
             StateMachine::start(store.clone(), levels.clone(), publisher.clone(), metrics.clone(), supervisor.clone());
-        let machine = machine.inspect_err(|_| supervisor.expect_the_end())?;
+        let machine = machine.inspect_err(|_| supervisor.begin_shutdown())?;
         let position = machine.position();
-        let peers = Peers::new(identity.clone(), metrics.clone(), config.timing, log.elections());
+        let peers = Peers::new(identity.clone(), metrics.clone(), config.timing, log.election_timeout());
         let raft_config = Arc::new(raft_config(&config)?);
         let raft = Raft::new(config.node.0, raft_config, peers.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
@@ -127,38 +129,38 @@ impl Replica {
         let (stop, stopping) = watch::channel(false);
         let (running_sender, running) = watch::channel(());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        supervisor.start("leadership", leadership::follow(raft.clone(), position.clone(), leadership_sender));
-        let remeasure = config.timing.beat * beats::REMEASURE_BEATS;
-        let stamping = Stamping::new(clock.clone(), config.max_clock_skew, remeasure);
-        let silence = Silence::new(clock.clone(), config.timing.election_max);
-        let parts = proposer::Parts {
+        supervisor.start("leadership", leadership::run(raft.clone(), position.clone(), leadership_sender));
+        let remeasure = config.timing.beat * heartbeat::REMEASURE_INTERVALS;
+        let clock_guard = ClockGuard::new(clock.clone(), config.max_clock_skew, remeasure);
+        let leaderless = LeaderlessTimer::new(clock.clone(), config.timing.election_max);
+        let deps = proposer::Deps {
             raft: raft.clone(),
             store: store.clone(),
             prepare,
             peers: peers.clone(),
             leadership: leadership.clone(),
-            stamping: stamping.clone(),
+            clock_guard: clock_guard.clone(),
             clock: clock.clone(),
-            silence: silence.clone(),
+            leaderless: leaderless.clone(),
             limits: config.limits,
             levels: levels.clone(),
             metrics: metrics.clone(),
             stopping: stopping.clone(),
             supervisor: supervisor.clone(),
         };
-        let proposer = Proposer::start(parts, running_sender.clone())?;
-        let parts = read_index::Parts {
+        let proposer = Proposer::start(deps, running_sender.clone())?;
+        let deps = read_index::Deps {
             raft: raft.clone(),
             peers: peers.clone(),
             leadership: leadership.clone(),
             position: position.clone(),
             clock: clock.clone(),
-            silence: silence.clone(),
+            leaderless: leaderless.clone(),
             metrics: metrics.clone(),
             stopping: stopping.clone(),
         };
-        let reads = Reads::start(parts, &supervisor);
-        let beats = Beats::new(beats::Parts {
+        let reads = Reads::start(deps, &supervisor);
+        let heartbeats = Heartbeats::new(heartbeat::Deps {
             node: config.node,
             incarnation: seam::rng().random_range(1..u64::MAX),
             raft: raft.clone(),
@@ -169,11 +171,11 @@ impl Replica {
             timing: config.timing,
             levels: levels.clone(),
             max_clock_skew: config.max_clock_skew,
-            stamping,
-            silence,
+            clock_guard,
+            leaderless,
             applied_until: store.view().time(),
         });
-        let formation = Formation::new(
+        let bootstrap = Bootstrap::new(
             identity.clone(),
             config.clone(),
             raft.clone(),
@@ -182,46 +184,46 @@ impl Replica {
             clock.clone(),
             supervisor.clone(),
         );
-        let members = Members::new(membership::Parts {
+        let members = Members::new(membership::Deps {
             identity: identity.clone(),
             raft: raft.clone(),
             peers: peers.clone(),
-            beats: beats.clone(),
+            heartbeats: heartbeats.clone(),
             leadership: leadership.clone(),
             store: store.clone(),
             proposer: proposer.clone(),
         });
-        let standing = Standing::new(standing::Parts {
+        let self_check = SelfCheck::new(self_check::Deps {
             node: config.node,
             listed: config.cluster.clone(),
             raft: raft.clone(),
             log: log.clone(),
             store: store.clone(),
             peers: peers.clone(),
-            beats: beats.clone(),
+            heartbeats: heartbeats.clone(),
             leadership: leadership.clone(),
             clock: clock.clone(),
             supervisor: supervisor.clone(),
         });
-        let (cluster, log_is_whole) = futures::future::join(formation.check_cluster(), standing.check()).await;
-        if let Err(error) = cluster.and(log_is_whole) {
+        let (cluster, log_check) = futures::future::join(bootstrap.check_cluster(), self_check.check()).await;
+        if let Err(error) = cluster.and(log_check) {
             // Nothing has been answered to anybody yet.
-            supervisor.expect_the_end();
+            supervisor.begin_shutdown();
             stop.send_replace(true);
             drop(raft.shutdown().await);
             return Err(error);
         }
-        supervisor.start("beats", beats.clone().run(stopping.clone()));
-        supervisor.spawn("catching up", beats.clone().catch_up(reads.clone(), stopping.clone()));
-        let (forming, mut until) = (formation.clone().run(stopping.clone()), stopping.clone());
+        supervisor.start("beats", heartbeats.clone().run(stopping.clone()));
+        supervisor.spawn("catching up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
+        let (bootstrapping, mut stopped) = (bootstrap.clone().run(stopping.clone()), stopping.clone());
         supervisor.start("formation", async move {
             // Done when the node belongs to a cluster.
-            forming.await;
-            drop(until.wait_for(|stopping| *stopping).await);
+            bootstrapping.await;
+            drop(stopped.wait_for(|stopping| *stopping).await);
         });
-        supervisor.start("standing", standing.clone().run(stopping.clone()));
+        supervisor.start("standing", self_check.clone().run(stopping.clone()));
         supervisor.start("membership", members.clone().finish_changes(stopping.clone()));
-        let flushes = flushes::run(
+        let compaction = compaction::run(
             raft.clone(),
             log.clone(),
             identity.clone(),
@@ -230,33 +232,33 @@ impl Replica {
             metrics.clone(),
             stopping.clone(),
         );
-        let watching = supervisor.clone();
+        let on_error = supervisor.clone();
         supervisor.start("flushes", async move {
-            if let Err(error) = flushes.await {
-                watching.raise(format!("identity file: {error}"));
+            if let Err(error) = compaction.await {
+                on_error.raise(format!("identity file: {error}"));
             }
         });
         supervisor.start("the watch over raft", watch_core(raft.clone(), supervisor.clone(), stopping.clone()));
-        let node = Arc::new(Running {
+        let node = Arc::new(Components {
             identity,
             log,
             store,
             raft,
             proposer,
             reads,
-            beats,
+            heartbeats,
             members,
-            formation,
-            standing,
+            bootstrap,
+            self_check,
             clock,
-            asks_callers: config.asks_callers,
+            auth_enabled: config.auth_enabled,
             keep_alive: config.timing.keep_alive,
             peers,
-            reach_within: config.timing.election_min,
+            candidate_timeout: config.timing.election_min,
             metrics,
             supervisor,
             receiving: Semaphore::new(1),
-            about_runs: OnceLock::new(),
+            run_query_handler: OnceLock::new(),
         });
         let server = server::serve(listener, node.clone(), stopping);
         node.supervisor.start("the peer server", async move {
@@ -287,8 +289,8 @@ impl Replica {
     }
 
     /// Waits until this node has applied the entry of this index. Whether it did in time.
-    pub async fn reached(&self, index: u64, within: Duration) -> bool {
-        self.node.reads.reached(index, within).await
+    pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
+        self.node.reads.wait_applied(index, timeout).await
     }
 
     pub fn partition(&self) -> Partition {
@@ -309,54 +311,58 @@ impl Replica {
 
     /// Effects of what is applied from now on, in batches of which something `concerns` the subscriber; at most `capacity` of
     /// them wait.
-    pub fn subscribe(&self, name: &'static str, capacity: usize, concerns: fn(&Effect) -> bool) -> EffectStream {
-        self.publisher.subscribe(name, capacity, concerns)
+    pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
+        self.publisher.subscribe(name, capacity, is_relevant)
     }
 
     /// Makes a node that was started with `join` a member, once it has caught up: a voter, or a learner, which delivers as
     /// voters do. A learner becomes a voter by being added again.
-    pub async fn add_node(&self, node: NodeId, peer: String, votes: bool) -> Result<(), MembershipError> {
-        if !votes && self.levels().current() < Level::COMMANDS {
+    pub async fn add_node(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
+        if !as_voter && self.levels().current() < Level::COMMANDS {
             let reason = "not all nodes run a build yet that knows of members without a vote";
             return Err(MembershipError::Refused(reason.into()));
         }
-        self.change(if votes { MembersMessage::Add { node, peer } } else { MembersMessage::AddLearner { node, peer } })
-            .await
+        self.change(if as_voter {
+            MembersRequest::Add { node, peer }
+        } else {
+            MembersRequest::AddLearner { node, peer }
+        })
+        .await
     }
 
     pub async fn remove_node(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change(MembersMessage::Remove { node }).await
+        self.change(MembersRequest::Remove { node }).await
     }
 
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
-        self.change(MembersMessage::Transfer { to }).await
+        self.change(MembersRequest::Transfer { to }).await
     }
 
-    async fn change(&self, change: MembersMessage) -> Result<(), MembershipError> {
+    async fn change(&self, change: MembersRequest) -> Result<(), MembershipError> {
         let members = self.node.members.clone();
         let changed = self.threads.run(async move { members.change(change).await }).await;
         changed.unwrap_or_else(|_| Err(MembershipError::Refused("the node is stopping".into())))
     }
 
     /// Says how other nodes are told what only this one knows of a run. What counts is what was said first.
-    pub fn tell_of_runs(
+    pub fn set_run_query_handler(
         &self,
-        tell: impl Fn(RunId, Asked) -> BoxFuture<'static, Result<AboutRun, String>> + Send + Sync + 'static,
+        handler: impl Fn(RunId, RunQuery) -> BoxFuture<'static, Result<RunQueryReply, String>> + Send + Sync + 'static,
     ) {
-        drop(self.node.about_runs.set(Box::new(tell)));
+        drop(self.node.run_query_handler.set(Box::new(handler)));
     }
 
     /// What only another node knows of a run. An error says why it does not answer. All of this is done on the caller's threads,
     /// and ends when he goes.
-    pub async fn about_run(&self, node: NodeId, run: RunId, asked: Asked) -> Result<AboutRun, String> {
+    pub async fn query_run(&self, node: NodeId, run: RunId, query: RunQuery) -> Result<RunQueryReply, String> {
         let address = leadership::address_of(&self.node.raft, node).ok_or("it is no member")?;
         let channel = self.node.peers.channel(node, &address, Traffic::Output);
-        let waits = match asked {
-            Asked::Printed { wait, .. } | Asked::PrintedBy { wait, .. } => wait.to_std(),
-            Asked::HeldBy => Duration::ZERO,
+        let wait = match query {
+            RunQuery::Output { wait, .. } | RunQuery::AttemptOutput { wait, .. } => wait.to_std(),
+            RunQuery::BlockedBy => Duration::ZERO,
         };
-        let answer = channel.call(wire::ABOUT_RUN, &AboutRunMessage { run, asked }, waits + TOLD_WITHIN).await;
-        answer.map_err(|error| error.to_string())
+        let response = channel.call(wire::RUN_QUERY, &RunQueryRequest { run, query }, wait + RUN_QUERY_TIMEOUT).await;
+        response.map_err(|error| error.to_string())
     }
 
     /// Takes a snapshot soon, whatever the policy says; the log before it then goes.
@@ -383,73 +389,73 @@ impl Replica {
     }
 
     /// Leader: when each other member was last heard, and its incarnation.
-    pub fn heard(&self) -> BTreeMap<NodeId, Heard> {
-        self.node.beats.heard()
+    pub fn peer_statuses(&self) -> BTreeMap<NodeId, PeerStatus> {
+        self.node.heartbeats.peer_statuses()
     }
 
     /// Whether this node may start a delivery now. `known` is the index up to which the dispatcher has followed the
     /// log's effects, or read the tables.
-    pub fn may_deliver(&self, known: u64) -> bool {
-        self.node.beats.may_deliver(known)
+    pub fn may_deliver(&self, applied: u64) -> bool {
+        self.node.heartbeats.may_deliver(applied)
     }
 
     /// Leader: from now on exactly these incarnations get leases to deliver under; the tables at this index say that
     /// they are up.
-    pub fn grant_leases(&self, holders: BTreeMap<NodeId, u64>, holders_at: u64) {
-        self.node.beats.grant_to(holders, holders_at);
+    pub fn grant_leases(&self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
+        self.node.heartbeats.grant_to(holders, granted_at);
     }
 
     /// Tells the leader that this node is about to stop, so that what it would be given goes to others.
     pub fn drain(&self) {
-        self.node.beats.drain();
+        self.node.heartbeats.drain();
     }
 
-    /// What this node offers to deliver: see [`Offer`].
-    pub fn offer(&self, offer: Offer) {
-        self.node.beats.offer(offer);
+    /// What this node offers to deliver: see [`Capacity`].
+    pub fn set_capacity(&self, capacity: Capacity) {
+        self.node.heartbeats.set_capacity(capacity);
     }
 
-    pub fn offered(&self) -> Offer {
-        self.node.beats.offered()
+    pub fn capacity(&self) -> Capacity {
+        self.node.heartbeats.capacity()
     }
 
     /// Whether this node is about to stop.
-    pub fn drains(&self) -> bool {
-        self.node.beats.drains()
+    pub fn is_draining(&self) -> bool {
+        self.node.heartbeats.is_draining()
     }
 
     /// Whether all nodes that deliver are about to stop, as far as this one has been told.
-    pub fn nobody_stays(&self) -> bool {
-        self.node.standing.nobody_stays()
+    pub fn all_draining(&self) -> bool {
+        self.node.self_check.all_draining()
     }
 
     /// Whether this node has been taken out of the cluster, as far as it knows.
     pub fn is_removed(&self) -> bool {
-        self.node.beats.has_left()
+        self.node.heartbeats.is_removed()
     }
 
     /// A node that the leader has not heard for so long has no lease left.
     pub fn lost_after(&self) -> Duration {
-        self.node.beats.lost_after()
+        self.node.heartbeats.lost_after()
     }
 
     pub fn incarnation(&self) -> u64 {
-        self.node.beats.incarnation()
+        self.node.heartbeats.incarnation()
     }
 
     /// How far this node's wall clock is ahead of its leader's, in milliseconds, as last measured.
     pub fn clock_skew(&self) -> Option<f64> {
-        self.node.beats.clock_skew_ms()
+        self.node.heartbeats.clock_skew_ms()
     }
 
     /// False while this node leads with a clock too far from the other voters'.
-    pub fn stamping_allowed(&self) -> bool {
-        self.node.beats.stamping_allowed()
+    pub fn is_clock_trusted(&self) -> bool {
+        self.node.heartbeats.is_clock_trusted()
     }
 
     /// Until when this node distrusted its clock, at least, because it had jumped.
     pub fn clock_distrusted_until(&self) -> Option<Instant> {
-        self.node.beats.clock_distrusted_until()
+        self.node.heartbeats.clock_distrusted_until()
     }
 
     pub fn clock(&self) -> &Clock {
@@ -478,22 +484,22 @@ impl Replica {
     /// Stops taking part, and returns when another replica may listen on the address. What is acknowledged is on disk
     /// already.
     pub async fn shutdown(mut self) {
-        self.node.supervisor.expect_the_end();
+        self.node.supervisor.begin_shutdown();
         self.stop.send_replace(true);
         let (node, publisher, running) = (&self.node, &self.publisher, &mut self.running);
         let ended = async {
             if let Err(error) = node.raft.shutdown().await {
                 tracing::warn!(%error, "raft ended badly");
             }
-            if let Err(error) = flushes::note_reach(&node.identity, &node.log, node.store.view().index()).await {
+            if let Err(error) = compaction::record_log_end(&node.identity, &node.log, node.store.view().index()).await {
                 tracing::warn!(%error, "how far the log reaches was not written down");
             }
             publisher.close();
             // Nothing is ever sent: this ends with an error, when the sender is gone.
             while running.changed().await.is_ok() {}
         };
-        if seam::timeout(END_WITHIN, ended).await.is_none() {
-            tracing::warn!(after = ?END_WITHIN, "consensus has not ended; it is not waited for any longer");
+        if seam::timeout(SHUTDOWN_TIMEOUT, ended).await.is_none() {
+            tracing::warn!(after = ?SHUTDOWN_TIMEOUT, "consensus has not ended; it is not waited for any longer");
             publisher.close();
         }
     }

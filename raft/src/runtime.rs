@@ -83,7 +83,7 @@ impl fmt::Display for Elapsed {
 
 thread_local! {
     /// Until when what has just been polled on this thread may take, if it has said so.
-    static MAY_TAKE: Cell<Option<std::time::Instant>> = const { Cell::new(None) };
+    static DEADLINE_OVERRIDE: Cell<Option<std::time::Instant>> = const { Cell::new(None) };
 }
 
 pin_project! {
@@ -96,7 +96,7 @@ pin_project! {
 }
 
 /// Has openraft wait until then, whatever deadline it has put around this future.
-pub(crate) fn until<F: Future>(until: std::time::Instant, future: F) -> Until<F> {
+pub(crate) fn with_deadline<F: Future>(until: std::time::Instant, future: F) -> Until<F> {
     Until { future, until }
 }
 
@@ -107,7 +107,7 @@ impl<F: Future> Future for Until<F> {
         let this = self.project();
         let polled = this.future.poll(cx);
         if polled.is_pending() {
-            MAY_TAKE.set(Some(*this.until));
+            DEADLINE_OVERRIDE.set(Some(*this.until));
         }
         polled
     }
@@ -130,11 +130,11 @@ impl<F: Future> Future for Timeout<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
-        MAY_TAKE.set(None);
+        DEADLINE_OVERRIDE.set(None);
         if let Poll::Ready(output) = this.future.poll(cx) {
             return Poll::Ready(Ok(output));
         }
-        let until = MAY_TAKE.take();
+        let until = DEADLINE_OVERRIDE.take();
         if let Some(deadline) = until.filter(|_| until != *this.until) {
             *this.until = until;
             this.sleep.set(clock::timer_until(deadline));
@@ -373,11 +373,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_says_so_has_another_time_than_openraft_gives() {
+    async fn a_future_can_override_openrafts_timeout() {
         let (brief, long) = (Duration::from_millis(5), Duration::from_secs(60));
         let work = || clock::sleep(Duration::from_millis(60));
         assert!(Runtime::timeout(brief, work()).await.is_err());
-        assert!(Runtime::timeout(brief, until(clock::instant() + long, work())).await.is_ok());
-        assert!(Runtime::timeout(long, until(clock::instant() + brief, std::future::pending::<()>())).await.is_err());
+        assert!(Runtime::timeout(brief, with_deadline(clock::instant() + long, work())).await.is_ok());
+        assert!(
+            Runtime::timeout(long, with_deadline(clock::instant() + brief, std::future::pending::<()>()))
+                .await
+                .is_err()
+        );
     }
 }

@@ -12,8 +12,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::{Level, Reply, codec};
-use campanile_seam::{self as seam, Supervisor, bound, clock, planted};
-use campanile_store::{Applier, Received, Store, StoreError};
+use campanile_seam::{self as seam, Supervisor, clock, knob, planted};
+use campanile_store::{Applier, ReceivedSnapshot, Store, StoreError};
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -21,10 +21,10 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::effects::Publisher;
-use crate::encoding::{Mark, RecordError, record_bytes};
+use crate::encoding::{AppliedMeta, RecordError, record_bytes};
 use crate::levels::Levels;
 use crate::metrics::Metrics;
-use crate::types::{Applied, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{Entry, LogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -38,9 +38,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// A snapshot as openraft passes it around: a handle on files, never the bytes.
 pub enum SnapshotData {
     /// This node's state as it is when it is sent, at this index or a later one.
-    Own { store: Store, at_least: u64 },
+    Local { store: Store, at_least: u64 },
     /// One received whole, to be installed.
-    Received(Box<Received>),
+    Received(Box<ReceivedSnapshot>),
 }
 
 /// How far a state is, and who the members are there.
@@ -52,14 +52,16 @@ pub struct Position {
 
 impl Position {
     /// Reads the mark a state carries; an empty state has none.
-    pub fn decode(mark: Option<&[u8]>) -> Result<Self, RecordError> {
-        let Some(mark) = mark.filter(|mark| !mark.is_empty()) else { return Ok(Self::default()) };
-        let mark: Mark = codec::decode(mark)?;
-        Ok(Self { applied: mark.applied(), membership: mark.membership()? })
+    pub fn decode(applied_meta: Option<&[u8]>) -> Result<Self, RecordError> {
+        let Some(applied_meta) = applied_meta.filter(|applied_meta| !applied_meta.is_empty()) else {
+            return Ok(Self::default());
+        };
+        let applied_meta: AppliedMeta = codec::decode(applied_meta)?;
+        Ok(Self { applied: applied_meta.applied(), membership: applied_meta.membership()? })
     }
 
     fn encode(&self, level: Level) -> Vec<u8> {
-        codec::encode(&Mark::new(self.applied, &self.membership), level)
+        codec::encode(&AppliedMeta::new(self.applied, &self.membership), level)
     }
 
     pub fn meta(&self) -> SnapshotMeta {
@@ -96,7 +98,7 @@ impl Durable {
 /// Work for the task that owns the writer.
 enum Work {
     Apply { chunk: Vec<EntryResponder<TypeConfig>>, done: oneshot::Sender<io::Result<()>> },
-    Install { received: Box<Received>, done: oneshot::Sender<io::Result<()>> },
+    Install { received: Box<ReceivedSnapshot>, done: oneshot::Sender<io::Result<()>> },
 }
 
 /// openraft's state machine: hands work to the task that owns the writer.
@@ -121,8 +123,8 @@ impl StateMachine {
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
     ) -> Result<Self, crate::error::StartError> {
-        let (_, mark) = store.mark()?;
-        let position = Position::decode(mark.as_deref()).map_err(invalid)?;
+        let (_, applied_meta) = store.last_applied()?;
+        let position = Position::decode(applied_meta.as_deref()).map_err(invalid)?;
         let (sender, receiver) = watch::channel(position.clone());
         let durable = Durable::new(position.clone());
         let (work, queue) = mpsc::channel(1);
@@ -176,18 +178,18 @@ fn invalid(error: RecordError) -> io::Error {
 }
 
 /// What openraft is told of a state that is durable so far.
-fn own(store: &Store, durable: &Position) -> Snapshot {
-    Snapshot { meta: durable.meta(), snapshot: SnapshotData::Own { store: store.clone(), at_least: durable.index() } }
+fn local_snapshot(store: &Store, durable: &Position) -> Snapshot {
+    Snapshot { meta: durable.meta(), snapshot: SnapshotData::Local { store: store.clone(), at_least: durable.index() } }
 }
 
 /// What openraft is told of a snapshot that was received.
-pub fn received(received: Received) -> io::Result<Snapshot> {
-    let position = Position::decode(Some(&received.manifest().mark)).map_err(invalid)?;
+pub fn received_snapshot(received: ReceivedSnapshot) -> io::Result<Snapshot> {
+    let position = Position::decode(Some(&received.manifest().applied_meta)).map_err(invalid)?;
     Ok(Snapshot { meta: position.meta(), snapshot: SnapshotData::Received(Box::new(received)) })
 }
 
 /// Receives a snapshot from this very process.
-fn copy_in(store: &Store, snapshot: &campanile_store::Snapshot) -> Result<Received, StoreError> {
+fn copy_in(store: &Store, snapshot: &campanile_store::Snapshot) -> Result<ReceivedSnapshot, StoreError> {
     const PIECE_BYTES: usize = 1 << 20;
     let mut receiving = store.receive_snapshot(snapshot.manifest().clone())?;
     for file in 0..snapshot.manifest().files.len() {
@@ -223,7 +225,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut bytes = record_bytes(&first.0);
             let mut chunk = vec![first];
             // As many more as are there without waiting.
-            while chunk.len() < bound!(ApplyEntries, CHUNK_ENTRIES) && bytes < CHUNK_BYTES {
+            while chunk.len() < knob!(ApplyEntries, CHUNK_ENTRIES) && bytes < CHUNK_BYTES {
                 let Some(Some(next)) = entries.next().now_or_never() else { break };
                 let next = next?;
                 bytes += record_bytes(&next.0);
@@ -246,7 +248,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         match snapshot {
             SnapshotData::Received(received) => self.submit(|done| Work::Install { received, done }).await,
-            SnapshotData::Own { store: source, at_least } => {
+            SnapshotData::Local { store: source, at_least } => {
                 // openraft puts back a snapshot that the state is behind. Our state never is; in openraft's own tests it
                 // is that of another.
                 let store = self.store.clone();
@@ -259,7 +261,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let durable = self.durable.get();
-        Ok(durable.applied.is_some().then(|| own(&self.store, &durable)))
+        Ok(durable.applied.is_some().then(|| local_snapshot(&self.store, &durable)))
     }
 }
 
@@ -277,17 +279,17 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (store, started) = (self.store.clone(), clock::instant());
         let flushed = seam::run_blocking(move || store.flush()).await?.map_err(io_error);
-        let (index, mark) = flushed.inspect_err(|error| self.supervisor.raise(format!("snapshot: {error}")))?;
+        let (index, applied_meta) = flushed.inspect_err(|error| self.supervisor.raise(format!("snapshot: {error}")))?;
         let took = clock::instant().saturating_duration_since(started);
         self.metrics.snapshots_taken.add(1);
         self.metrics.snapshot_micros.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
 
-        let position = Position::decode(mark.as_deref()).map_err(invalid)?;
+        let position = Position::decode(applied_meta.as_deref()).map_err(invalid)?;
         self.durable.advance(position.clone());
         // The log after what was made for a node before this may go now.
         let store = self.store.clone();
         seam::run_blocking(move || store.release_snapshots_before(index)).await?;
-        Ok(own(&self.store, &position))
+        Ok(local_snapshot(&self.store, &position))
     }
 }
 
@@ -316,33 +318,33 @@ impl Writer {
     }
 
     fn apply(&mut self, chunk: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let mut answers = Vec::with_capacity(chunk.len());
+        let mut responses = Vec::with_capacity(chunk.len());
         for (entry, responder) in chunk {
             let replies = self.apply_entry(&entry, responder.is_some())?;
             self.position.applied = Some(entry.log_id);
             if let Some(responder) = responder {
-                answers.push((responder, replies));
+                responses.push((responder, replies));
             }
             self.metrics.applied_entries.add(1);
-            if self.applier.pending_bytes() >= bound!(ApplyBatch, BATCH_BYTES) {
-                self.commit(&mut answers)?;
+            if self.applier.pending_bytes() >= knob!(ApplyBatch, BATCH_BYTES) {
+                self.commit(&mut responses)?;
             }
         }
-        self.commit(&mut answers)
+        self.commit(&mut responses)
     }
 
-    /// `is_asked`: somebody on this node waits for the replies.
-    fn apply_entry(&mut self, entry: &Entry, is_asked: bool) -> io::Result<Vec<Reply>> {
+    /// `has_waiter`: somebody on this node waits for the replies.
+    fn apply_entry(&mut self, entry: &Entry, has_waiter: bool) -> io::Result<Vec<Reply>> {
         match &entry.payload {
             EntryPayload::Blank => Ok(Vec::new()),
-            EntryPayload::Normal(_) if planted!(EntrySkipped) && !is_asked && entry.log_id.index % 50 == 7 => {
+            EntryPayload::Normal(_) if planted!(EntrySkipped) && !has_waiter && entry.log_id.index % 50 == 7 => {
                 Ok(Vec::new())
             }
             EntryPayload::Normal(content) => {
                 let commands = content.decode().map_err(|error| invalid(error.into()))?;
                 let replies = self.applier.apply(entry.log_id.index, &commands).map_err(io_error)?;
                 #[cfg(madsim)]
-                campanile_seam::sim::applied(
+                campanile_seam::sim::end_entry(
                     entry.log_id.index,
                     crate::types::term_of(&entry.log_id),
                     &commands,
@@ -357,27 +359,27 @@ impl Writer {
         }
     }
 
-    fn commit(&mut self, answers: &mut Vec<(ApplyResponder<TypeConfig>, Vec<Reply>)>) -> io::Result<()> {
+    fn commit(&mut self, responses: &mut Vec<(ApplyResponder<TypeConfig>, Vec<Reply>)>) -> io::Result<()> {
         if self.position.applied == self.published.borrow().applied {
             return Ok(());
         }
-        let mark = self.position.encode(self.levels.current());
-        let effects = self.applier.commit(self.position.index(), &mark).map_err(io_error)?;
-        self.levels.follow(self.store.level()).map_err(io::Error::other)?;
+        let applied_meta = self.position.encode(self.levels.current());
+        let effects = self.applier.commit(self.position.index(), &applied_meta).map_err(io_error)?;
+        self.levels.update(self.store.level()).map_err(io::Error::other)?;
         self.metrics.applied_batches.add(1);
         self.publisher.publish(effects);
         self.published.send_replace(self.position.clone());
-        for (responder, replies) in answers.drain(..) {
-            responder.send(Applied(replies));
+        for (responder, replies) in responses.drain(..) {
+            responder.send(Replies(replies));
         }
         Ok(())
     }
 
-    fn install(&mut self, received: Received) -> io::Result<()> {
+    fn install(&mut self, received: ReceivedSnapshot) -> io::Result<()> {
         self.applier.install_snapshot(received).map_err(io_error)?;
-        self.levels.follow(self.store.level()).map_err(io::Error::other)?;
-        let (_, mark) = self.store.mark().map_err(io_error)?;
-        self.position = Position::decode(mark.as_deref()).map_err(invalid)?;
+        self.levels.update(self.store.level()).map_err(io::Error::other)?;
+        let (_, applied_meta) = self.store.last_applied().map_err(io_error)?;
+        self.position = Position::decode(applied_meta.as_deref()).map_err(invalid)?;
         self.durable.advance(self.position.clone());
         self.metrics.snapshots_installed.add(1);
         self.publisher.publish_gap(self.position.index());

@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 
 use crate::identity::ClusterId;
-use crate::running::Running;
+use crate::running::Components;
 use crate::types::{LogId, PeerNode, term_of};
 
 /// The cluster as this node sees it. What only the leader knows is absent on other nodes.
@@ -51,16 +51,16 @@ pub struct NodeStatus {
     /// It sends heartbeats, but acknowledges no entries. Leader only.
     pub stalled: bool,
     /// How long ago the leader heard it. Leader only.
-    pub last_heard: Option<Duration>,
+    pub last_seen: Option<Duration>,
     /// How far its wall clock is ahead of the leader's. Leader only, and each node of itself.
     pub clock_skew_ms: Option<f64>,
     pub incarnation: Option<u64>,
     /// Whether it answers this node. Only known while nobody leads.
-    pub answers: Option<bool>,
+    pub reachable: Option<bool>,
     /// Why it and this node do not believe each other, if they do not: whose certificate was shown.
-    pub distrust: Option<String>,
+    pub tls_error: Option<String>,
     /// Whether its API asks callers who they are. Each node knows it of itself and of the leader, and the leader of all.
-    pub asks_callers: Option<bool>,
+    pub auth_enabled: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,24 +80,24 @@ impl Role {
     }
 }
 
-impl Running {
+impl Components {
     pub fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched().clone();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let membership = metrics.membership_config.membership().clone();
-        let answering = self.beats.answering_leader();
-        let leader = answering.map(|leader| leader.0);
+        let reachable_leader = self.heartbeats.reachable_leader();
+        let leader = reachable_leader.map(|leader| leader.0);
         let voters: Vec<u64> = membership.voter_ids().collect();
         let members_since = *metrics.membership_config.log_id();
         let members_since = members_since.map_or((0, 0), |id| (term_of(&id), id.index));
-        let heard = self.beats.heard();
+        let peers = self.heartbeats.peer_statuses();
         let now = self.clock.instant();
-        let us = self.identity.node();
-        let removed = self.beats.has_left();
+        let this_node = self.identity.node();
+        let removed = self.heartbeats.is_removed();
         let last_log = metrics.last_log_index.unwrap_or(0);
         let status_of = |id: u64, node: &PeerNode| {
-            let heard = heard.get(&NodeId(id));
+            let peer = peers.get(&NodeId(id));
             let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&id));
             NodeStatus {
                 id: NodeId(id),
@@ -107,37 +107,37 @@ impl Running {
                     _ => Role::Learner,
                 },
                 peer: node.peer.clone(),
-                api: if us.0 == id { self.formation.api() } else { node.api.as_str() }.to_owned(),
+                api: if this_node.0 == id { self.bootstrap.api() } else { node.api.as_str() }.to_owned(),
                 lag: match matched {
                     Some(matched) => Some(last_log.saturating_sub(index(*matched))),
-                    None => (leader == Some(id) && us.0 == id).then_some(0),
+                    None => (leader == Some(id) && this_node.0 == id).then_some(0),
                 },
-                stalled: self.beats.is_stalled(NodeId(id)),
-                last_heard: heard.map(|heard| now.saturating_duration_since(heard.at)),
-                clock_skew_ms: match heard {
-                    Some(heard) => heard.ahead_us.map(|ahead| ahead as f64 / 1000.0),
-                    None if us.0 == id => self.beats.clock_skew_ms(),
+                stalled: self.heartbeats.is_stalled(NodeId(id)),
+                last_seen: peer.map(|peer| now.saturating_duration_since(peer.last_seen)),
+                clock_skew_ms: match peer {
+                    Some(peer) => peer.ahead_us.map(|ahead| ahead as f64 / 1000.0),
+                    None if this_node.0 == id => self.heartbeats.clock_skew_ms(),
                     None => None,
                 },
-                incarnation: match heard {
-                    Some(heard) => Some(heard.incarnation).filter(|incarnation| *incarnation != 0),
-                    None => (us.0 == id).then(|| self.beats.incarnation()),
+                incarnation: match peer {
+                    Some(peer) => Some(peer.incarnation).filter(|incarnation| *incarnation != 0),
+                    None => (this_node.0 == id).then(|| self.heartbeats.incarnation()),
                 },
-                answers: self.standing.answers(NodeId(id)).filter(|_| !removed),
-                distrust: self.peers.distrust(NodeId(id)),
+                reachable: self.self_check.is_reachable(NodeId(id)).filter(|_| !removed),
+                tls_error: self.peers.tls_error(NodeId(id)),
                 // What others said when this node last spoke with them may be long ago.
-                asks_callers: match heard {
-                    _ if us.0 == id => Some(self.asks_callers),
+                auth_enabled: match peer {
+                    _ if this_node.0 == id => Some(self.auth_enabled),
                     None if leader != Some(id) => None,
-                    _ => self.peers.asks_callers(NodeId(id)),
+                    _ => self.peers.auth_enabled(NodeId(id)),
                 },
             }
         };
         Status {
-            node: us,
+            node: this_node,
             cluster: self.identity.cluster(),
-            leader: answering,
-            leaderless_since: self.standing.leaderless_since().filter(|_| !removed && answering.is_none()),
+            leader: reachable_leader,
+            leaderless_since: self.self_check.leaderless_since().filter(|_| !removed && reachable_leader.is_none()),
             removed,
             term: metrics.vote.leader_id().term(),
             voted_for: NodeId(*metrics.vote.leader_id().node_id()),

@@ -64,7 +64,7 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) -> std::io::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_in_the_log_is_noticed_and_fatal() {
+async fn a_flipped_bit_in_the_log_is_detected_and_fatal() {
     let (hardware, supervisor) = (MemDisk::new(), Supervisor::default());
     let mut log = LogStore::open(hardware.attach().as_ref(), &build(), 0, Arc::default(), supervisor.clone()).unwrap();
     append(&mut log, blanks(0, 10)).await.unwrap();
@@ -88,7 +88,7 @@ async fn a_flipped_bit_in_the_log_is_noticed_and_fatal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_synced_survives_the_power_and_what_failed_is_never_acknowledged() {
+async fn synced_writes_survive_power_loss_and_failed_ones_are_not_acked() {
     let (hardware, supervisor) = (MemDisk::new(), Supervisor::default());
     let mut log =
         LogStore::open(hardware.attach().as_ref(), &build(), 1 << 20, Arc::default(), supervisor.clone()).unwrap();
@@ -107,7 +107,7 @@ async fn what_was_synced_survives_the_power_and_what_failed_is_never_acknowledge
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_what_was_committed_is_noticed() {
+async fn a_leader_that_lacks_committed_entries_is_detected() {
     let supervisor = Supervisor::default();
     let disk = MemDisk::new().attach();
     let mut log = LogStore::open(disk.as_ref(), &build(), 1 << 20, Arc::default(), supervisor.clone()).unwrap();
@@ -115,14 +115,14 @@ async fn a_leader_without_what_was_committed_is_noticed() {
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     log.save_committed(Some(log_id(1, 4))).await.unwrap();
     let (leader, old) = (Vote::new(4, 2), Vote::new(2, 2));
-    for (who, theirs) in [
+    for (vote, theirs) in [
         (leader, vec![log_id(1, 4), log_id(4, 5)]),
         (leader, vec![log_id(1, 2), log_id(1, 3), log_id(1, 4), log_id(4, 5)]),
         (old, vec![log_id(2, 3)]),
     ] {
-        assert!(!log.is_contradicted(&who, theirs).await.unwrap());
+        assert!(!log.conflicts_with_committed(&vote, theirs).await.unwrap());
     }
-    assert!(log.is_contradicted(&leader, vec![log_id(1, 1), log_id(4, 2)]).await.unwrap());
+    assert!(log.conflicts_with_committed(&leader, vec![log_id(1, 1), log_id(4, 2)]).await.unwrap());
     assert!(supervisor.failed().await.to_string().contains("lost writes"));
 }
 

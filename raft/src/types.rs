@@ -17,7 +17,7 @@ pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = Content;
-    type R = Applied;
+    type R = Replies;
     type NodeId = u64;
     type Node = PeerNode;
     type Term = u64;
@@ -103,7 +103,7 @@ impl fmt::Display for Content {
 
 /// What applying an entry answered: one reply per command. Empty for openraft's own entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied(pub Vec<Reply>);
+pub struct Replies(pub Vec<Reply>);
 
 /// The members of a membership, voters and learners.
 pub fn members(membership: &Membership) -> BTreeMap<u64, PeerNode> {

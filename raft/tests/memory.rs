@@ -12,22 +12,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use campanile_raft::{Lane, Replica, SnapshotPolicy};
 use campanile_seam::Clock;
 use campanile_store::engine::fs::FsDisk;
-use common::{Cluster, PrepareManual, put, until};
+use common::{Cluster, PrepareManual, put, wait_until};
 
-static HELD: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
 struct Counting;
 
 // SAFETY: passes everything to the system's allocator; only counts.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HELD.fetch_add(layout.size(), Ordering::Relaxed);
+        ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller's promise.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size(), Ordering::Relaxed);
+        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller's promise.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -40,7 +40,7 @@ static ALLOCATOR: Counting = Counting;
 /// again: a tail of 12 MB of log, none of it too old to be kept, must not cost much more than that. Once nothing is
 /// written anymore it is given back, and a snapshot is taken of far less log than under load.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_logs_tail_is_kept_encoded_and_not_at_rest() {
+async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
     const ROUNDS: usize = 250;
     const COMMANDS: usize = 500;
     let directory = tempfile::tempdir().unwrap();
@@ -55,13 +55,13 @@ async fn the_logs_tail_is_kept_encoded_and_not_at_rest() {
     replica.propose(Lane::Api, vec![put("first")]).await.unwrap();
 
     let log_bytes = || replica.metrics().log_bytes.get() as usize;
-    let (held, logged) = (HELD.load(Ordering::Relaxed), log_bytes());
+    let (held, logged) = (ALLOCATED.load(Ordering::Relaxed), log_bytes());
     assert!(held < 16 << 20, "a node holds {held} bytes before it has anything");
     for round in 0..ROUNDS {
         let commands = (0..COMMANDS).map(|n| put(&format!("task-{round}-{n}"))).collect();
         replica.propose(Lane::Api, commands).await.unwrap();
     }
-    let (grown, logged) = (HELD.load(Ordering::Relaxed).saturating_sub(held), log_bytes() - logged);
+    let (grown, logged) = (ALLOCATED.load(Ordering::Relaxed).saturating_sub(held), log_bytes() - logged);
     assert!(logged > 6_000_000, "only {logged} bytes of log were written");
     assert!(grown < logged * 6 / 5, "{grown} bytes are held for {logged} bytes of log");
 
@@ -71,8 +71,11 @@ async fn the_logs_tail_is_kept_encoded_and_not_at_rest() {
     };
     assert_eq!(replica.status().snapshot, 0, "a snapshot was taken under load");
     assert!(log_memtables() > logged / 4, "the log went to files under load");
-    until("nothing of the log is in memory", || HELD.load(Ordering::Relaxed).saturating_sub(held) < logged / 10).await;
-    until("a snapshot is taken of all there is", || replica.status().snapshot == replica.status().applied).await;
-    until("the log's rows are in files", || log_memtables() < logged / 10).await;
+    wait_until("nothing of the log is in memory", || {
+        ALLOCATED.load(Ordering::Relaxed).saturating_sub(held) < logged / 10
+    })
+    .await;
+    wait_until("a snapshot is taken of all there is", || replica.status().snapshot == replica.status().applied).await;
+    wait_until("the log's rows are in files", || log_memtables() < logged / 10).await;
     replica.shutdown().await;
 }

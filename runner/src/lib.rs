@@ -22,12 +22,12 @@ mod simulated;
 pub use client::{Commands, Running};
 #[cfg(all(target_os = "linux", not(madsim)))]
 pub use process::serve;
-pub use program::{End, MARK, Means, Program, Rules, Stream};
+pub use program::{ATTEMPT_VAR, End, Isolation, Program, Rules, Stream};
 #[cfg(madsim)]
 pub use simulated::{Commands, Running};
 
 /// What is told of a program's output, as it comes.
-pub type Said = Box<dyn Fn(Stream, &[u8]) + Send + Sync>;
+pub type OutputCallback = Box<dyn Fn(Stream, &[u8]) + Send + Sync>;
 
 /// What is told of the limits that programs have here, when that is known and when it changes.
-pub type Told = std::sync::Arc<dyn Fn(&Means) + Send + Sync>;
+pub type IsolationCallback = std::sync::Arc<dyn Fn(&Isolation) + Send + Sync>;

@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use campanile_model::Level;
 use campanile_model::codec::{self, Versioned};
 
-use crate::program::{End, Means, Program, Rules, Stream};
+use crate::program::{End, Isolation, Program, Rules, Stream};
 
 /// `id` is the node's number for a program that it has started.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -37,7 +37,7 @@ pub enum ToRunner {
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum FromRunner {
-    Said {
+    Output {
         id: u64,
         stream: Stream,
         bytes: Vec<u8>,
@@ -47,7 +47,7 @@ pub enum FromRunner {
         end: End,
     },
     /// Before everything else, and if it changes.
-    Limits(Means),
+    Isolation(Isolation),
 }
 
 impl Versioned for Rules {
@@ -63,14 +63,14 @@ impl Versioned for FromRunner {
 }
 
 /// No message is longer: a payload and an environment.
-const LONGEST: usize = 4 << 20;
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
 pub fn write<T: Versioned>(message: &T, out: &mut Vec<u8>) {
-    let begin = out.len();
+    let start = out.len();
     out.extend_from_slice(&[0; 4]);
     codec::encode_into(message, Level::NEWEST, out);
-    let length = (out.len() - begin - 4) as u32;
-    out[begin..begin + 4].copy_from_slice(&length.to_be_bytes());
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
 /// Takes the first message off the bytes that have come, if it is whole.
@@ -78,7 +78,7 @@ pub fn read<T: Versioned>(bytes: &mut Vec<u8>) -> io::Result<Option<T>> {
     let Some(length) = bytes.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize) else {
         return Ok(None);
     };
-    if length > LONGEST {
+    if length > MAX_MESSAGE_BYTES {
         return Err(io::Error::other(format!("a message of {length} bytes")));
     }
     let Some(message) = bytes.get(4..4 + length) else { return Ok(None) };
@@ -95,53 +95,57 @@ mod tests {
     use campanile_model::{ExecTarget, Millis};
 
     use super::*;
-    use crate::program::MARK;
+    use crate::program::ATTEMPT_VAR;
 
     /// See [`campanile_model::fixtures`].
     #[test]
-    fn whatever_was_ever_said_to_a_runner_reads_or_is_refused_by_name() {
-        let mut all = Fixtures::new("..", "runner.txt");
-        all.add(&Rules { programs: vec!["/bin/*".into()], users: vec!["nobody".into()], shell: true });
+    fn recorded_messages_decode_or_fail_with_a_version_error() {
+        let mut fixtures = Fixtures::new("..", "runner.txt");
+        fixtures.add(&Rules { programs: vec!["/bin/*".into()], users: vec!["nobody".into()], shell: true });
         let program = Program {
             exec: ExecTarget::new(vec!["/bin/cat".into()]),
             input: vec![1, 2],
-            about: BTreeMap::from([(MARK.into(), "7".into())]),
+            run_env: BTreeMap::from([(ATTEMPT_VAR.into(), "7".into())]),
             timeout: Millis(5000),
             grace: Millis(200),
         };
-        all.add(&ToRunner::Start { id: 7, program: Box::new(program), until: 300 });
-        all.add(&ToRunner::Renew { id: 7, until: 400 });
-        all.add(&ToRunner::Stop { id: 7 });
-        all.add(&ToRunner::StopBy { id: 7, by: 350 });
+        fixtures.add(&ToRunner::Start { id: 7, program: Box::new(program), until: 300 });
+        fixtures.add(&ToRunner::Renew { id: 7, until: 400 });
+        fixtures.add(&ToRunner::Stop { id: 7 });
+        fixtures.add(&ToRunner::StopBy { id: 7, by: 350 });
         for stream in [Stream::Output, Stream::Error] {
-            all.add(&FromRunner::Said { id: 7, stream, bytes: vec![3] });
+            fixtures.add(&FromRunner::Output { id: 7, stream, bytes: vec![3] });
         }
         let failed = End::Failed("why".into());
         for end in [End::Exited(1), End::Killed(9), End::TimedOut, End::Stopped, End::Abandoned, failed] {
-            all.add(&FromRunner::Ended { id: 7, end });
+            fixtures.add(&FromRunner::Ended { id: 7, end });
         }
-        all.add(&FromRunner::Limits(Means { cgroup: Some("/a".into()), limits: true, but: Some("why".into()) }));
-        all.check(&types_in(&["src"]));
+        fixtures.add(&FromRunner::Isolation(Isolation {
+            cgroup: Some("/a".into()),
+            enforces_limits: true,
+            caveat: Some("why".into()),
+        }));
+        fixtures.check(&types_in(&["src"]));
 
-        let later = read::<Rules>(&mut vec![0, 0, 0, 1, 2]).unwrap_err().to_string();
-        assert_eq!(later, "rules for a runner of version 2, but this build reads version 1");
+        let error = read::<Rules>(&mut vec![0, 0, 0, 1, 2]).unwrap_err().to_string();
+        assert_eq!(error, "rules for a runner of version 2, but this build reads version 1");
     }
 
     #[test]
-    fn messages_are_read_when_they_are_whole() {
-        let said = FromRunner::Said { id: 7, stream: Stream::Error, bytes: vec![1, 2, 3] };
-        let (mut whole, mut come) = (Vec::new(), Vec::new());
-        write(&said, &mut whole);
-        write(&said, &mut whole);
+    fn messages_are_read_only_when_complete() {
+        let message = FromRunner::Output { id: 7, stream: Stream::Error, bytes: vec![1, 2, 3] };
+        let (mut encoded, mut buffer) = (Vec::new(), Vec::new());
+        write(&message, &mut encoded);
+        write(&message, &mut encoded);
         let mut found = 0;
-        for byte in whole {
-            come.push(byte);
-            while let Some(FromRunner::Said { id: 7, stream: Stream::Error, bytes }) = read(&mut come).unwrap() {
+        for byte in encoded {
+            buffer.push(byte);
+            while let Some(FromRunner::Output { id: 7, stream: Stream::Error, bytes }) = read(&mut buffer).unwrap() {
                 assert_eq!(bytes, [1, 2, 3]);
                 found += 1;
             }
         }
-        assert_eq!((found, come.len()), (2, 0));
+        assert_eq!((found, buffer.len()), (2, 0));
         assert!(read::<FromRunner>(&mut vec![255; 9]).is_err(), "no message is so long");
     }
 }

@@ -27,28 +27,28 @@ impl Rules {
 
 /// By what a node limits its commands.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Means {
+pub struct Isolation {
     /// The cgroup in which each has its own, if the node may make any. With that they end.
     pub cgroup: Option<String>,
     /// These limit memory and processes, too.
-    pub limits: bool,
+    pub enforces_limits: bool,
     /// What else there is to say of it.
-    pub but: Option<String>,
+    pub caveat: Option<String>,
 }
 
-impl fmt::Display for Means {
+impl fmt::Display for Isolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match (&self.cgroup, self.limits) {
+        f.write_str(match (&self.cgroup, self.enforces_limits) {
             (Some(_), true) => "by cgroups",
             (Some(_), false) => "by setrlimit(2), and ended by cgroups",
             (None, _) => "by setrlimit(2) alone",
         })?;
-        self.but.as_ref().map_or(Ok(()), |but| write!(f, ": {but}"))
+        self.caveat.as_ref().map_or(Ok(()), |caveat| write!(f, ": {caveat}"))
     }
 }
 
 /// The variable by which a process is known to be of an attempt: no other has the same.
-pub const MARK: &str = "CAMPANILE_FENCING_TOKEN";
+pub const ATTEMPT_VAR: &str = "CAMPANILE_FENCING_TOKEN";
 
 /// A program to be run.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -56,8 +56,8 @@ pub struct Program {
     pub exec: ExecTarget,
     /// What it reads.
     pub input: Vec<u8>,
-    /// What Campanile says of the run: variables that the task cannot set. [`MARK`] is among them.
-    pub about: BTreeMap<String, String>,
+    /// What Campanile says of the run: variables that the task cannot set. [`ATTEMPT_VAR`] is among them.
+    pub run_env: BTreeMap<String, String>,
     /// It is asked to end after this time.
     pub timeout: Millis,
     /// And ended after so much more.

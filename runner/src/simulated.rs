@@ -10,11 +10,11 @@ use campanile_model::{ExecTarget, Token};
 use campanile_seam::{Clock, sim};
 use tokio::sync::Notify;
 
-use crate::program::{End, MARK, Program, Rules, Stream};
-use crate::{Said, Told};
+use crate::program::{ATTEMPT_VAR, End, Program, Rules, Stream};
+use crate::{IsolationCallback, OutputCallback};
 
 /// So long a program goes on that is asked to end.
-const TIDIES: Duration = Duration::from_secs(1);
+const STOP_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Commands {
@@ -26,7 +26,7 @@ pub struct Commands {
 pub struct Running {
     clock: Clock,
     program: Program,
-    began: Instant,
+    started_at: Instant,
     times: Mutex<Times>,
     changed: Notify,
 }
@@ -38,34 +38,34 @@ struct Times {
 }
 
 impl Commands {
-    pub fn new(_runner: PathBuf, rules: Rules, clock: Clock, _told: Told) -> Self {
+    pub fn new(_runner: PathBuf, rules: Rules, clock: Clock, _on_isolation: IsolationCallback) -> Self {
         Self { clock, rules }
     }
 
-    pub async fn refuses(&self, exec: &ExecTarget) -> Option<String> {
-        let has_it = exec.argv.first().is_some_and(|program| self.rules.programs.contains(program));
-        (!has_it).then(|| "there is no such program here".to_owned())
+    pub async fn unrunnable_reason(&self, exec: &ExecTarget) -> Option<String> {
+        let exists = exec.argv.first().is_some_and(|program| self.rules.programs.contains(program));
+        (!exists).then(|| "there is no such program here".to_owned())
     }
 
-    pub fn start(&self, program: Program, until: Instant, said: Said) -> Running {
-        said(Stream::Output, program.exec.argv.join(" ").as_bytes());
+    pub fn start(&self, program: Program, until: Instant, on_output: OutputCallback) -> Running {
+        on_output(Stream::Output, program.exec.argv.join(" ").as_bytes());
         let times = Mutex::new(Times { until, stopped: None });
-        let began = self.clock.instant();
-        let running = Running { began, clock: self.clock.clone(), program, times, changed: Notify::new() };
+        let started_at = self.clock.instant();
+        let running = Running { started_at, clock: self.clock.clone(), program, times, changed: Notify::new() };
         // What comes too late is not begun.
-        if began < until {
-            running.tell(None);
+        if started_at < until {
+            running.report(None);
         }
         running
     }
 }
 
 impl Running {
-    fn tell(&self, ended: Option<Duration>) {
-        let about = &self.program.about;
-        let run = about.get("CAMPANILE_RUN_ID").and_then(|run| run.parse().ok()).unwrap_or_default();
-        let token = about.get(MARK).and_then(|token| token.parse().ok()).map(Token).unwrap_or_default();
-        sim::ran(sim::Ran { run, token, ended });
+    fn report(&self, ended: Option<Duration>) {
+        let run_env = &self.program.run_env;
+        let run = run_env.get("CAMPANILE_RUN_ID").and_then(|run| run.parse().ok()).unwrap_or_default();
+        let token = run_env.get(ATTEMPT_VAR).and_then(|token| token.parse().ok()).map(Token).unwrap_or_default();
+        sim::record_execution(sim::Execution { run, token, ended });
     }
 
     fn times(&self) -> std::sync::MutexGuard<'_, Times> {
@@ -81,9 +81,9 @@ impl Running {
 
     /// It ends a moment after it was asked to, or is killed if it has less.
     pub fn stop(&self, by: Instant) {
-        let ends = by.min(self.clock.instant() + TIDIES);
+        let ends = by.min(self.clock.instant() + STOP_DELAY);
         let mut times = self.times();
-        times.stopped = Some(times.stopped.map_or(ends, |known| known.min(ends)));
+        times.stopped = Some(times.stopped.map_or(ends, |earlier| earlier.min(ends)));
         drop(times);
         self.changed.notify_one();
     }
@@ -94,8 +94,8 @@ impl Running {
         let code = self.program.exec.argv.get(2).and_then(|text| text.parse().ok()).unwrap_or_default();
         let Times { until, stopped } = *self.times();
         let ends = [
-            (self.began + Duration::from_secs(seconds), End::Exited(code)),
-            (self.began + self.program.timeout.to_std(), End::TimedOut),
+            (self.started_at + Duration::from_secs(seconds), End::Exited(code)),
+            (self.started_at + self.program.timeout.to_std(), End::TimedOut),
             (until, End::Abandoned),
         ];
         let ends = ends.into_iter().chain(stopped.map(|at| (at, End::Stopped)));
@@ -105,12 +105,12 @@ impl Running {
     pub async fn ended(&mut self) -> End {
         loop {
             let (at, end) = self.end();
-            let left = at.saturating_duration_since(self.clock.instant());
-            if left.is_zero() {
+            let remaining = at.saturating_duration_since(self.clock.instant());
+            if remaining.is_zero() {
                 return end;
             }
             tokio::select! {
-                () = self.clock.sleep(left) => {}
+                () = self.clock.sleep(remaining) => {}
                 () = self.changed.notified() => {}
             }
         }
@@ -120,6 +120,6 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         let now = self.clock.instant();
-        self.tell(Some(now.saturating_duration_since(self.end().0)));
+        self.report(Some(now.saturating_duration_since(self.end().0)));
     }
 }

@@ -14,7 +14,7 @@ use campanile_model::Timestamp;
 pub fn instant() -> Instant {
     let now = Instant::now();
     #[cfg(madsim)]
-    let now = rates::seen(now);
+    let now = rates::to_local(now);
     now
 }
 
@@ -26,7 +26,7 @@ pub async fn sleep(span: Duration) {
 /// A timer of the runtime that ends after `span`, as this machine measures it.
 pub fn timer(span: Duration) -> tokio::time::Sleep {
     #[cfg(madsim)]
-    let span = rates::truly(span);
+    let span = rates::true_duration(span);
     tokio::time::sleep(span)
 }
 
@@ -39,7 +39,7 @@ pub fn timer_until(deadline: Instant) -> tokio::time::Sleep {
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     /// Where the wall clock stands still, but for its shift; in tests only.
-    stands_at: Option<Timestamp>,
+    fixed_at: Option<Timestamp>,
     /// Milliseconds added to the system's wall clock: zero, unless a test or the simulator sets a node's clock wrong.
     shift_ms: Arc<AtomicI64>,
     #[cfg(madsim)]
@@ -53,8 +53,8 @@ impl Clock {
     }
 
     /// A wall clock that shows what it is told, for tests of schedules: this, until it is shifted. Monotonic time goes on.
-    pub fn standing(at: Timestamp) -> Self {
-        Self { stands_at: Some(at), ..Self::default() }
+    pub fn fixed(at: Timestamp) -> Self {
+        Self { fixed_at: Some(at), ..Self::default() }
     }
 
     /// Wall time, rounded down to the millisecond. May jump either way.
@@ -64,7 +64,7 @@ impl Clock {
 
     /// Wall time in microseconds since the epoch, for comparing clocks.
     pub fn now_us(&self) -> i64 {
-        let micros = match (self.stands_at, SystemTime::now().duration_since(UNIX_EPOCH)) {
+        let micros = match (self.fixed_at, SystemTime::now().duration_since(UNIX_EPOCH)) {
             (Some(at), _) => at.as_millis().saturating_mul(1000),
             (None, Ok(after)) => i64::try_from(after.as_micros()).unwrap_or(i64::MAX),
             // A clock set before 1970 is wrong, but it must not stop the node.
@@ -109,16 +109,16 @@ pub mod rates {
     /// A clock that goes on from `seen` as true time goes on from `truly`.
     #[derive(Clone, Copy)]
     struct Rate {
-        truly: Instant,
-        seen: Instant,
+        true_start: Instant,
+        local_start: Instant,
         /// Microseconds it counts in a true second.
         micros: u128,
     }
 
     impl Rate {
-        fn seen(&self, truly: Instant) -> Instant {
-            let passed = truly.saturating_duration_since(self.truly).as_nanos();
-            self.seen + Duration::from_nanos(u64::try_from(passed * self.micros / MILLION).unwrap_or(u64::MAX))
+        fn local_time(&self, true_time: Instant) -> Instant {
+            let elapsed = true_time.saturating_duration_since(self.true_start).as_nanos();
+            self.local_start + Duration::from_nanos(u64::try_from(elapsed * self.micros / MILLION).unwrap_or(u64::MAX))
         }
     }
 
@@ -129,11 +129,11 @@ pub mod rates {
 
     /// From now on a machine's monotonic clock is fast (or slow) by so many of a million; with 0 it is right again.
     pub fn set(machine: NodeId, ppm: i32) {
-        let truly = Instant::now();
+        let true_time = Instant::now();
         RATES.with_borrow_mut(|rates| {
-            let seen = rates.get(&machine).map_or(truly, |rate| rate.seen(truly));
+            let local_start = rates.get(&machine).map_or(true_time, |rate| rate.local_time(true_time));
             let micros = MILLION.saturating_add_signed(i128::from(ppm)).max(1);
-            rates.insert(machine, Rate { truly, seen, micros });
+            rates.insert(machine, Rate { true_start: true_time, local_start, micros });
         });
     }
 
@@ -142,12 +142,12 @@ pub mod rates {
     }
 
     /// What this machine's clock shows.
-    pub fn seen(truly: Instant) -> Instant {
-        current().map_or(truly, |rate| rate.seen(truly))
+    pub fn to_local(true_time: Instant) -> Instant {
+        current().map_or(true_time, |rate| rate.to_local(true_time))
     }
 
     /// How long it truly takes until this machine's clock has gone on by `span`.
-    pub fn truly(span: Duration) -> Duration {
+    pub fn true_duration(span: Duration) -> Duration {
         match current() {
             // A wait of no end stays one.
             Some(rate) if span < Duration::from_secs(1 << 32) => {

@@ -18,8 +18,9 @@ pub mod tls;
 
 pub use clock::Clock;
 pub use hyper_io::{Executor, Timer};
-pub use net::{Listener, Stream, connect, most_files, resolve};
+pub use net::{Listener, Stream, connect, max_open_files, resolve};
 pub use supervisor::{Failure, Supervisor, panic_message};
 pub use tasks::{
-    Dedicated, OwnThreads, Threads, rng, run_blocking, secure_rng, spawn, spawn_dedicated, take_list_time, timeout,
+    Dedicated, ThreadPool, Threads, rng, run_blocking, secure_rng, simulate_list_latency, spawn, spawn_dedicated,
+    timeout,
 };

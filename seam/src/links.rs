@@ -15,7 +15,7 @@ use rand::RngExt;
 use tokio::net::TcpStream;
 
 /// How often a held connection looks whether it may go on.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 thread_local! {
     static CUT: RefCell<BTreeSet<(IpAddr, IpAddr)>> = const { RefCell::new(BTreeSet::new()) };
@@ -34,17 +34,17 @@ pub fn watch(watcher: impl FnMut(&str, &'static str, bool) + 'static) {
 }
 
 /// A peer call is sent.
-pub fn sent(address: &str, what: &'static str) {
-    let cut = ends(address).is_some_and(|(ours, theirs)| is_cut(ours, theirs));
-    WATCHER.with_borrow_mut(|watcher| watcher.as_mut().map(|watcher| watcher(address, what, cut)));
+pub fn record_call(address: &str, kind: &'static str) {
+    let cut = endpoints(address).is_some_and(|(local, remote)| is_cut(local, remote));
+    WATCHER.with_borrow_mut(|watcher| watcher.as_mut().map(|watcher| watcher(address, kind, cut)));
 }
 
 /// The addresses of this machine and of another.
-fn ends(address: &str) -> Option<(IpAddr, IpAddr)> {
+fn endpoints(address: &str) -> Option<(IpAddr, IpAddr)> {
     let machine = madsim::plugin::node();
-    let ours = MACHINES.with_borrow(|machines| machines.get(&machine).copied())?;
-    let theirs = address.parse::<SocketAddr>().ok()?.ip();
-    Some((ours, theirs))
+    let local = MACHINES.with_borrow(|machines| machines.get(&machine).copied())?;
+    let remote = address.parse::<SocketAddr>().ok()?.ip();
+    Some((local, remote))
 }
 
 /// The address of a machine, so that connections from it can be told.
@@ -65,8 +65,8 @@ pub fn is_closed(port: Option<SocketAddr>) -> bool {
     CLOSED.with_borrow(|ports| !ports.is_empty() && port.is_some_and(|port| ports.contains(&port)))
 }
 
-fn is_cut(one: IpAddr, other: IpAddr) -> bool {
-    CUT.with_borrow(|links| links.contains(&(one, other)) || links.contains(&(other, one)))
+fn is_cut(first: IpAddr, second: IpAddr) -> bool {
+    CUT.with_borrow(|links| links.contains(&(first, second)) || links.contains(&(second, first)))
 }
 
 /// Of a thousand peer calls so many arrive twice.
@@ -83,36 +83,36 @@ pub fn replay() -> Option<Duration> {
 }
 
 /// Waits until messages pass between this machine and another, both ways.
-pub async fn passable(address: &str) {
-    let Some((ours, theirs)) = ends(address) else { return };
-    while is_cut(ours, theirs) {
-        tokio::time::sleep(LOOK).await;
+pub async fn wait_until_reachable(address: &str) {
+    let Some((local, remote)) = endpoints(address) else { return };
+    while is_cut(local, remote) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A connection that may have to wait before it notices its end.
 #[derive(Debug)]
-pub struct Held {
-    ends: (SocketAddr, SocketAddr),
+pub struct LinkState {
+    endpoints: (SocketAddr, SocketAddr),
     /// It was connected to a port that has been closed since.
     broken: bool,
     wait: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-impl Held {
+impl LinkState {
     pub fn new(stream: &TcpStream) -> io::Result<Self> {
-        Ok(Self { ends: (stream.local_addr()?, stream.peer_addr()?), broken: false, wait: None })
+        Ok(Self { endpoints: (stream.local_addr()?, stream.peer_addr()?), broken: false, wait: None })
     }
 
     /// Fails once the port at either end is closed, and from then on.
     pub fn check(&mut self) -> io::Result<()> {
-        self.broken |= is_closed(Some(self.ends.0)) || is_closed(Some(self.ends.1));
+        self.broken |= is_closed(Some(self.endpoints.0)) || is_closed(Some(self.endpoints.1));
         if self.broken { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
     }
 
-    pub fn poll_passable(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while is_cut(self.ends.0.ip(), self.ends.1.ip()) {
-            let wait = self.wait.get_or_insert_with(|| Box::pin(tokio::time::sleep(LOOK)));
+    pub fn poll_reachable(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while is_cut(self.endpoints.0.ip(), self.endpoints.1.ip()) {
+            let wait = self.wait.get_or_insert_with(|| Box::pin(tokio::time::sleep(POLL_INTERVAL)));
             ready!(wait.as_mut().poll(cx));
             self.wait = None;
         }

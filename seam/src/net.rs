@@ -14,7 +14,7 @@ use crate::links;
 use crate::timeout;
 
 #[cfg(not(madsim))]
-mod names;
+mod dns;
 
 /// Connections that may wait to be accepted, if the system allows so many. By itself tokio has room for 128, and all
 /// workers may connect at once: a client that finds no room tries again only after a second.
@@ -27,30 +27,30 @@ const BACKLOG: i32 = 4096;
 /// other's flushes for ever; hence the flag.
 #[derive(Debug)]
 pub struct Stream {
-    inner: Wire,
+    inner: Transport,
     unflushed: bool,
     #[cfg(madsim)]
-    held: links::Held,
+    link: links::LinkState,
 }
 
 /// What lies under a stream.
 #[derive(Debug)]
-enum Wire {
+enum Transport {
     Plain(TcpStream),
     #[cfg(not(madsim))]
-    Secure(Box<tokio_rustls::TlsStream<TcpStream>>),
+    Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
 }
 
 impl Stream {
     pub fn new(inner: TcpStream) -> io::Result<Self> {
         inner.set_nodelay(true)?;
         #[cfg(madsim)]
-        let held = links::Held::new(&inner)?;
+        let link = links::LinkState::new(&inner)?;
         Ok(Self {
-            inner: Wire::Plain(inner),
+            inner: Transport::Plain(inner),
             unflushed: false,
             #[cfg(madsim)]
-            held,
+            link,
         })
     }
 }
@@ -58,14 +58,14 @@ impl Stream {
 #[cfg(not(madsim))]
 impl Stream {
     pub(crate) fn secure(inner: tokio_rustls::TlsStream<TcpStream>) -> Self {
-        Self { inner: Wire::Secure(Box::new(inner)), unflushed: false }
+        Self { inner: Transport::Tls(Box::new(inner)), unflushed: false }
     }
 
     /// What TLS is spoken over.
     pub(crate) fn into_plain(self) -> io::Result<TcpStream> {
         match self.inner {
-            Wire::Plain(inner) => Ok(inner),
-            Wire::Secure(_) => Err(io::Error::other("TLS is spoken here already")),
+            Transport::Plain(inner) => Ok(inner),
+            Transport::Tls(_) => Err(io::Error::other("TLS is spoken here already")),
         }
     }
 }
@@ -82,12 +82,12 @@ macro_rules! on_wire {
 }
 
 /// How many files this process may have open. Connections are among them.
-pub fn most_files() -> usize {
+pub fn max_open_files() -> usize {
     #[cfg(madsim)]
-    let most = None;
+    let limit = None;
     #[cfg(not(madsim))]
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    most.and_then(|most: u64| usize::try_from(most).ok()).unwrap_or(usize::MAX)
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.and_then(|limit: u64| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// The addresses that `host:port` stands for.
@@ -96,9 +96,9 @@ pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<Socket
     #[cfg(madsim)]
     let resolving = std::future::ready(address.parse().map(|address| vec![address]).map_err(io::Error::other));
     #[cfg(not(madsim))]
-    let resolving = names::look_up(address, &names::OF_ANYBODY);
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no address for {address} in {deadline:?}"));
-    timeout(deadline, resolving).await.ok_or_else(late)?
+    let resolving = dns::lookup(address, &dns::USER_HOSTS);
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("no address for {address} in {deadline:?}"));
+    timeout(deadline, resolving).await.ok_or_else(timed_out)?
 }
 
 /// Connects to `host:port`, at most `deadline` long.
@@ -106,15 +106,15 @@ pub async fn connect(address: &str, deadline: Duration) -> io::Result<Stream> {
     let connecting = async {
         #[cfg(madsim)]
         {
-            links::passable(address).await;
+            links::wait_until_reachable(address).await;
             if links::is_closed(address.parse().ok()) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
         }
         #[cfg(not(madsim))]
-        let found = names::look_up(address, &names::OF_OWNER).await?;
+        let addresses = dns::lookup(address, &dns::CONFIGURED_HOSTS).await?;
         #[cfg(not(madsim))]
-        let address = &found[..];
+        let address = &addresses[..];
         TcpStream::connect(address).await
     };
     match timeout(deadline, connecting).await {
@@ -151,14 +151,14 @@ impl Listener {
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         #[cfg(madsim)]
-        self.held.check()?;
+        self.link.check()?;
         #[cfg(madsim)]
         let before = buf.filled().len();
         let read = on_wire!(&mut self.inner, inner => Pin::new(inner).poll_read(cx, buf));
         #[cfg(madsim)]
         if matches!(read, Poll::Ready(Ok(()))) && buf.filled().len() == before && buf.remaining() > 0 {
             // The other side has hung up, but the news of it does not cross a cut either.
-            ready!(self.held.poll_passable(cx));
+            ready!(self.link.poll_reachable(cx));
         }
         read
     }
@@ -167,7 +167,7 @@ impl AsyncRead for Stream {
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         #[cfg(madsim)]
-        self.held.check()?;
+        self.link.check()?;
         let written = ready!(on_wire!(&mut self.inner, inner => Pin::new(inner).poll_write(cx, buf)))?;
         self.unflushed |= written > 0;
         Poll::Ready(Ok(written))
@@ -179,7 +179,7 @@ impl AsyncWrite for Stream {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         #[cfg(madsim)]
-        self.held.check()?;
+        self.link.check()?;
         let written = ready!(on_wire!(&mut self.inner, inner => Pin::new(inner).poll_write_vectored(cx, bufs)))?;
         self.unflushed |= written > 0;
         Poll::Ready(Ok(written))
@@ -211,20 +211,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pieces_go_in_one_write() {
+    async fn vectored_write_sends_all_slices() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let mut near = connect(&listener.local_addr().unwrap().to_string(), Duration::from_secs(9)).await.unwrap();
-        let (mut far, _) = listener.accept().await.unwrap();
-        assert!(near.is_write_vectored());
-        assert_eq!(near.write_vectored(&[IoSlice::new(b"head"), IoSlice::new(b"body")]).await.unwrap(), 8);
-        near.flush().await.unwrap();
+        let mut client = connect(&listener.local_addr().unwrap().to_string(), Duration::from_secs(9)).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        assert!(client.is_write_vectored());
+        assert_eq!(client.write_vectored(&[IoSlice::new(b"head"), IoSlice::new(b"body")]).await.unwrap(), 8);
+        client.flush().await.unwrap();
         let mut read = [0; 8];
-        far.read_exact(&mut read).await.unwrap();
+        server.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"headbody");
     }
 
     #[tokio::test]
-    async fn many_may_come_at_once() {
+    async fn backlog_holds_many_pending_connections() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (address, mut waiting) = (listener.local_addr().unwrap().to_string(), Vec::new());
         while waiting.len() < 200 {

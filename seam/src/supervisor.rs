@@ -32,33 +32,41 @@ pub struct Supervisor {
     /// The first failure stands.
     failure: watch::Sender<Option<Failure>>,
     /// The node is about to end, and so are its parts.
-    ending: Arc<AtomicBool>,
+    shutting_down: Arc<AtomicBool>,
 }
 
 impl Default for Supervisor {
     fn default() -> Self {
-        Self { failure: watch::Sender::new(None), ending: Arc::default() }
+        Self { failure: watch::Sender::new(None), shutting_down: Arc::default() }
     }
 }
 
 impl Supervisor {
     /// Starts a part that lives as long as the node, on the caller's threads.
-    pub fn start(&self, part: &'static str, running: impl Future<Output = ()> + Send + 'static) {
-        self.start_on(&Threads::current(), part, running);
+    pub fn start(&self, component: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.start_on(&Threads::current(), component, future);
     }
 
     /// The same on others.
-    pub fn start_on(&self, threads: &Threads, part: &'static str, running: impl Future<Output = ()> + Send + 'static) {
-        threads.spawn(self.watch(part, running));
+    pub fn start_on(
+        &self,
+        threads: &Threads,
+        component: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        threads.spawn(self.watch(component, future));
     }
 
     /// Starts work of a part that ends by itself. A part that waits for it would wait for ever if it panicked.
-    pub fn spawn(&self, part: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, component: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let supervisor = self.clone();
         tasks::spawn(async move {
             let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
             if let Err(panic) = work.as_mut().await {
-                supervisor.fail(Failure::Part { part, how: format!("panicked: {}", panic_message(panic.as_ref())) });
+                supervisor.fail(Failure::Part {
+                    part: component,
+                    how: format!("panicked: {}", panic_message(panic.as_ref())),
+                });
             }
         });
     }
@@ -66,30 +74,30 @@ impl Supervisor {
     /// The same for a part that is to run elsewhere: in a thread of its own.
     pub fn watch(
         &self,
-        part: &'static str,
-        running: impl Future<Output = ()> + Send + 'static,
+        component: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
     ) -> impl Future<Output = ()> + Send + 'static {
         let supervisor = self.clone();
         #[cfg(madsim)]
-        let running = breaks::breakable(part, running);
+        let future = breaks::with_injected_panic(component, future);
         async move {
             // Not dropped before it is told: others would find its channels closed, and say that instead.
-            let mut running = std::pin::pin!(AssertUnwindSafe(running).catch_unwind());
-            let how = match running.as_mut().await {
-                Ok(()) if supervisor.ending.load(Ordering::Acquire) => return,
+            let mut future = std::pin::pin!(AssertUnwindSafe(future).catch_unwind());
+            let how = match future.as_mut().await {
+                Ok(()) if supervisor.shutting_down.load(Ordering::Acquire) => return,
                 Ok(()) => "ended, though the node goes on".to_owned(),
                 Err(panic) => format!("panicked: {}", panic_message(panic.as_ref())),
             };
-            if planted!(PartsUnwatched) {
+            if planted!(ComponentsUnsupervised) {
                 return;
             }
-            supervisor.fail(Failure::Part { part, how });
+            supervisor.fail(Failure::Part { part: component, how });
         }
     }
 
     /// From here on parts may end.
-    pub fn expect_the_end(&self) {
-        self.ending.store(true, Ordering::Release);
+    pub fn begin_shutdown(&self) {
+        self.shutting_down.store(true, Ordering::Release);
     }
 
     /// The node must not go on.
@@ -134,34 +142,34 @@ pub mod breaks {
     use tokio::sync::oneshot;
 
     /// What such a panic says after the name of its part.
-    pub const ON_PURPOSE: &str = " panics on purpose";
+    pub const INJECTED_PANIC: &str = " panics on purpose";
 
     thread_local! {
-        static PARTS: RefCell<BTreeMap<(NodeId, &'static str), oneshot::Sender<()>>> =
+        static COMPONENTS: RefCell<BTreeMap<(NodeId, &'static str), oneshot::Sender<()>>> =
             const { RefCell::new(BTreeMap::new()) };
     }
 
-    pub(super) async fn breakable(part: &'static str, running: impl Future<Output = ()>) {
-        let (sender, asked) = oneshot::channel();
-        PARTS.with_borrow_mut(|parts| parts.insert((madsim::plugin::node(), part), sender));
+    pub(super) async fn with_injected_panic(component: &'static str, future: impl Future<Output = ()>) {
+        let (sender, triggered) = oneshot::channel();
+        COMPONENTS.with_borrow_mut(|components| components.insert((madsim::plugin::node(), component), sender));
         tokio::select! {
             biased;
-            Ok(()) = asked => panic!("{part}{ON_PURPOSE}"),
-            () = running => {}
+            Ok(()) = triggered => panic!("{component}{INJECTED_PANIC}"),
+            () = future => {}
         }
     }
 
     /// The parts that run on a machine.
-    pub fn parts(machine: NodeId) -> Vec<&'static str> {
-        PARTS.with_borrow(|parts| {
-            let alive = parts.iter().filter(|((node, _), sender)| *node == machine && !sender.is_closed());
-            alive.map(|((_, part), _)| *part).collect()
+    pub fn components(machine: NodeId) -> Vec<&'static str> {
+        COMPONENTS.with_borrow(|components| {
+            let alive = components.iter().filter(|((node, _), sender)| *node == machine && !sender.is_closed());
+            alive.map(|((_, component), _)| *component).collect()
         })
     }
 
     /// Makes a part panic.
-    pub fn panic_in(machine: NodeId, part: &'static str) {
-        if let Some(sender) = PARTS.with_borrow_mut(|parts| parts.remove(&(machine, part))) {
+    pub fn panic_in(machine: NodeId, component: &'static str) {
+        if let Some(sender) = COMPONENTS.with_borrow_mut(|components| components.remove(&(machine, component))) {
             // It may have ended meanwhile.
             let _ = sender.send(());
         }
@@ -173,7 +181,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_panics_or_ends_is_named() {
+    async fn failure_names_the_component_that_panicked_or_ended() {
         let (panics, ends) = (Supervisor::default(), Supervisor::default());
         panics.start("conductor", async { panic!("{} of {}", 3, 2) });
         let how = "panicked: 3 of 2".to_owned();
@@ -186,9 +194,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_end_with_the_node() {
+    async fn components_may_end_during_shutdown() {
         let supervisor = Supervisor::default();
-        supervisor.expect_the_end();
+        supervisor.begin_shutdown();
         supervisor.watch("beats", async {}).await;
         assert!(supervisor.failed().now_or_never().is_none());
     }

@@ -56,7 +56,7 @@ impl Threads {
 }
 
 /// Threads of their own for tasks that others' work must not hold up. Dropping it ends whatever runs on them.
-pub struct OwnThreads {
+pub struct ThreadPool {
     threads: Threads,
     /// Nothing is sent: its end ends the threads. Dropped before they are waited for.
     #[cfg(not(madsim))]
@@ -65,30 +65,30 @@ pub struct OwnThreads {
     _ended: Dedicated,
 }
 
-impl OwnThreads {
+impl ThreadPool {
     /// One thread for each processor, at most so many.
     #[cfg(not(madsim))]
-    pub fn start(name: &str, at_most: usize) -> io::Result<Self> {
-        Self::start_with(name, at_most, || {})
+    pub fn start(name: &str, max_threads: usize) -> io::Result<Self> {
+        Self::start_with(name, max_threads, || {})
     }
 
     /// The same for long work that is in no hurry: it has what others leave of the processors. It may block.
     #[cfg(not(madsim))]
-    pub fn start_behind(name: &str, at_most: usize) -> io::Result<Self> {
-        Self::start_with(name, at_most, step_back)
+    pub fn start_low_priority(name: &str, max_threads: usize) -> io::Result<Self> {
+        Self::start_with(name, max_threads, lower_priority)
     }
 
     #[cfg(not(madsim))]
-    fn start_with(name: &str, at_most: usize, begin: fn()) -> io::Result<Self> {
+    fn start_with(name: &str, max_threads: usize, on_start: fn()) -> io::Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let builder = builder.worker_threads(processors.min(at_most)).thread_name(name).on_thread_start(begin);
+        let builder = builder.worker_threads(processors.min(max_threads)).thread_name(name).on_thread_start(on_start);
         let runtime = builder.enable_all().build()?;
         let threads = Threads { runtime: runtime.handle().clone() };
         let (running, ended) = tokio::sync::oneshot::channel::<()>();
-        let thread = dedicated(name, move || {
+        let thread = spawn_thread(name, move || {
             let _ = runtime.block_on(ended);
-            runtime.shutdown_timeout(JOIN_WITHIN);
+            runtime.shutdown_timeout(JOIN_TIMEOUT);
         })?;
         Ok(Self { threads, _running: running, _ended: thread })
     }
@@ -99,21 +99,21 @@ impl OwnThreads {
     }
 
     #[cfg(madsim)]
-    pub fn start_behind(name: &str, at_most: usize) -> io::Result<Self> {
-        Self::start(name, at_most)
+    pub fn start_low_priority(name: &str, max_threads: usize) -> io::Result<Self> {
+        Self::start(name, max_threads)
     }
 }
 
 /// Has the system prefer other threads to the caller's. Linux counts this by thread, others by process.
 #[cfg(not(madsim))]
-fn step_back() {
+fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(10) {
         tracing::debug!(%error, "a thread for long work has the same priority as all others");
     }
 }
 
-impl std::ops::Deref for OwnThreads {
+impl std::ops::Deref for ThreadPool {
     type Target = Threads;
 
     fn deref(&self) -> &Threads {
@@ -123,7 +123,7 @@ impl std::ops::Deref for OwnThreads {
 
 /// How long a thread's end is waited for. A disk that hangs must not keep a process from exiting.
 #[cfg(not(madsim))]
-const JOIN_WITHIN: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A thread of its own. Dropping it waits for its end, so that no thread is still closing a
 /// database when the process exits, which RocksDB answers with an abort. Drop what keeps its future going first.
@@ -155,7 +155,7 @@ impl Drop for Dedicated {
             return;
         };
         let ended = self.ended.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(JOIN_WITHIN) {
+        if let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(JOIN_TIMEOUT) {
             tracing::warn!(thread = thread.thread().name(), "still busy; not waited for any longer");
             return;
         }
@@ -169,11 +169,11 @@ impl Drop for Dedicated {
 pub fn spawn_dedicated(name: &str, future: impl Future<Output = ()> + Send + 'static) -> io::Result<Dedicated> {
     // Without sockets: it then waits on a condition variable instead of in epoll.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    dedicated(name, move || runtime.block_on(future))
+    spawn_thread(name, move || runtime.block_on(future))
 }
 
 #[cfg(not(madsim))]
-fn dedicated(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Dedicated> {
+fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Dedicated> {
     let (running, ended) = std::sync::mpsc::channel();
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         work();
@@ -203,9 +203,9 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 
 /// Called by each list before it reads. Lists take so long that others are asked for meanwhile: in simulation, where reading takes no
 /// time, they wait for as long as a bound says.
-pub async fn take_list_time() {
+pub async fn simulate_list_latency() {
     #[cfg(madsim)]
-    clock::sleep(crate::sim::bound(crate::sim::Bound::ListTakes, Duration::ZERO)).await;
+    clock::sleep(crate::sim::bound(crate::sim::Bound::ListLatency, Duration::ZERO)).await;
 }
 
 /// A fresh generator seeded by the operating system, or by the simulator.
@@ -223,12 +223,12 @@ pub async fn timeout<F: Future>(span: Duration, future: F) -> Option<F::Output> 
     // A peer that sends without end uses up the budget that tokio gives a task at a time, and the clock would never be
     // looked at.
     #[cfg(not(madsim))]
-    let over = tokio::task::unconstrained(clock::sleep(span));
+    let expired = tokio::task::unconstrained(clock::sleep(span));
     #[cfg(madsim)]
-    let over = clock::sleep(span);
+    let expired = clock::sleep(span);
     tokio::select! {
         biased;
         output = future => Some(output),
-        () = over => None,
+        () = expired => None,
     }
 }

@@ -46,15 +46,15 @@ pub fn without_boms(pem: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(not(madsim))]
-mod named;
+mod diagnostics;
 
 #[cfg(not(madsim))]
-pub use named::{in_plain_words, server_verifier};
+pub use diagnostics::{server_verifier, unwrap_explanation};
 
 #[cfg(madsim)]
-pub use simulated::{Papers, Shown, Tls};
+pub use simulated::{Identity, PeerCertificate, Tls};
 #[cfg(not(madsim))]
-pub use with_rustls::{Shown, Tls};
+pub use with_rustls::{PeerCertificate, Tls};
 
 #[cfg(madsim)]
 mod simulated {
@@ -68,46 +68,46 @@ mod simulated {
 
     /// What somebody shows, and whom he believes. Nothing is encrypted, and nobody can forge it: only who is let in by what is tried.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct Papers {
+    pub struct Identity {
         pub name: String,
         /// Who vouches for that.
-        pub by: String,
-        pub believes: Vec<String>,
+        pub issuer: String,
+        pub trusted_cas: Vec<String>,
     }
 
     /// One end of connections. Clones are the same.
     #[derive(Clone, Debug)]
-    pub struct Tls(Arc<RwLock<Papers>>);
+    pub struct Tls(Arc<RwLock<Identity>>);
 
     impl Tls {
-        pub fn new(papers: Papers) -> Self {
-            Self(Arc::new(RwLock::new(papers)))
+        pub fn new(identity: Identity) -> Self {
+            Self(Arc::new(RwLock::new(identity)))
         }
 
-        pub fn replace(&self, papers: Papers) {
-            *self.0.write().unwrap_or_else(PoisonError::into_inner) = papers;
+        pub fn replace(&self, identity: Identity) {
+            *self.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
         }
 
-        fn papers(&self) -> Papers {
+        fn identity(&self) -> Identity {
             self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
         }
 
         /// The name on the other side's certificate, if it is one that is believed.
-        fn check(&self, (name, by): (String, String)) -> io::Result<String> {
-            let is_believed = self.papers().believes.contains(&by);
-            if is_believed { Ok(name) } else { Err(distrust(format!("it shows {name}, made by {by}"))) }
+        fn check(&self, (name, issuer): (String, String)) -> io::Result<String> {
+            let is_trusted = self.identity().trusted_cas.contains(&issuer);
+            if is_trusted { Ok(name) } else { Err(untrusted(format!("it shows {name}, made by {issuer}"))) }
         }
 
-        pub async fn accept(&self, mut stream: Stream) -> io::Result<(Stream, Shown)> {
-            let name = self.check((read(&mut stream).await?, read(&mut stream).await?))?;
-            self.show(&mut stream).await?;
-            Ok((stream, Shown(Some(name))))
+        pub async fn accept(&self, mut stream: Stream) -> io::Result<(Stream, PeerCertificate)> {
+            let name = self.check((read_string(&mut stream).await?, read_string(&mut stream).await?))?;
+            self.send_certificate(&mut stream).await?;
+            Ok((stream, PeerCertificate(Some(name))))
         }
 
         pub async fn connect(&self, name: &str, mut stream: Stream) -> io::Result<Stream> {
-            self.show(&mut stream).await?;
-            let shown = self.check((read(&mut stream).await?, read(&mut stream).await?))?;
-            if shown == name { Ok(stream) } else { Err(distrust(format!("its certificate is for {shown}"))) }
+            self.send_certificate(&mut stream).await?;
+            let peer_name = self.check((read_string(&mut stream).await?, read_string(&mut stream).await?))?;
+            if peer_name == name { Ok(stream) } else { Err(untrusted(format!("its certificate is for {peer_name}"))) }
         }
 
         /// The same: the other side looks first here, and shows nothing to a caller whom it refuses.
@@ -115,10 +115,10 @@ mod simulated {
             self.connect(name, stream).await
         }
 
-        async fn show(&self, stream: &mut Stream) -> io::Result<()> {
-            let Papers { name, by, .. } = self.papers();
+        async fn send_certificate(&self, stream: &mut Stream) -> io::Result<()> {
+            let Identity { name, issuer, .. } = self.identity();
             let mut text = Vec::new();
-            for part in [name, by] {
+            for part in [name, issuer] {
                 text.push(part.len() as u8);
                 text.extend_from_slice(part.as_bytes());
             }
@@ -131,11 +131,11 @@ mod simulated {
         }
     }
 
-    fn distrust(why: String) -> io::Error {
+    fn untrusted(why: String) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, why)
     }
 
-    async fn read(stream: &mut Stream) -> io::Result<String> {
+    async fn read_string(stream: &mut Stream) -> io::Result<String> {
         let length = stream.read_u8().await?;
         let mut text = vec![0; length.into()];
         stream.read_exact(&mut text).await?;
@@ -144,15 +144,15 @@ mod simulated {
 
     /// The name on the certificate that the other side has shown, if it had to.
     #[derive(Clone, Debug, Default)]
-    pub struct Shown(Option<String>);
+    pub struct PeerCertificate(Option<String>);
 
-    impl Shown {
-        pub fn is_of(&self, name: &str) -> bool {
-            self.0.as_ref().is_none_or(|shown| shown == name)
+    impl PeerCertificate {
+        pub fn is_valid_for(&self, name: &str) -> bool {
+            self.0.as_ref().is_none_or(|peer_name| peer_name == name)
         }
 
-        pub fn proves(&self, name: &str) -> bool {
-            self.0.is_some() && self.is_of(name)
+        pub fn has_name(&self, name: &str) -> bool {
+            self.0.is_some() && self.is_valid_for(name)
         }
 
         /// Whom it is for.
@@ -189,7 +189,7 @@ mod with_rustls {
     use x509_cert::ext::pkix::SubjectAltName;
     use x509_cert::ext::pkix::name::GeneralName;
 
-    use super::named::{Named, PEER_CA, describe, in_plain_words, moment};
+    use super::diagnostics::{ExplainingVerifier, PEER_CA, describe, to_timestamp, unwrap_explanation};
     use super::{TlsError, TlsFiles, Validity, without_boms};
     use crate::Stream;
 
@@ -204,7 +204,7 @@ mod with_rustls {
 
     struct Current {
         /// What the files held.
-        read: Vec<Vec<u8>>,
+        pems: Vec<Vec<u8>>,
         server: Arc<ServerConfig>,
         /// Only between those who show each other certificates.
         client: Option<Arc<ClientConfig>>,
@@ -218,17 +218,17 @@ mod with_rustls {
 
     impl Tls {
         pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
-            let current = RwLock::new(Current::load(&files, contents(&files)?)?);
+            let current = RwLock::new(Current::load(&files, read_files(&files)?)?);
             Ok(Self(Arc::new(Inner { files, current })))
         }
 
         /// Reads the files again. Whether they had changed; if they cannot be used, all stays as it was.
         pub fn reload(&self) -> Result<bool, TlsError> {
-            let read = contents(&self.0.files)?;
-            if self.0.current.read().unwrap_or_else(PoisonError::into_inner).read == read {
+            let pems = read_files(&self.0.files)?;
+            if self.0.current.read().unwrap_or_else(PoisonError::into_inner).pems == pems {
                 return Ok(false);
             }
-            let current = Current::load(&self.0.files, read)?;
+            let current = Current::load(&self.0.files, pems)?;
             *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = current;
             Ok(true)
         }
@@ -239,61 +239,62 @@ mod with_rustls {
             let parse = |pem: &Vec<u8>| -> Vec<Certificate> {
                 CertificateDer::pem_slice_iter(pem).filter_map(|der| Certificate::from_der(&der.ok()?).ok()).collect()
             };
-            let chain = parse(&current.read[0]);
+            let chain = parse(&current.pems[0]);
             let issuer = &chain.last()?.tbs_certificate.issuer;
             // While a CA is replaced, the file has two of one name.
-            let authorities = current.read.get(2).map(parse).unwrap_or_default();
+            let authorities = current.pems.get(2).map(parse).unwrap_or_default();
             let authority =
-                authorities.iter().filter(|ca| ca.tbs_certificate.subject == *issuer).max_by_key(|ca| end_of(ca));
+                authorities.iter().filter(|ca| ca.tbs_certificate.subject == *issuer).max_by_key(|ca| not_after(ca));
             let all = || chain.iter().chain(authority);
-            Some(Validity { expires_at: all().map(end_of).min()?, renew_at: all().map(renew_at).min()? })
+            Some(Validity { expires_at: all().map(not_after).min()?, renew_at: all().map(renew_at).min()? })
         }
 
-        fn shows(&self) -> Option<Certificate> {
+        fn own_certificate(&self) -> Option<Certificate> {
             let current = self.0.current.read().unwrap_or_else(PoisonError::into_inner);
-            let shown = CertificateDer::pem_slice_iter(&current.read[0]).next()?.ok()?;
-            Certificate::from_der(&shown).ok()
+            let der = CertificateDer::pem_slice_iter(&current.pems[0]).next()?.ok()?;
+            Certificate::from_der(&der).ok()
         }
 
         /// The other side says no more than that it refuses. What this one has shown it, this one knows.
         fn explain(&self, error: io::Error) -> io::Error {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
             let is_refused = matches!(inner, Some(Error::AlertReceived(_)));
-            match self.shows().filter(|_| is_refused) {
+            match self.own_certificate().filter(|_| is_refused) {
                 Some(cert) => {
                     let why = format!("{error}: the other side refuses this one, which shows {}", describe(&cert));
                     io::Error::new(error.kind(), why)
                 }
-                None => in_plain_words(error),
+                None => unwrap_explanation(error),
             }
         }
 
         /// As the one who was called. Answers also what the caller has shown of itself.
-        pub async fn accept(&self, stream: Stream) -> io::Result<(Stream, Shown)> {
+        pub async fn accept(&self, stream: Stream) -> io::Result<(Stream, PeerCertificate)> {
             let server = self.0.current.read().unwrap_or_else(PoisonError::into_inner).server.clone();
             let accepted = TlsAcceptor::from(server).accept(stream.into_plain()?).await;
             let stream = accepted.map_err(|error| self.explain(error))?;
-            let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let shown = Shown(shown.map(|cert| Arc::new(Seen::new(cert.clone().into_owned()))));
-            Ok((Stream::secure(TlsStream::Server(stream)), shown))
+            let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+            let certificate =
+                PeerCertificate(certificate.map(|cert| Arc::new(ParsedPeer::new(cert.clone().into_owned()))));
+            Ok((Stream::secure(TlsStream::Server(stream)), certificate))
         }
 
         /// As the caller of somebody whose certificate has this name.
         pub async fn connect(&self, name: &str, stream: Stream) -> io::Result<Stream> {
-            Ok(Stream::secure(TlsStream::Client(self.shake_hands(name, stream).await?)))
+            Ok(Stream::secure(TlsStream::Client(self.handshake(name, stream).await?)))
         }
 
         /// The same, where the other side speaks first, as nodes do: waits until it has said something, and leaves that
         /// to be read. In TLS 1.3 nothing earlier tells a caller whether its own certificate is believed.
         pub async fn connect_and_listen(&self, name: &str, stream: Stream) -> io::Result<Stream> {
-            let mut stream = self.shake_hands(name, stream).await?;
+            let mut stream = self.handshake(name, stream).await?;
             if stream.fill_buf().await.map_err(|error| self.explain(error))?.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             Ok(Stream::secure(TlsStream::Client(stream)))
         }
 
-        async fn shake_hands(&self, name: &str, stream: Stream) -> io::Result<client::TlsStream<TcpStream>> {
+        async fn handshake(&self, name: &str, stream: Stream) -> io::Result<client::TlsStream<TcpStream>> {
             let client = self.0.current.read().unwrap_or_else(PoisonError::into_inner).client.clone();
             let client = client.ok_or_else(|| io::Error::other("there is nobody who vouches for the other side"))?;
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
@@ -302,7 +303,7 @@ mod with_rustls {
         }
     }
 
-    fn contents(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
+    fn read_files(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
         let read = |path: &Path| {
             std::fs::read(path)
                 .map(|pem| without_boms(&pem))
@@ -330,18 +331,18 @@ mod with_rustls {
     }
 
     impl Current {
-        fn load(files: &TlsFiles, read: Vec<Vec<u8>>) -> Result<Self, TlsError> {
-            let chain = certificates(&files.cert, &read[0])?;
-            let key = PrivateKeyDer::from_pem_slice(&read[1])
+        fn load(files: &TlsFiles, pems: Vec<Vec<u8>>) -> Result<Self, TlsError> {
+            let chain = certificates(&files.cert, &pems[0])?;
+            let key = PrivateKeyDer::from_pem_slice(&pems[1])
                 .map_err(|error| TlsError::File { path: files.key.clone(), why: error.to_string() })?;
             let unusable =
                 |error: &dyn std::fmt::Display| TlsError::Unusable { path: files.cert.clone(), why: error.to_string() };
             let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
             let server = ServerConfig::builder_with_provider(provider.clone());
-            let authorities = files.ca.as_ref().zip(read.get(2)).map(|(path, pem)| certificates(path, pem));
+            let authorities = files.ca.as_ref().zip(pems.get(2)).map(|(path, pem)| certificates(path, pem));
             let authorities = authorities.transpose()?.unwrap_or_default();
-            let vouching = files.ca.as_ref().map(|path| roots(path, &authorities)).transpose()?;
-            let verifier = vouching.clone().map(|roots| {
+            let trusted_roots = files.ca.as_ref().map(|path| roots(path, &authorities)).transpose()?;
+            let verifier = trusted_roots.clone().map(|roots| {
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
                 let verifier = if files.are_mutual { verifier } else { verifier.allow_unauthenticated() };
                 verifier.build().map_err(|error| unusable(&error))
@@ -350,94 +351,97 @@ mod with_rustls {
             let versions: &[_] = if files.are_mutual { &[&TLS13] } else { ALL_VERSIONS };
             let server = server.with_protocol_versions(versions).map_err(|error| unusable(&error))?;
             let server = match verifier.transpose()? {
-                Some(verifier) => {
-                    server.with_client_cert_verifier(Arc::new(Named::new(verifier, authorities.clone(), setting)))
-                }
+                Some(verifier) => server.with_client_cert_verifier(Arc::new(ExplainingVerifier::new(
+                    verifier,
+                    authorities.clone(),
+                    setting,
+                ))),
                 None => server.with_no_client_auth(),
             };
             let server = server.with_single_cert(chain.clone(), key.clone_key());
             let mut server = server.map_err(|error| unusable(&error))?;
-            let Some(roots) = vouching.filter(|_| files.are_mutual) else {
+            let Some(roots) = trusted_roots.filter(|_| files.are_mutual) else {
                 server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-                return Ok(Self { read, server: Arc::new(server), client: None });
+                return Ok(Self { pems, server: Arc::new(server), client: None });
             };
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
-            let verifier = Arc::new(Named::new(verifier.map_err(|error| unusable(&error))?, authorities, setting));
+            let verifier =
+                Arc::new(ExplainingVerifier::new(verifier.map_err(|error| unusable(&error))?, authorities, setting));
             let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
             let client = client.map_err(|error| unusable(&error))?.dangerous();
             let client = client.with_custom_certificate_verifier(verifier);
             let client = client.with_client_auth_cert(chain, key).map_err(|error| unusable(&error))?;
-            Ok(Self { read, server: Arc::new(server), client: Some(Arc::new(client)) })
+            Ok(Self { pems, server: Arc::new(server), client: Some(Arc::new(client)) })
         }
     }
 
     fn renew_at(cert: &Certificate) -> Timestamp {
-        let life = end_of(cert).since(moment(cert.tbs_certificate.validity.not_before));
-        end_of(cert).saturating_sub(Millis(life.0 / 5).min(Millis::from_days(30)))
+        let lifetime = not_after(cert).since(to_timestamp(cert.tbs_certificate.validity.not_before));
+        not_after(cert).saturating_sub(Millis(lifetime.0 / 5).min(Millis::from_days(30)))
     }
 
-    fn end_of(cert: &Certificate) -> Timestamp {
-        moment(cert.tbs_certificate.validity.not_after)
+    fn not_after(cert: &Certificate) -> Timestamp {
+        to_timestamp(cert.tbs_certificate.validity.not_after)
     }
 
     /// Whom it is for (the subject's alternative names), and which of those are hosts.
-    pub fn names(cert: &Certificate) -> Vec<(bool, String)> {
+    pub fn alt_names(cert: &Certificate) -> Vec<(bool, String)> {
         let names = cert.tbs_certificate.get::<SubjectAltName>().ok().flatten();
         let names = names.into_iter().flat_map(|(_, SubjectAltName(names))| names);
-        names.filter_map(|name| Some((matches!(name, GeneralName::DnsName(_)), text_of(&name)?))).collect()
+        names.filter_map(|name| Some((matches!(name, GeneralName::DnsName(_)), name_to_string(&name)?))).collect()
     }
 
     /// The certificate that the other side has shown, if it had to.
     #[derive(Clone, Debug, Default)]
-    pub struct Shown(Option<Arc<Seen>>);
+    pub struct PeerCertificate(Option<Arc<ParsedPeer>>);
 
     #[derive(Debug)]
-    struct Seen {
+    struct ParsedPeer {
         cert: CertificateDer<'static>,
         /// See [`names`].
         names: Vec<(bool, String)>,
         expires_at: Option<Timestamp>,
     }
 
-    impl Seen {
+    impl ParsedPeer {
         fn new(cert: CertificateDer<'static>) -> Self {
-            let read = Certificate::from_der(&cert).ok();
-            let names = read.as_ref().map(names).unwrap_or_default();
-            Self { names, expires_at: read.as_ref().map(end_of), cert }
+            let parsed = Certificate::from_der(&cert).ok();
+            let names = parsed.as_ref().map(alt_names).unwrap_or_default();
+            Self { names, expires_at: parsed.as_ref().map(not_after), cert }
         }
     }
 
-    fn text_of(name: &GeneralName) -> Option<String> {
+    fn name_to_string(name: &GeneralName) -> Option<String> {
         use GeneralName::{DnsName, IpAddress, Rfc822Name, UniformResourceIdentifier};
         match name {
             DnsName(text) | Rfc822Name(text) | UniformResourceIdentifier(text) => Some(text.to_string()),
             IpAddress(bytes) => {
-                let short = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
-                let address = short.or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
+                let ipv4 = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
+                let address = ipv4.or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
                 address.ok().map(|address| address.to_string())
             }
             _ => None,
         }
     }
 
-    impl Shown {
+    impl PeerCertificate {
         /// Whether it is for this host. A caller who did not have to show one is believed.
-        pub fn is_of(&self, name: &str) -> bool {
-            let Some(seen) = &self.0 else { return true };
+        pub fn is_valid_for(&self, name: &str) -> bool {
+            let Some(peer) = &self.0 else { return true };
             let Ok(name) = ServerName::try_from(name) else { return false };
-            ParsedCertificate::try_from(&seen.cert).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+            ParsedCertificate::try_from(&peer.cert).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
         }
 
         /// Whether one was shown, and this name stands in it. One for all hosts of a domain says of nobody who he is.
-        pub fn proves(&self, name: &str) -> bool {
-            let is_it =
+        pub fn has_name(&self, name: &str) -> bool {
+            let matches_name =
                 |(is_host, text): &(bool, String)| text == name || (*is_host && text.eq_ignore_ascii_case(name));
-            self.0.as_ref().is_some_and(|seen| seen.names.iter().any(is_it))
+            self.0.as_ref().is_some_and(|peer| peer.names.iter().any(matches_name))
         }
 
         /// Whom it is for.
         pub fn names(&self) -> String {
-            let names = self.0.iter().flat_map(|seen| &seen.names).map(|(_, name)| name.as_str());
+            let names = self.0.iter().flat_map(|peer| &peer.names).map(|(_, name)| name.as_str());
             names.collect::<Vec<_>>().join(", ")
         }
 

@@ -2,26 +2,26 @@
 //! which rule, which limit.
 
 mod policies;
-mod receivers;
 mod warnings;
+mod webhook;
 
 use campanile_model::api::{READ_ONLY_FIELDS, Warning};
-use campanile_model::json::{Fields, LEVELS, Text, check as check_json, object};
-use campanile_model::secrets::misnames_secrets;
+use campanile_model::json::{Fields, MAX_DEPTH, Text, check as check_json, object};
+use campanile_model::secrets::has_malformed_reference;
 use campanile_model::{
     Code, ExecTarget, Labels, Level, Millis, NODE_LABEL, OnFinish, Rejection, Schedule, Target, TaskId, TaskSpec,
     TaskStatus, Timestamp, limits,
 };
 use campanile_timer::{Anchors, Plan, unify_zone};
 
-use crate::access::check_no_token;
+use crate::auth::check_no_token;
+use crate::json_errors::{invalid_body, invalid_json};
 use crate::vault::is_sealed;
-use crate::words::{malformed, unfit};
 use policies::check_policies;
-use receivers::check_http;
-pub use receivers::{check_url, unify_urls};
 use warnings::warnings;
-pub use warnings::{Past, spent_delays};
+pub use warnings::{PastInstants, spent_delays};
+use webhook::check_http;
+pub use webhook::{check_url, unify_urls};
 
 /// A definition as a client sent it.
 #[derive(Debug)]
@@ -31,25 +31,25 @@ pub struct Definition {
     pub id: Option<TaskId>,
     pub spec: TaskSpec,
     /// The state that a task begins in: that of one which is read back.
-    pub begins: TaskStatus,
+    pub initial_status: TaskStatus,
     /// Until when that one had decided its occurrences: a new task does not decide them again.
     pub decided_until: Option<Timestamp>,
     pub warnings: Vec<Warning>,
 }
 
 /// A list of tasks shows a definition two levels further down.
-const DEFINITION_LEVELS: usize = LEVELS - 2;
+const MAX_DEFINITION_DEPTH: usize = MAX_DEPTH - 2;
 
 /// Reads and checks a definition, but for whether it has an occurrence.
 pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
-    let Some(mut fields) = check_json(body, DEFINITION_LEVELS).map_err(unfit)?.fields() else {
+    let Some(mut fields) = check_json(body, MAX_DEFINITION_DEPTH).map_err(invalid_json)?.fields() else {
         return Err(Rejection::new(Code::InvalidField, "a task's definition is a JSON object"));
     };
     // A task without a name is shown under its id. Whatever else is sent as an id is passed over, and says nothing of the name.
     let id = fields.get("id").and_then(|id| id.read::<TaskId>().ok());
     let name = take_name(&mut fields)?.filter(|name| id.is_none() || name.parse::<TaskId>().ok() != id);
     let state: Option<String> = fields.get("state").map(|state| state.read().unwrap_or_default());
-    let begins = match state.as_deref() {
+    let initial_status = match state.as_deref() {
         None | Some("active") => TaskStatus::Active,
         Some("paused") => TaskStatus::Paused,
         Some("finished") => TaskStatus::Finished,
@@ -67,10 +67,10 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
         return Err(invalid(field, "this is how a secret looks that is sealed already: write it as it is"));
     }
     // Whether an occurrence has to be left of it, the leader knows: of a task that has finished, none has.
-    Plan::of_known(&spec, Anchors::new(now, 0))?;
+    Plan::compile_existing(&spec, Anchors::new(now, 0))?;
     let mut warnings = warnings(&spec);
     warnings.extend(warnings::overridden_zones(schedules));
-    Ok(Definition { name, id, spec, begins, decided_until, warnings })
+    Ok(Definition { name, id, spec, initial_status, decided_until, warnings })
 }
 
 /// A definition alone, without what a read adds. Its limits are not checked.
@@ -82,11 +82,11 @@ pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
         }
         Some(_) => return Err(invalid("target", "a target is one of http, queue, exec and handler, not several")),
     }
-    if fields.get("on_finish").is_some_and(|what| what.read::<OnFinish>().is_err()) {
+    if fields.get("on_finish").is_some_and(|value| value.read::<OnFinish>().is_err()) {
         let message = "a finished task is one to keep or delete; the task that follows each run stands in on_end";
         return Err(invalid("on_finish", message));
     }
-    let mut spec: TaskSpec = serde_path_to_error::deserialize(object(fields)).map_err(malformed)?;
+    let mut spec: TaskSpec = serde_path_to_error::deserialize(object(fields)).map_err(invalid_body)?;
     unify_urls(&mut spec);
     spec.schedules.iter_mut().for_each(unify_zone);
     Ok(spec)
@@ -112,9 +112,9 @@ fn limit(field: impl Into<String>, message: impl Into<String>) -> Rejection {
 }
 
 /// Refuses `length` above `max`, naming both.
-fn at_most(field: &str, what: &str, length: usize, max: usize) -> Result<(), Rejection> {
+fn check_max(field: &str, value: &str, length: usize, max: usize) -> Result<(), Rejection> {
     if length > max {
-        return Err(limit(field, format!("{what} is {length}, the limit is {max}")));
+        return Err(limit(field, format!("{value} is {length}, the limit is {max}")));
     }
     Ok(())
 }
@@ -124,7 +124,7 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(invalid("name", "a name has at least one character"));
     }
-    at_most("name", "the name's length in bytes", name.len(), limits::NAME_BYTES)?;
+    check_max("name", "the name's length in bytes", name.len(), limits::NAME_BYTES)?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Err(invalid(
@@ -135,12 +135,12 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
     if name.parse::<TaskId>().is_ok() {
         return Err(invalid("name", format!("{name:?} has the form of a task's id, which the cluster gives")));
     }
-    check_no_token(name).map_err(|refused| refused.with_field("name"))
+    check_no_token(name).map_err(|rejection| rejection.with_field("name"))
 }
 
 /// A queue's name, or a handler's. `field` says where it stood.
 pub fn check_queue_name(field: &str, name: &str) -> Result<(), Rejection> {
-    at_most(field, "the name's length in bytes", name.len(), limits::QUEUE_BYTES)?;
+    check_max(field, "the name's length in bytes", name.len(), limits::QUEUE_BYTES)?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         let allowed = "letters, digits and . _ - : / are allowed, the first a letter or digit";
@@ -159,7 +159,7 @@ pub fn check(spec: &TaskSpec, now: Timestamp) -> Result<(), Rejection> {
 
 fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
     check_schedules(&spec.schedules)?;
-    let longest = match &spec.target {
+    let max_timeout = match &spec.target {
         Target::Http(http) => {
             check_http("target.http", http)?;
             limits::TIMEOUT_MAX
@@ -181,23 +181,23 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
         }
     };
     if let Some(payload) = &spec.payload {
-        at_most("payload", "the payload's length in bytes", payload.len(), limits::PAYLOAD_BYTES)?;
+        check_max("payload", "the payload's length in bytes", payload.len(), limits::PAYLOAD_BYTES)?;
     }
     check_labels("labels", &spec.labels)?;
     if !(-100..=100).contains(&spec.priority) {
         return Err(limit("priority", format!("{} is not between -100 and 100", spec.priority)));
     }
-    within("timeout", spec.timeout, Millis(1), longest)?;
+    check_range("timeout", spec.timeout, Millis(1), max_timeout)?;
     if let Some(deadline) = spec.deadline {
-        within("deadline", deadline, Millis(1), Millis::from_days(365))?;
+        check_range("deadline", deadline, Millis(1), Millis::from_days(365))?;
     }
-    within("jitter", spec.jitter, Millis(0), Millis::from_days(1))?;
+    check_range("jitter", spec.jitter, Millis(0), Millis::from_days(1))?;
     check_policies(spec)
 }
 
 /// Of a text in which secrets are put in the places of their names: what is meant as one would stay as it is written.
-fn check_names_of_secrets(field: &str, text: &str) -> Result<(), Rejection> {
-    if misnames_secrets(text) {
+fn check_secret_placeholders(field: &str, text: &str) -> Result<(), Rejection> {
+    if has_malformed_reference(text) {
         // Not repeated: there may be a password beside it.
         return Err(invalid(field, "what is in braces names no secret: one is written as {{ secrets.NAME }}"));
     }
@@ -209,17 +209,22 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     let Some(program) = exec.argv.first().filter(|program| !program.is_empty()) else {
         return Err(invalid("target.exec.argv", "there is no program to run"));
     };
-    let wrong = if program.split('/').any(|part| part == "..") {
+    let problem = if program.split('/').any(|part| part == "..") {
         Some("leads back by `..`: name the program where it is")
     } else {
         (!program.starts_with('/')).then_some("is not a program's whole path; to run a line of shell, set shell")
     };
-    if let Some(wrong) = wrong.filter(|_| !exec.shell) {
-        return Err(invalid("target.exec.argv[0]", format!("{program:?} {wrong}")));
+    if let Some(problem) = problem.filter(|_| !exec.shell) {
+        return Err(invalid("target.exec.argv[0]", format!("{program:?} {problem}")));
     }
     let variables = exec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
     let arguments = exec.argv.iter().map(|argument| argument.len() + 1).sum::<usize>();
-    at_most("target.exec", "its arguments' and variables' length in bytes", arguments + variables, limits::EXEC_BYTES)?;
+    check_max(
+        "target.exec",
+        "its arguments' and variables' length in bytes",
+        arguments + variables,
+        limits::EXEC_BYTES,
+    )?;
     let texts = exec.argv.iter().chain(exec.env.values()).chain(&exec.cwd).chain(&exec.user);
     if texts.into_iter().any(|text| text.contains('\0')) {
         return Err(invalid("target.exec", "no argument or variable can have a zero byte in it"));
@@ -230,7 +235,7 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
             let why = "a variable's name is not empty, has no =, and does not begin with CAMPANILE_";
             return Err(invalid(field, why));
         }
-        check_names_of_secrets(&field, value)?;
+        check_secret_placeholders(&field, value)?;
     }
     if exec.cwd.as_ref().is_some_and(|cwd| !cwd.starts_with('/')) {
         return Err(invalid("target.exec.cwd", "a working directory is a whole path"));
@@ -244,8 +249,9 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
         return Err(invalid("target.exec.umask", "a umask is one to four octal digits, such as 027"));
     }
     let limits = &exec.limits;
-    let none = [limits.memory_mib, limits.files, limits.processes, limits.cpu.map(|cpu| u32::from(cpu.0 > 0))];
-    if none.contains(&Some(0)) {
+    let resource_limits =
+        [limits.memory_mib, limits.files, limits.processes, limits.cpu.map(|cpu| u32::from(cpu.0 > 0))];
+    if resource_limits.contains(&Some(0)) {
         return Err(invalid("target.exec.limits", "with nothing at all no program runs"));
     }
     if exec.success.is_empty() {
@@ -276,12 +282,12 @@ pub fn check_node_labels(labels: &Labels) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub fn check_labels(place: &str, labels: &Labels) -> Result<(), Rejection> {
-    at_most(place, "the number of labels", labels.len(), limits::LABELS)?;
+pub fn check_labels(path: &str, labels: &Labels) -> Result<(), Rejection> {
+    check_max(path, "the number of labels", labels.len(), limits::LABELS)?;
     for (key, value) in labels {
-        let field = format!("{place}.{key}");
-        at_most(&field, "the length of the label's key in bytes", key.len(), limits::LABEL_BYTES)?;
-        at_most(&field, "the length of the label's value in bytes", value.len(), limits::LABEL_BYTES)?;
+        let field = format!("{path}.{key}");
+        check_max(&field, "the length of the label's key in bytes", key.len(), limits::LABEL_BYTES)?;
+        check_max(&field, "the length of the label's value in bytes", value.len(), limits::LABEL_BYTES)?;
         if key.is_empty() || key.contains('=') {
             return Err(invalid(field, "a label's key is not empty and has no ="));
         }
@@ -290,26 +296,28 @@ pub fn check_labels(place: &str, labels: &Labels) -> Result<(), Rejection> {
 }
 
 fn check_schedules(schedules: &[Schedule]) -> Result<(), Rejection> {
-    at_most("schedules", "the number of schedules", schedules.len(), limits::SCHEDULES)?;
+    check_max("schedules", "the number of schedules", schedules.len(), limits::SCHEDULES)?;
     for (position, schedule) in schedules.iter().enumerate() {
         let field = |name: &str| format!("schedules[{position}].{name}");
         match schedule {
             Schedule::Cron { expression, time_zone, .. } => {
-                at_most(&field("cron"), "the expression's length", expression.len(), limits::SCHEDULE_BYTES)?;
-                at_most(&field("time_zone"), "the zone's length", time_zone.len(), limits::SCHEDULE_BYTES)?;
+                check_max(&field("cron"), "the expression's length", expression.len(), limits::SCHEDULE_BYTES)?;
+                check_max(&field("time_zone"), "the zone's length", time_zone.len(), limits::SCHEDULE_BYTES)?;
             }
             Schedule::Repeat(text) => {
-                at_most(&field("repeat"), "the text's length", text.len(), limits::SCHEDULE_BYTES)?;
+                check_max(&field("repeat"), "the text's length", text.len(), limits::SCHEDULE_BYTES)?;
             }
-            Schedule::Every(every) => within(&field("every"), *every, limits::EVERY_MIN, Millis::from_days(36_500))?,
-            Schedule::Delay(delay) => within(&field("delay"), *delay, Millis(0), Millis::from_days(36_500))?,
+            Schedule::Every(every) => {
+                check_range(&field("every"), *every, limits::EVERY_MIN, Millis::from_days(36_500))?
+            }
+            Schedule::Delay(delay) => check_range(&field("delay"), *delay, Millis(0), Millis::from_days(36_500))?,
             Schedule::At(_) => {}
         }
     }
     Ok(())
 }
 
-fn within(field: &str, span: Millis, min: Millis, max: Millis) -> Result<(), Rejection> {
+fn check_range(field: &str, span: Millis, min: Millis, max: Millis) -> Result<(), Rejection> {
     if span < min || span > max {
         return Err(limit(field, format!("{span} is not between {min} and {max}")));
     }
@@ -326,7 +334,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
     #[test]
-    fn a_mistyped_name_of_a_secret_is_not_sent_in_its_place() {
+    fn a_mistyped_secret_placeholder_is_rejected() {
         let read_with = |text: &str| {
             let http = json!({"url": "http://a/", "headers": {"authorization": text}});
             let exec = json!({"argv": ["/bin/true"], "env": {"KEY": text}});
@@ -337,19 +345,19 @@ mod tests {
             ];
             bodies.map(|(field, body)| (field, read(body.to_string().as_bytes(), NOW).map(drop)))
         };
-        for (field, answer) in read_with("Bearer {{ secret.hush }}") {
-            let refused = answer.unwrap_err();
-            assert_eq!(refused.field.as_deref(), Some(field));
-            assert!(!refused.message.contains("hush"), "{}", refused.message);
+        for (field, result) in read_with("Bearer {{ secret.hush }}") {
+            let rejection = result.unwrap_err();
+            assert_eq!(rejection.field.as_deref(), Some(field));
+            assert!(!rejection.message.contains("hush"), "{}", rejection.message);
         }
         for fine in ["Bearer {{ secrets.key }}", "{{ name }}"] {
-            assert!(read_with(fine).iter().all(|(_, answer)| answer.is_ok()), "{fine}");
+            assert!(read_with(fine).iter().all(|(_, result)| result.is_ok()), "{fine}");
         }
     }
 
     #[test]
-    fn a_refusal_says_what_is_wrong_and_where() {
-        for (more, field, says) in [
+    fn an_error_says_what_is_wrong_and_where() {
+        for (extra_fields, field, expected) in [
             (r#""broadcast": true"#, "broadcast", "expected an object with labels"),
             (r#""overlap": "maybe""#, "overlap", "unknown word `maybe`, expected one of `allow`"),
             (r#""overlap": {}"#, "overlap", "expected one of its words"),
@@ -375,33 +383,33 @@ mod tests {
             (r#""start_at": 1798761600"#, "start_at", "such as \"2026-12-01T09:00:00Z\""),
             (r#""payload": {"$serde_json::private::RawValue": "[1]"}"#, "$serde_json::private::RawValue", "no field"),
         ] {
-            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, {more}}}"#);
-            let refused = read(body.as_bytes(), NOW).unwrap_err();
-            assert_eq!(refused.field.as_deref(), Some(field), "{refused}");
-            assert!(refused.message.contains(says), "{refused}");
+            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, {extra_fields}}}"#);
+            let rejection = read(body.as_bytes(), NOW).unwrap_err();
+            assert_eq!(rejection.field.as_deref(), Some(field), "{rejection}");
+            assert!(rejection.message.contains(expected), "{rejection}");
         }
         let two = r#"{"target": {"http": {"url": "http://a/"}, "queue": {"name": "q"}}}"#;
         assert!(read(two.as_bytes(), NOW).unwrap_err().message.contains("not several"));
     }
 
     #[test]
-    fn a_payload_is_what_came() {
-        for (payload, kept) in [
+    fn a_payload_keeps_its_number_and_string_spelling() {
+        for (payload, stored) in [
             ("[1E+2, -0, 1.00, 1e-400]", "[1E+2,-0,1.00,1e-400]"),
             ("18446744073709551616", "18446744073709551616"),
             (r#"{"b": "\u0041", "a": null}"#, r#"{"b":"\u0041","a":null}"#),
         ] {
             let body = format!(r#"{{"payload": {payload}, "target": {{"http": {{"url": "http://a/"}}}}}}"#);
             let spec = read(body.as_bytes(), NOW).unwrap().spec;
-            assert_eq!(spec.payload.as_ref().map(Json::as_str), Some(kept));
+            assert_eq!(spec.payload.as_ref().map(Json::as_str), Some(stored));
             let shown = serde_json::to_string(&spec).unwrap();
             assert_eq!(read(shown.as_bytes(), NOW).unwrap().spec, spec);
         }
     }
 
     #[test]
-    fn what_no_command_can_do_is_refused() {
-        for (more, field) in [
+    fn invalid_commands_are_rejected() {
+        for (extra_fields, field) in [
             (r#""success": [0, 256]"#, "target.exec.success"),
             (r#""retry": [-1]"#, "target.exec.retry"),
             (r#""retry": [75, 0]"#, "target.exec.retry"),
@@ -409,65 +417,65 @@ mod tests {
             (r#""user": """#, "target.exec.user"),
             (r#""labels": {"node!=": "1"}"#, "target.exec.labels.node!="),
         ] {
-            let body = format!(r#"{{"target": {{"exec": {{"argv": ["/bin/true"], {more}}}}}}}"#);
+            let body = format!(r#"{{"target": {{"exec": {{"argv": ["/bin/true"], {extra_fields}}}}}}}"#);
             assert_eq!(read(body.as_bytes(), NOW).unwrap_err().field.as_deref(), Some(field));
         }
-        for (program, says) in [("/opt/jobs/../a", "by `..`"), ("../a", "by `..`"), ("a", "whole path")] {
+        for (program, expected) in [("/opt/jobs/../a", "by `..`"), ("../a", "by `..`"), ("a", "whole path")] {
             let body = format!(r#"{{"target": {{"exec": {{"argv": [{program:?}]}}}}}}"#);
-            let refused = read(body.as_bytes(), NOW).unwrap_err();
-            assert_eq!(refused.field.as_deref(), Some("target.exec.argv[0]"));
-            assert!(refused.message.contains(says), "{refused}");
+            let rejection = read(body.as_bytes(), NOW).unwrap_err();
+            assert_eq!(rejection.field.as_deref(), Some("target.exec.argv[0]"));
+            assert!(rejection.message.contains(expected), "{rejection}");
         }
     }
 
     #[test]
-    fn a_delay_is_said_to_have_come_only_if_it_has() {
-        let told = |more: &str| {
+    fn a_delay_is_reported_as_spent_only_if_it_could_fire() {
+        let warning_count = |extra_fields: &str| {
             let within_an_hour = r#""target": {"http": {"url": "http://a/"}}, "schedules": [{"delay": "1h"}]"#;
-            let body = format!("{{{within_an_hour}{more}}}");
+            let body = format!("{{{within_an_hour}{extra_fields}}}");
             spent_delays(&read(body.as_bytes(), NOW).unwrap().spec, NOW).len()
         };
-        assert_eq!(told(""), 1);
+        assert_eq!(warning_count(""), 1);
         let soon = NOW.saturating_add(Millis::from_mins(10));
-        assert_eq!(told(&format!(r#", "end_at": "{soon}""#)), 0, "it ends before");
+        assert_eq!(warning_count(&format!(r#", "end_at": "{soon}""#)), 0, "it ends before");
     }
 
     #[test]
-    fn what_had_no_name_has_none_when_it_is_read_back() {
-        let named = |more: &str| {
-            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, {more}}}"#);
+    fn an_unnamed_task_stays_unnamed_when_read_back() {
+        let named = |extra_fields: &str| {
+            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, {extra_fields}}}"#);
             read(body.as_bytes(), NOW).unwrap().name
         };
         assert_eq!(named(r#""id": "t7", "name": "t7""#), None);
         assert_eq!(named(r#""id": "t7", "name": "a""#).as_deref(), Some("a"));
         assert_eq!(named(r#""id": "a", "name": "a""#).as_deref(), Some("a"), "it is no id of ours");
         assert!(check_name(&named(r#""name": "t7""#).unwrap()).is_err());
-        assert!(check_name(&crate::access::new_token("a").0).is_err(), "nobody calls a task by a secret");
+        assert!(check_name(&crate::auth::new_token("a").0).is_err(), "nobody calls a task by a secret");
     }
 
     #[test]
-    fn a_receiver_is_kept_under_one_name() {
+    fn webhook_urls_are_normalized() {
         let body = r#"{"target": {"http": {"url": "HTTPS://A.Example:443/B"}}, "callback": {"url": "http://C:80"}}"#;
         let spec = read(body.as_bytes(), NOW).unwrap().spec;
         assert_eq!(spec.receivers().map(|http| http.unwrap().url.as_str()), ["https://a.example/B", "http://c"]);
     }
 
     #[test]
-    fn a_zone_before_an_expression_is_kept_as_any_other() {
-        let kept = |schedule: &str| {
+    fn a_cron_tz_prefix_becomes_the_time_zone() {
+        let parse_schedule = |schedule: &str| {
             let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}, "schedules": [{schedule}]}}"#);
             read(body.as_bytes(), NOW).map(|read| read.spec.schedules)
         };
-        let expected = kept(r#"{"cron": "0 9 * * *", "time_zone": "Europe/Paris"}"#).unwrap();
-        assert_eq!(kept(r#"{"cron": "CRON_TZ=Europe/Paris 0 9 * * *"}"#).unwrap(), expected);
+        let expected = parse_schedule(r#"{"cron": "0 9 * * *", "time_zone": "Europe/Paris"}"#).unwrap();
+        assert_eq!(parse_schedule(r#"{"cron": "CRON_TZ=Europe/Paris 0 9 * * *"}"#).unwrap(), expected);
         let both = r#"{"cron": "TZ=Europe/Paris 0 9 * * *", "time_zone": "Asia/Tokyo"}"#;
-        assert_eq!(kept(both).unwrap_err().code, Code::InvalidSchedule, "which of them?");
+        assert_eq!(parse_schedule(both).unwrap_err().code, Code::InvalidSchedule, "which of them?");
     }
 
     #[test]
-    fn what_is_read_back_says_until_when_it_had_decided() {
-        let decided = |more: &str| {
-            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}{more}}}"#);
+    fn decided_until_is_read_if_valid() {
+        let decided = |extra_fields: &str| {
+            let body = format!(r#"{{"target": {{"http": {{"url": "http://a/"}}}}{extra_fields}}}"#);
             read(body.as_bytes(), NOW).unwrap().decided_until
         };
         assert_eq!(decided(r#", "decided_until": "2027-01-15T08:00:00Z""#), Some(NOW));

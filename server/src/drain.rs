@@ -6,10 +6,10 @@ use tokio::sync::watch;
 
 #[derive(Clone, Copy)]
 enum Stage {
-    Serves,
-    Drains,
+    Serving,
+    Draining,
     /// What has not ended by itself is to end within this time.
-    Ends(Duration),
+    Stopping(Duration),
 }
 
 #[derive(Clone)]
@@ -19,32 +19,32 @@ pub(crate) struct Drain(watch::Receiver<Stage>);
 pub(crate) struct Drainer(watch::Sender<Stage>);
 
 pub(crate) fn channel() -> (Drainer, Drain) {
-    let (sender, receiver) = watch::channel(Stage::Serves);
+    let (sender, receiver) = watch::channel(Stage::Serving);
     (Drainer(sender), Drain(receiver))
 }
 
 impl Drainer {
     pub fn drain(&self) {
-        self.0.send_replace(Stage::Drains);
+        self.0.send_replace(Stage::Draining);
     }
 
-    pub fn end(&self, within: Duration) {
-        self.0.send_replace(Stage::Ends(within));
+    pub fn stop_within(&self, within: Duration) {
+        self.0.send_replace(Stage::Stopping(within));
     }
 }
 
 impl Drain {
     /// Ends once the node drains.
-    pub async fn asked(&mut self) {
+    pub async fn requested(&mut self) {
         // An error says that the drainer is gone, which means the same.
-        let _ = self.0.wait_for(|stage| !matches!(stage, Stage::Serves)).await;
+        let _ = self.0.wait_for(|stage| !matches!(stage, Stage::Serving)).await;
     }
 
     /// Ends when the node waits no longer for what has not ended by itself, and says how long that still has.
-    pub async fn asked_to_end(&mut self) -> Duration {
-        let told = self.0.wait_for(|stage| matches!(stage, Stage::Ends(_))).await.map(|stage| *stage);
-        match told {
-            Ok(Stage::Ends(within)) => within,
+    pub async fn stop_requested(&mut self) -> Duration {
+        let result = self.0.wait_for(|stage| matches!(stage, Stage::Stopping(_))).await.map(|stage| *stage);
+        match result {
+            Ok(Stage::Stopping(within)) => within,
             // Nobody is left to say so.
             _ => std::future::pending().await,
         }

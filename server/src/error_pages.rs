@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_is_about_its_code() {
+    fn every_page_starts_with_its_code() {
         for &code in Code::ALL {
             let heading = format!("# `{code}`");
             assert!(page(code).starts_with(&heading), "docs/errors/{code}.md does not start with {heading}");

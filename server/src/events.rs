@@ -7,41 +7,41 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::api::EventId;
-use campanile_raft::{Delivery, EffectStream, Told};
-use campanile_seam::{bound, filled};
+use campanile_raft::{Cursor, EffectEvent, EffectStream};
+use campanile_seam::{knob, probe_fill};
 use campanile_store::{Effect, RunChange};
 use tokio::sync::watch;
 
 /// Batches of effects that may wait; beyond that there is a gap.
 pub const EFFECTS: usize = 4096;
 /// Events kept: some 48 bytes each.
-const KEPT: usize = 65_536;
+const MAX_EVENTS: usize = 65_536;
 
 /// What of the log they are made of.
-pub fn concerns(effect: &Effect) -> bool {
+pub fn is_relevant(effect: &Effect) -> bool {
     matches!(effect, Effect::RunChanged(_))
 }
 
 /// The latest events of this node. Clones are the same.
 #[derive(Clone)]
 pub struct RunEvents {
-    past: Arc<Mutex<Past>>,
+    buffer: Arc<Mutex<Buffer>>,
     /// The index of the log up to which they were taken in: they go further if there were none since.
-    reach: Arc<watch::Sender<u64>>,
+    processed_index: Arc<watch::Sender<u64>>,
 }
 
-struct Past {
+struct Buffer {
     events: VecDeque<(EventId, RunChange)>,
     /// Every event after this one is known.
     complete_after: EventId,
     /// How far those who follow the log were told of them.
-    told: Told,
+    cursor: Cursor,
     closed: bool,
 }
 
 /// Events are asked for that this node does not have any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gone {
+pub struct EventsGone {
     /// It has those after this one.
     pub complete_after: EventId,
 }
@@ -50,31 +50,31 @@ impl RunEvents {
     /// Knows nothing of what was before `index`.
     pub fn new(index: u64) -> Self {
         let complete_after = EventId::last_of(index);
-        let past = Past { events: VecDeque::new(), complete_after, told: Told::default(), closed: false };
-        Self { past: Arc::new(Mutex::new(past)), reach: Arc::new(watch::Sender::new(index)) }
+        let buffer = Buffer { events: VecDeque::new(), complete_after, cursor: Cursor::default(), closed: false };
+        Self { buffer: Arc::new(Mutex::new(buffer)), processed_index: Arc::new(watch::Sender::new(index)) }
     }
 
-    fn past(&self) -> MutexGuard<'_, Past> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Follows the log for as long as the node runs.
-    pub async fn follow(self, mut effects: EffectStream) {
-        self.past().told = effects.told().clone();
-        self.reach.send_modify(|_| {});
+    pub async fn run(self, mut effects: EffectStream) {
+        self.buffer().cursor = effects.cursor().clone();
+        self.processed_index.send_modify(|_| {});
         while let Some(delivery) = effects.next().await {
             match delivery {
-                Delivery::Effects(effects) => {
+                EffectEvent::Effects(effects) => {
                     let changes = effects.list.iter().filter_map(|effect| match effect {
                         Effect::RunChanged(change) => Some(*change),
                         _ => None,
                     });
-                    self.past().add(changes);
-                    self.reach.send_replace(effects.index);
+                    self.buffer().add(changes);
+                    self.processed_index.send_replace(effects.index);
                 }
-                Delivery::Lagged { until } => {
-                    self.past().forget(until);
-                    self.reach.send_replace(until);
+                EffectEvent::Lagged { until } => {
+                    self.buffer().reset(until);
+                    self.processed_index.send_replace(until);
                 }
             }
         }
@@ -82,44 +82,44 @@ impl RunEvents {
 
     /// The last event there is, or the place before the first one.
     pub fn last(&self) -> EventId {
-        let reach = *self.reach.borrow();
-        EventId::last_of(self.followed(reach))
+        let processed = *self.processed_index.borrow();
+        EventId::last_of(self.current_index(processed))
     }
 
-    fn followed(&self, reach: u64) -> u64 {
-        self.past().told.followed(reach)
+    fn current_index(&self, processed: u64) -> u64 {
+        self.buffer().cursor.current_index(processed)
     }
 
     /// Events after one, at most so many.
-    pub fn after(&self, id: EventId, max: usize) -> Result<Vec<(EventId, RunChange)>, Gone> {
-        let past = self.past();
-        if id < past.complete_after {
-            return Err(Gone { complete_after: past.complete_after });
+    pub fn after(&self, id: EventId, max: usize) -> Result<Vec<(EventId, RunChange)>, EventsGone> {
+        let buffer = self.buffer();
+        if id < buffer.complete_after {
+            return Err(EventsGone { complete_after: buffer.complete_after });
         }
-        let from = past.events.partition_point(|(known, _)| *known <= id);
-        Ok(past.events.range(from..).take(max).copied().collect())
+        let from = buffer.events.partition_point(|(event_id, _)| *event_id <= id);
+        Ok(buffer.events.range(from..).take(max).copied().collect())
     }
 
     /// Waits until there may be something new.
     pub async fn changed(&self, since: u64) {
-        let mut reach = self.reach.subscribe();
-        let _ = reach.wait_for(|index| self.followed(*index) > since || self.is_closed()).await;
+        let mut processed = self.processed_index.subscribe();
+        let _ = processed.wait_for(|index| self.current_index(*index) > since || self.is_closed()).await;
     }
 
     /// Those who wait go, for good.
     pub fn close(&self) {
-        self.past().closed = true;
-        self.reach.send_modify(|_| {});
+        self.buffer().closed = true;
+        self.processed_index.send_modify(|_| {});
     }
 
     pub fn is_closed(&self) -> bool {
-        self.past().closed
+        self.buffer().closed
     }
 }
 
-impl Past {
+impl Buffer {
     /// Some were missed, up to this index.
-    fn forget(&mut self, until: u64) {
+    fn reset(&mut self, until: u64) {
         self.events.clear();
         self.complete_after = EventId::last_of(until);
     }
@@ -135,13 +135,13 @@ impl Past {
                 self.events.push_back((id, change));
             }
         }
-        let most = bound!(EventsKept, KEPT);
-        while self.events.len() > most {
-            if let Some((gone, _)) = self.events.pop_front() {
-                self.complete_after = gone;
+        let limit = knob!(EventsKept, MAX_EVENTS);
+        while self.events.len() > limit {
+            if let Some((evicted, _)) = self.events.pop_front() {
+                self.complete_after = evicted;
             }
         }
-        filled!("run events", self.events.len(), most);
+        probe_fill!("run events", self.events.len(), limit);
     }
 }
 
@@ -156,27 +156,27 @@ mod tests {
         RunChange { index, at, run: RunId(run), task: TaskId(1), state: RunState::Running, attempt: 1 }
     }
 
-    fn runs(events: &RunEvents, after: EventId) -> Result<Vec<u64>, Gone> {
+    fn runs(events: &RunEvents, after: EventId) -> Result<Vec<u64>, EventsGone> {
         events.after(after, 10).map(|found| found.iter().map(|(_, change)| change.run.0).collect())
     }
 
     #[test]
-    fn who_goes_on_misses_nothing_and_sees_nothing_twice() {
+    fn resuming_neither_skips_nor_repeats_events() {
         let events = RunEvents::new(4);
-        events.past().add([change(5, 1), change(5, 2), change(7, 3)].into_iter());
+        events.buffer().add([change(5, 1), change(5, 2), change(7, 3)].into_iter());
         assert_eq!(runs(&events, EventId::last_of(4)), Ok(vec![1, 2, 3]));
         assert_eq!(runs(&events, EventId { index: 5, number: 0 }), Ok(vec![2, 3]));
         assert_eq!(runs(&events, EventId::last_of(5)), Ok(vec![3]));
         let gone = runs(&events, EventId { index: 4, number: 0 });
-        assert_eq!(gone, Err(Gone { complete_after: EventId::last_of(4) }));
+        assert_eq!(gone, Err(EventsGone { complete_after: EventId::last_of(4) }));
     }
 
     #[test]
-    fn a_gap_is_told() {
+    fn gap_is_reported() {
         let events = RunEvents::new(4);
-        events.past().add([change(5, 1)].into_iter());
-        events.past().forget(9);
-        events.past().add([change(10, 2)].into_iter());
+        events.buffer().add([change(5, 1)].into_iter());
+        events.buffer().reset(9);
+        events.buffer().add([change(10, 2)].into_iter());
         assert!(runs(&events, EventId::last_of(8)).is_err());
         assert_eq!(runs(&events, EventId::last_of(9)), Ok(vec![2]));
     }

@@ -12,14 +12,14 @@ use campanile_store::StoreError;
 use campanile_store::engine::Disk;
 
 use crate::metrics::Metrics;
-use crate::service::{MAY_BE_AHEAD, time_ahead};
+use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
 
 /// Queues that have gauges of their own: a cluster can have more than a collector of metrics should.
-const QUEUES_SHOWN: usize = 1000;
+const MAX_QUEUES: usize = 1000;
 /// Of namespaces, those with the most tasks.
-const NAMESPACES_SHOWN: usize = 100;
+const MAX_NAMESPACES: usize = 100;
 /// How often gauges are refreshed and the disk's space is looked at.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps gauges current, and refuses writes while the disk is nearly full.
 pub async fn watch(
@@ -31,30 +31,30 @@ pub async fn watch(
     disk_full: Arc<AtomicBool>,
     min_free_bytes: u64,
 ) -> Result<(), StoreError> {
-    let mut stood = false;
+    let mut was_frozen = false;
     loop {
         let (status, view) = (replica.status(), replica.store().view());
-        metrics.show_status(node, &status);
+        metrics.set_status(node, &status);
         let ahead = time_ahead(&status, view.time(), clock.now());
         metrics.time_ahead_seconds.set(ahead.0 as f64 / 1000.0);
-        let stands = ahead > MAY_BE_AHEAD;
+        let is_frozen = ahead > TIME_AHEAD_TOLERANCE;
         // A leader that has lost its majority conducts until it hears of another, and one whose clock stands does, too. Neither
         // fires.
         let leads = status.leader == Some(node) && replica.leadership().borrow().ready;
-        metrics.conducting.set(i64::from(leads && !stands));
-        match (stood, stands) {
+        metrics.scheduler_active.set(i64::from(leads && !is_frozen));
+        match (was_frozen, is_frozen) {
             (false, true) => tracing::warn!(until = %view.time(), "the clocks were set back: nothing fires until then"),
             (true, false) => tracing::info!("the clocks have caught up with the log's time"),
             _ => {}
         }
-        stood = stands;
+        was_frozen = is_frozen;
         let counts = view.counts()?;
         metrics.tasks.set(counts.tasks as i64);
         metrics.live_runs.set(counts.live_runs as i64);
-        metrics.show_queues(view.first_queues(QUEUES_SHOWN)?);
+        metrics.set_queues(view.first_queues(MAX_QUEUES)?);
         let mut namespaces: Vec<_> = view.namespaces()?.into_iter().map(|(name, row)| (name, row.counts)).collect();
         namespaces.sort_by_key(|(_, counts)| Reverse((counts.tasks, counts.live_runs)));
-        metrics.show_namespaces(namespaces.into_iter().take(NAMESPACES_SHOWN));
+        metrics.set_namespaces(namespaces.into_iter().take(MAX_NAMESPACES));
         match disk.space() {
             Ok(space) => {
                 metrics.disk_free_bytes.set(i64::try_from(space.free_bytes).unwrap_or(i64::MAX));
@@ -74,7 +74,7 @@ pub async fn watch(
             }
             Err(error) => tracing::warn!(%error, "the disk's free space cannot be read"),
         }
-        clock.sleep(WATCH_EVERY).await;
+        clock.sleep(REFRESH_INTERVAL).await;
     }
 }
 
@@ -87,17 +87,17 @@ mod tests {
     use crate::testing::OneNode;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_fires_nothing_does_not_conduct() {
+    async fn scheduler_is_not_active_while_log_time_is_frozen() {
         let (node, metrics) = (OneNode::start().await, Arc::new(Metrics::default()));
-        let conducts = || {
+        let scheduler_active = || {
             let (disk, clock) = (MemDisk::new().attach(), node.clock.clone());
             let watching = watch(NodeId(1), node.replica.clone(), disk, clock, metrics.clone(), Arc::default(), 0);
             assert!(watching.now_or_never().is_none(), "it goes on");
-            metrics.conducting.get()
+            metrics.scheduler_active.get()
         };
-        assert_eq!(conducts(), 1);
+        assert_eq!(scheduler_active(), 1);
         node.clock.shift(-60_000);
-        assert_eq!(conducts(), 0, "the clocks were set back");
+        assert_eq!(scheduler_active(), 0, "the clocks were set back");
         node.stop().await;
     }
 }

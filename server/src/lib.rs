@@ -3,48 +3,48 @@
 //! This is the only crate that knows HTTP's outside face and what a webhook is. What it writes it proposes to the log
 //! through `raft`; what it reads comes from a `store` view; when anything is due it asks `timer`.
 
-mod access;
 mod api;
+mod auth;
+mod bind_check;
 mod certificates;
-mod conductor;
 mod definition;
-mod dispatcher;
+mod delivery;
 mod drain;
+mod error;
 mod error_pages;
 mod events;
 mod executor;
-mod exposure;
-mod files;
+mod fd_budget;
 mod gauges;
 mod http;
-mod lately;
-mod logs;
-mod looks;
+mod json_errors;
 mod metrics;
 mod node;
-mod plans;
+mod output;
+mod plan_cache;
 mod policy;
 mod prepare;
-mod refusal;
-mod room;
-mod secret;
+mod redact;
+mod scheduler;
+mod scrub;
 mod service;
+mod spec_cache;
 #[cfg(test)]
 mod testing;
+mod ticker;
 mod vault;
-mod wear;
-mod words;
+mod waiters;
 
-pub use access::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
+pub use auth::{FileToken, FileTokens, Issuer, IssuerConfig, Issuers, hide_tokens, new_token, read_token};
+pub use bind_check::{Exposed, Port, Ports};
 pub use campanile_runner::Rules;
 pub use definition::unify_urls;
-pub use dispatcher::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
+pub use delivery::{DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls};
 pub use executor::{CommandsConfig, HandlerContext, HandlerError, Handlers};
-pub use exposure::{Exposed, Port, Ports};
+pub use json_errors::humanize;
 pub use node::{Node, NodeConfig, NodeError};
 pub use service::run_view;
 pub use vault::{Vault, VaultError, VaultKeys};
-pub use words::in_words;
 
 /// What the API would refuse about a task's name and definition, without asking a cluster. `now` is when it would be
 /// put.
@@ -59,7 +59,7 @@ pub fn check_definition(
 
 /// Hides the secrets of a definition, as answers do.
 pub fn hide_secrets(spec: &mut campanile_model::TaskSpec) {
-    secret::redact(spec, campanile_model::Level::NEWEST);
+    redact::redact(spec, campanile_model::Level::NEWEST);
 }
 
 /// What spreads a task's jitter and the `~` of its cron expressions, for as long as it has its name.
@@ -81,10 +81,10 @@ pub fn check_node_labels(labels: &campanile_model::Labels) -> Result<(), campani
 
 /// Whether this is a secret to sign webhooks with, or why not.
 pub fn check_webhook_secret(secret: &str) -> Result<(), &'static str> {
-    secret::key(secret).map(drop)
+    redact::signing_key(secret).map(drop)
 }
 
 /// The OpenAPI document of this build, as it is served: what there is to ask for.
 pub fn openapi() -> serde_json::Result<serde_json::Value> {
-    api::openapi::value()
+    api::openapi::build_document()
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 
-use campanile_model::{Counts, NodeId, Outcome, Queue, read_own_queue};
+use campanile_model::{Counts, NodeId, Outcome, Queue, parse_private_queue};
 use campanile_raft::Status;
-use campanile_runner::Means;
+use campanile_runner::Isolation;
 use campanile_seam::tls::Validity;
 use campanile_store::engine::Statistic;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -65,7 +65,7 @@ struct TextGauges {
 
 impl TextGauges {
     /// Shows these label values with `value`, and no others.
-    fn show(&self, texts: impl IntoIterator<Item = String>, value: bool) {
+    fn replace(&self, texts: impl IntoIterator<Item = String>, value: bool) {
         self.family.clear();
         for text in texts {
             self.family.get_or_create(&[(self.label, Text(text))]).set(value.into());
@@ -81,10 +81,10 @@ pub struct ResultLabels {
 /// Counters and gauges of a node, each described where it is registered.
 pub struct Metrics {
     registry: Registry,
-    pub conducting: Gauge,
-    pub serving: Gauge,
+    pub scheduler_active: Gauge,
+    pub delivery_lease_held: Gauge,
     pub window_timers: Gauge,
-    pub timers_rung: Counter,
+    pub timers_expired: Counter,
     pub decisions: Counter,
     pub stale_decisions: Counter,
     pub commit_lateness: Histogram,
@@ -124,7 +124,7 @@ pub struct Metrics {
     file_unusable: TextGauges,
     issuer_keys_missing: TextGauges,
     commands_in_cgroups: TextGauges,
-    guarded: TextGauges,
+    egress_protected: TextGauges,
     pub disk_free_bytes: Gauge,
     pub disk_full: Gauge,
     pub insecure: Gauge,
@@ -133,104 +133,113 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("campanile");
-        let mut make = Maker { registry: &mut registry };
-        let conducting = make.gauge("conducting", "1 while this node leads and fires");
-        let serving = make.gauge("serving", "1 while this node may deliver");
-        let window_timers = make.gauge("window_timers", "Timers held in memory by the leader");
-        let timers_rung = make.counter("timers_rung", "Timers that came due on this leader");
-        let decisions = make.counter("decisions", "Fires and lapses committed by this leader");
-        let stale_decisions = make.counter("stale_decisions", "Decisions that were no-ops when they were applied");
-        let commit_lateness = make.histogram("commit_lateness_seconds", "Commit of a fire minus due, on this leader");
-        let proposals_repeated = make.counter("proposals_repeated", "Decisions proposed again after no answer");
-        let retries = make.counter("retries", "Retry timers that rang");
-        let attempts_repeated = make.counter("attempts_repeated", "Attempts repeated because their owner was lost");
-        let attempts_queued = make.gauge("attempts_queued", "Attempts waiting for a connection");
-        let attempts_in_flight = make.gauge("attempts_in_flight", "Attempts being sent");
+        let mut registrar = Registrar { registry: &mut registry };
+        let scheduler_active = registrar.gauge("conducting", "1 while this node leads and fires");
+        let delivery_lease_held = registrar.gauge("serving", "1 while this node may deliver");
+        let window_timers = registrar.gauge("window_timers", "Timers held in memory by the leader");
+        let timers_expired = registrar.counter("timers_rung", "Timers that came due on this leader");
+        let decisions = registrar.counter("decisions", "Fires and lapses committed by this leader");
+        let stale_decisions = registrar.counter("stale_decisions", "Decisions that were no-ops when they were applied");
+        let commit_lateness =
+            registrar.histogram("commit_lateness_seconds", "Commit of a fire minus due, on this leader");
+        let proposals_repeated = registrar.counter("proposals_repeated", "Decisions proposed again after no answer");
+        let retries = registrar.counter("retries", "Retry timers that rang");
+        let attempts_repeated =
+            registrar.counter("attempts_repeated", "Attempts repeated because their owner was lost");
+        let attempts_queued = registrar.gauge("attempts_queued", "Attempts waiting for a connection");
+        let attempts_in_flight = registrar.gauge("attempts_in_flight", "Attempts being sent");
         let attempts = Family::default();
-        make.registry.register("attempts", "Attempts that ended, by result", attempts.clone());
-        let outcomes_refused = make.counter("outcomes_refused", "Outcomes the log refused for their token");
-        let delivery_lateness = make.histogram("delivery_lateness_seconds", "Start of a first attempt minus due");
+        registrar.registry.register("attempts", "Attempts that ended, by result", attempts.clone());
+        let outcomes_refused = registrar.counter("outcomes_refused", "Outcomes the log refused for their token");
+        let delivery_lateness = registrar.histogram("delivery_lateness_seconds", "Start of a first attempt minus due");
         let requests = Family::default();
-        make.registry.register("http_requests", "API requests, by route and status", requests.clone());
-        let request_seconds = make.histogram("http_request_seconds", "Time to answer an API request");
-        let connections = make.gauge("http_connections", "Open API connections");
-        let connections_limit = make.gauge("http_connections_limit", "API connections that this node takes at most");
-        let leader = make.gauge("leader", "The node this one believes to lead; 0 for none");
-        let term = make.gauge("term", "Raft term");
-        let last_log = make.gauge("last_log_index", "Last log index in this node's log");
-        let committed = make.gauge("committed_index", "Last log index this node knows to be committed");
-        let applied = make.gauge("applied_index", "Last log index applied");
-        let snapshot = make.gauge("snapshot_index", "Last log index in this node's snapshot");
-        let purged = make.gauge("purged_index", "Last log index removed from this node's log");
+        registrar.registry.register("http_requests", "API requests, by route and status", requests.clone());
+        let request_seconds = registrar.histogram("http_request_seconds", "Time to answer an API request");
+        let connections = registrar.gauge("http_connections", "Open API connections");
+        let connections_limit =
+            registrar.gauge("http_connections_limit", "API connections that this node takes at most");
+        let leader = registrar.gauge("leader", "The node this one believes to lead; 0 for none");
+        let term = registrar.gauge("term", "Raft term");
+        let last_log = registrar.gauge("last_log_index", "Last log index in this node's log");
+        let committed = registrar.gauge("committed_index", "Last log index this node knows to be committed");
+        let applied = registrar.gauge("applied_index", "Last log index applied");
+        let snapshot = registrar.gauge("snapshot_index", "Last log index in this node's snapshot");
+        let purged = registrar.gauge("purged_index", "Last log index removed from this node's log");
         let replication_lag = Family::default();
-        make.registry.register(
+        registrar.registry.register(
             "replication_lag_entries",
             "Entries of this leader's log that a node has not acknowledged",
             replication_lag.clone(),
         );
         let clock_skew_seconds = Gauge::default();
-        make.registry.register(
+        registrar.registry.register(
             "clock_skew_seconds",
             "This node's clock minus the leader's",
             clock_skew_seconds.clone(),
         );
         let time_ahead_seconds = Gauge::default();
-        make.registry.register(
+        registrar.registry.register(
             "time_ahead_seconds",
             "How far the log's time is ahead of the leader's clock: nothing fires for as long",
             time_ahead_seconds.clone(),
         );
-        let tasks = make.gauge("tasks", "Tasks in the cluster");
-        let live_runs = make.gauge("live_runs", "Runs that have not finished");
+        let tasks = registrar.gauge("tasks", "Tasks in the cluster");
+        let live_runs = registrar.gauge("live_runs", "Runs that have not finished");
         let (queue_waiting, queue_claimed) = (Family::default(), Family::default());
-        make.registry.register("queue_waiting_runs", "Runs that wait for a worker", queue_waiting.clone());
-        make.registry.register("queue_claimed_runs", "Runs that workers have", queue_claimed.clone());
+        registrar.registry.register("queue_waiting_runs", "Runs that wait for a worker", queue_waiting.clone());
+        registrar.registry.register("queue_claimed_runs", "Runs that workers have", queue_claimed.clone());
         let (namespace_tasks, namespace_live_runs) = (Family::default(), Family::default());
-        make.registry.register("namespace_tasks", "Tasks in a namespace", namespace_tasks.clone());
-        make.registry.register(
+        registrar.registry.register("namespace_tasks", "Tasks in a namespace", namespace_tasks.clone());
+        registrar.registry.register(
             "namespace_live_runs",
             "Runs of a namespace that have not finished",
             namespace_live_runs.clone(),
         );
-        let disk_free_bytes = make.gauge("disk_free_bytes", "Bytes free where this node keeps its data");
-        let disk_full = make.gauge("disk_full", "1 while this node refuses new work because its disk is nearly full");
+        let disk_free_bytes = registrar.gauge("disk_free_bytes", "Bytes free where this node keeps its data");
+        let disk_full =
+            registrar.gauge("disk_full", "1 while this node refuses new work because its disk is nearly full");
         let certificate_expiry = Family::default();
-        make.registry.register(
+        registrar.registry.register(
             "certificate_expiry_timestamp_seconds",
             "When the first certificate of a chain of this node expires",
             certificate_expiry.clone(),
         );
         let certificate_renewal = Family::default();
-        make.registry.register(
+        registrar.registry.register(
             "certificate_renewal_timestamp_seconds",
             "When a certificate of a chain of this node is due for renewal",
             certificate_renewal.clone(),
         );
-        let secrets_sealed = make.text_gauges(
+        let secrets_sealed = registrar.text_gauges(
             "secrets_sealed",
             "key",
             "1 on a leader that has found all secrets sealed with this key: others can go",
         );
-        let keys_missing = make.text_gauges("keys_missing", "key", "1 for a key of secrets that this node lacks");
-        let roles_missing = make.text_gauges(
+        let keys_missing = registrar.text_gauges("keys_missing", "key", "1 for a key of secrets that this node lacks");
+        let roles_missing = registrar.text_gauges(
             "roles_missing",
             "role",
             "1 for a role that this node's files name, and that is not there",
         );
-        let file_unusable = make.text_gauges(
+        let file_unusable = registrar.text_gauges(
             "file_unusable",
             "file",
             "1 for a file of tokens, keys or certificates that cannot be used: the next start would fail",
         );
-        let issuer_keys_missing =
-            make.text_gauges("issuer_keys_missing", "issuer", "1 for an issuer whose keys this node has never read");
-        let commands_in_cgroups = make.text_gauges(
+        let issuer_keys_missing = registrar.text_gauges(
+            "issuer_keys_missing",
+            "issuer",
+            "1 for an issuer whose keys this node has never read",
+        );
+        let commands_in_cgroups = registrar.text_gauges(
             "commands_in_cgroups",
             "limited",
             "1 where cgroups limit the commands of this node, 0 where setrlimit(2) alone does",
         );
-        let guarded = make.text_gauges("guarded", "how", "0 where webhooks get at the credentials of machines");
-        let insecure = make.gauge("insecure", "1 while anyone who reaches this node may do everything (--insecure)");
+        let egress_protected =
+            registrar.text_gauges("guarded", "how", "0 where webhooks get at the credentials of machines");
+        let insecure =
+            registrar.gauge("insecure", "1 while anyone who reaches this node may do everything (--insecure)");
         Self {
             registry,
             certificate_expiry,
@@ -241,12 +250,12 @@ impl Default for Metrics {
             keys_missing,
             roles_missing,
             commands_in_cgroups,
-            guarded,
+            egress_protected,
             insecure,
-            conducting,
-            serving,
+            scheduler_active,
+            delivery_lease_held,
             window_timers,
-            timers_rung,
+            timers_expired,
             decisions,
             stale_decisions,
             commit_lateness,
@@ -298,7 +307,7 @@ impl Metrics {
             let name = format!("campanile_raft_{name}");
             let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name}_total {value}");
         }
-        let (name, (below, count, sum)) = ("campanile_raft_heartbeat_seconds", raft.heartbeats.all());
+        let (name, (below, count, sum)) = ("campanile_raft_heartbeat_seconds", raft.heartbeats.snapshot());
         let help = "Time from a heartbeat of this leader to a follower's answer";
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
         for (bound, below) in below {
@@ -307,7 +316,9 @@ impl Metrics {
         let _ = writeln!(text, "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {sum}\n{name}_count {count}");
         // All lines of a name stand together, as the format wants it.
         let mut statistics: BTreeMap<&str, (&str, String)> = BTreeMap::new();
-        for (database, statistic) in databases.iter().flat_map(|(name, of)| of.iter().map(move |one| (name, one))) {
+        for (database, statistic) in
+            databases.iter().flat_map(|(name, list)| list.iter().map(move |statistic| (name, statistic)))
+        {
             let (_, lines) = statistics.entry(statistic.name).or_insert((statistic.help, String::new()));
             let value = statistic.value;
             let _ = writeln!(lines, "campanile_database_{}{{database=\"{database}\"}} {value}", statistic.name);
@@ -321,7 +332,7 @@ impl Metrics {
     }
 
     /// What the replica on `node` says of itself, and as leader of the others.
-    pub fn show_status(&self, node: NodeId, status: &Status) {
+    pub fn set_status(&self, node: NodeId, status: &Status) {
         self.leader.set(status.leader.map_or(0, |leader| leader.0 as i64));
         self.term.set(status.term as i64);
         self.last_log.set(status.last_log as i64);
@@ -341,45 +352,45 @@ impl Metrics {
         }
     }
 
-    pub fn show_certificate(&self, certificate: &'static str, validity: Validity) {
+    pub fn set_certificate(&self, certificate: &'static str, validity: Validity) {
         let labels = CertificateLabels { certificate };
         self.certificate_expiry.get_or_create(&labels).set(validity.expires_at.as_millis() / 1000);
         self.certificate_renewal.get_or_create(&labels).set(validity.renew_at.as_millis() / 1000);
     }
 
-    pub fn show_sealing_keys(&self, sealed_with: Option<String>, missing: BTreeSet<String>) {
-        self.secrets_sealed.show(sealed_with, true);
-        self.keys_missing.show(missing, true);
+    pub fn set_sealing_keys(&self, sealed_with: Option<String>, missing: BTreeSet<String>) {
+        self.secrets_sealed.replace(sealed_with, true);
+        self.keys_missing.replace(missing, true);
     }
 
-    pub fn show_missing_roles(&self, missing: &BTreeSet<String>) {
-        self.roles_missing.show(missing.iter().cloned(), true);
+    pub fn set_missing_roles(&self, missing: &BTreeSet<String>) {
+        self.roles_missing.replace(missing.iter().cloned(), true);
     }
 
-    pub fn show_unusable_files(&self, files: Vec<String>) {
-        self.file_unusable.show(files, true);
+    pub fn set_unusable_files(&self, files: Vec<String>) {
+        self.file_unusable.replace(files, true);
     }
 
-    pub fn show_issuers_without_keys(&self, issuers: Vec<String>) {
-        self.issuer_keys_missing.show(issuers, true);
+    pub fn set_issuers_without_keys(&self, issuers: Vec<String>) {
+        self.issuer_keys_missing.replace(issuers, true);
     }
 
     /// What this node asks for and lets through, and whether webhooks are kept from the credentials of machines.
-    pub fn show_guard(&self, how: String, is_guarded: bool) {
-        self.guarded.show([how], is_guarded);
+    pub fn set_security(&self, summary: String, blocks_metadata: bool) {
+        self.egress_protected.replace([summary], blocks_metadata);
     }
 
     /// By what this node's commands are limited.
-    pub fn show_limits(&self, means: &Means) {
-        self.commands_in_cgroups.show([means.to_string()], means.limits);
+    pub fn set_command_isolation(&self, isolation: &Isolation) {
+        self.commands_in_cgroups.replace([isolation.to_string()], isolation.enforces_limits);
     }
 
     /// Queues come and go; those that are not among `queues` are not shown.
-    pub fn show_queues(&self, queues: Vec<(String, String, Queue)>) {
+    pub fn set_queues(&self, queues: Vec<(String, String, Queue)>) {
         self.queue_waiting.clear();
         self.queue_claimed.clear();
         // What waits for one worker alone comes and goes.
-        for (namespace, queue, row) in queues.into_iter().filter(|(_, queue, _)| read_own_queue(queue).is_none()) {
+        for (namespace, queue, row) in queues.into_iter().filter(|(_, queue, _)| parse_private_queue(queue).is_none()) {
             let labels = QueueLabels { namespace, queue };
             self.queue_waiting.get_or_create(&labels).set(row.waiting as i64);
             self.queue_claimed.get_or_create(&labels).set(row.leased as i64);
@@ -387,7 +398,7 @@ impl Metrics {
     }
 
     /// How much these have. Those that are not among them are not shown.
-    pub fn show_namespaces(&self, namespaces: impl Iterator<Item = (String, Counts)>) {
+    pub fn set_namespaces(&self, namespaces: impl Iterator<Item = (String, Counts)>) {
         self.namespace_tasks.clear();
         self.namespace_live_runs.clear();
         for (namespace, counts) in namespaces {
@@ -397,7 +408,7 @@ impl Metrics {
         }
     }
 
-    pub fn attempts_ended(&self, outcome: &Outcome) {
+    pub fn count_attempt(&self, outcome: &Outcome) {
         let result = match outcome {
             Outcome::Succeeded => "succeeded",
             Outcome::Retry { .. } => "will_retry",
@@ -410,11 +421,11 @@ impl Metrics {
     }
 }
 
-struct Maker<'a> {
+struct Registrar<'a> {
     registry: &'a mut Registry,
 }
 
-impl Maker<'_> {
+impl Registrar<'_> {
     fn gauge(&mut self, name: &str, help: &str) -> Gauge {
         let gauge = Gauge::default();
         self.registry.register(name, help, gauge.clone());
@@ -474,21 +485,22 @@ mod tests {
     }
 
     #[test]
-    fn statistics_of_databases_stand_together_by_name() {
-        let one = |name, value| Statistic { name, help: "What it is", value };
-        let databases = [("log", vec![one("rows", 1), one("bytes", 2)]), ("state", vec![one("rows", 3)])];
+    fn database_statistics_are_grouped_by_name() {
+        let statistic = |name, value| Statistic { name, help: "What it is", value };
+        let databases =
+            [("log", vec![statistic("rows", 1), statistic("bytes", 2)]), ("state", vec![statistic("rows", 3)])];
         let text = Metrics::default().render(&campanile_raft::metrics::Metrics::default(), &databases);
         let (_, shown) = text.split_once("# HELP campanile_database").unwrap();
-        let wanted = "_bytes What it is\n# TYPE campanile_database_bytes gauge\n\
+        let expected = "_bytes What it is\n# TYPE campanile_database_bytes gauge\n\
             campanile_database_bytes{database=\"log\"} 2\n\
             # HELP campanile_database_rows What it is\n# TYPE campanile_database_rows gauge\n\
             campanile_database_rows{database=\"log\"} 1\n\
             campanile_database_rows{database=\"state\"} 3\n# EOF\n";
-        assert_eq!(shown, wanted);
+        assert_eq!(shown, expected);
     }
 
     #[test]
-    fn a_leader_shows_how_far_the_others_are_behind() {
+    fn leader_exports_replication_lag() {
         let node = |id, lag| NodeStatus {
             stalled: false,
             id: NodeId(id),
@@ -496,12 +508,12 @@ mod tests {
             peer: String::new(),
             api: String::new(),
             lag,
-            last_heard: None,
+            last_seen: None,
             clock_skew_ms: None,
             incarnation: None,
-            answers: None,
-            distrust: None,
-            asks_callers: None,
+            reachable: None,
+            tls_error: None,
+            auth_enabled: None,
         };
         let mut status = Status {
             node: NodeId(1),
@@ -528,7 +540,7 @@ mod tests {
         status.nodes[0].clock_skew_ms = None;
 
         let metrics = Metrics::default();
-        metrics.show_status(NodeId(1), &status);
+        metrics.set_status(NodeId(1), &status);
         let text = text_of(&metrics);
         for line in [
             "campanile_leader 1",
@@ -543,7 +555,7 @@ mod tests {
             assert!(text.lines().any(|shown| shown == line), "{line} is not in {text}");
         }
         status.nodes.iter_mut().for_each(|node| node.lag = None);
-        metrics.show_status(NodeId(1), &status);
+        metrics.set_status(NodeId(1), &status);
         assert!(!text_of(&metrics).contains("lag_entries{"), "it leads no more");
     }
 }

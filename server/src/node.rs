@@ -1,7 +1,7 @@
 //! A node, embeddable: started on a disk and a clock, it replicates, answers, conducts when it leads, and delivers.
 //! Nothing here is global, so many nodes may live in one process.
 
-mod leaving;
+mod shutdown;
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -11,45 +11,45 @@ use std::time::Duration;
 
 use axum::{Extension, Router};
 use campanile_model::{Labels, Millis, limits};
-use campanile_raft::{AboutRun, Asked, Replica, ReplicaConfig, StartError};
+use campanile_raft::{Replica, ReplicaConfig, RunQuery, RunQueryReply, StartError};
 use campanile_seam::tls::Tls;
-use campanile_seam::{self as seam, Clock, Failure, OwnThreads, Supervisor, Threads, bound};
+use campanile_seam::{self as seam, Clock, Failure, Supervisor, ThreadPool, Threads, knob};
 use campanile_store::StoreError;
 use campanile_store::engine::Disk;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use crate::access::{Access, FileTokens, Issuers, Principal};
 use crate::api::{self, ApiState};
+use crate::auth::{Auth, FileTokens, Issuers, Principal};
+use crate::bind_check::Ports;
 use crate::certificates::Certificates;
-use crate::conductor::{self, ConductorConfig};
 use crate::definition::check_node_labels;
-use crate::dispatcher::{Deliveries, Dispatcher, DispatcherConfig, Egress, Networks};
+use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle, Egress, Networks};
 use crate::drain::{self, Drainer};
 use crate::events::{self, RunEvents};
 use crate::executor::{self, CommandsConfig, Executor, Handlers};
-use crate::exposure::Ports;
-use crate::files::Connections;
+use crate::fd_budget::ConnectionLimits;
 use crate::gauges;
-use crate::http::{self, Door};
-use crate::logs::Logs;
+use crate::http::{self, LocalRouter};
 use crate::metrics::Metrics;
-use crate::plans::Plans;
+use crate::output::Logs;
+use crate::plan_cache::PlanCache;
 use crate::prepare::Preparer;
-use crate::room::{self, Room};
-use crate::service::{Service, is_taken_in, printed};
+use crate::scheduler::{self, SchedulerConfig};
+use crate::scrub;
+use crate::service::{Service, is_registered, read_local_output};
 use crate::vault::Vault;
-use crate::wear;
-use leaving::{all_stop, hand_over, hear_who_stays, stay_for_others};
+use crate::waiters::{self, Waiters};
+use shutdown::{await_peer_status, await_peer_work, is_cluster_stopping, transfer_leadership};
 
 /// Threads for consensus, with the wheel, and for deliveries: neither is held up by the other, nor by requests.
 const CONSENSUS_THREADS: usize = 4;
 const DELIVERY_THREADS: usize = 16;
 /// For long lists and digests, behind all others: whatever has to be on time goes before them.
-const READING_THREADS: usize = 4;
-const WARN_EVERY: Duration = Duration::from_secs(3600);
+const SCAN_THREADS: usize = 4;
+const INSECURE_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Between two looks at whether a node that starts can take writes.
-const READY_AGAIN: Duration = Duration::from_millis(10);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Everything a node is told.
 #[derive(Clone)]
@@ -157,22 +157,22 @@ pub enum NodeError {
 pub struct Node {
     replica: Replica,
     api: Option<SocketAddr>,
-    access: Access,
+    access: Auth,
     metrics: Arc<Metrics>,
-    door: Door,
+    local_router: LocalRouter,
     /// Of the dispatcher, and then of the API.
     drain_dispatcher: Drainer,
     drain_executor: Drainer,
     drain_api: Drainer,
     draining: Arc<AtomicBool>,
-    room: Room,
+    waiters: Waiters,
     events: RunEvents,
     logs: Logs,
     dispatcher_ended: oneshot::Receiver<()>,
     executor_ended: oneshot::Receiver<()>,
     server_ended: Option<oneshot::Receiver<()>>,
     /// Dropped last, when nothing else of the node is left.
-    _threads: [OwnThreads; 3],
+    _threads: [ThreadPool; 3],
 }
 
 impl Node {
@@ -181,31 +181,31 @@ impl Node {
     ///
     /// Boxed, like [`Node::shutdown`]: each crate that awaits an `async fn` compiles it again, with all that it starts.
     pub fn start(config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> BoxFuture<'static, Result<Self, NodeError>> {
-        Box::pin(Self::start_parts(config, disk, clock))
+        Box::pin(Self::start_components(config, disk, clock))
     }
 
-    async fn start_parts(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
-        check_node_labels(&config.labels).map_err(|refused| NodeError::Labels(refused.message))?;
+    async fn start_components(mut config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> Result<Self, NodeError> {
+        check_node_labels(&config.labels).map_err(|rejection| NodeError::Labels(rejection.message))?;
         let listening = match &config.listen {
             Some(address) => Some(listen(address).await?),
             None => None,
         };
         let address = listening.as_ref().map(|(_, address)| *address);
         if let Some(address) = address.filter(|_| config.replica.api_advertise.is_empty()) {
-            config.replica.api_advertise = reached_at(address, &config);
+            config.replica.api_advertise = advertised_address(address, &config);
         }
-        config.replica.asks_callers = config.access.is_some();
+        config.replica.auth_enabled = config.access.is_some();
         let node = config.replica.node;
-        let plans = Arc::new(Plans::default());
+        let plans = Arc::new(PlanCache::default());
         let metrics = Arc::new(Metrics::default());
         let connections =
-            Connections::within(seam::most_files(), config.http_connections, config.http_connections_per_host);
+            ConnectionLimits::within(seam::max_open_files(), config.http_connections, config.http_connections_per_host);
         metrics.connections_limit.set(connections.api as i64);
-        let access = Access::new(config.access.clone(), config.issuers.clone());
+        let access = Auth::new(config.access.clone(), config.issuers.clone());
         let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
-        let consensus = OwnThreads::start("consensus", CONSENSUS_THREADS).map_err(NodeError::Threads)?;
-        let deliveries = OwnThreads::start("deliveries", DELIVERY_THREADS).map_err(NodeError::Threads)?;
-        let reading = OwnThreads::start_behind("reading", READING_THREADS).map_err(NodeError::Threads)?;
+        let consensus = ThreadPool::start("consensus", CONSENSUS_THREADS).map_err(NodeError::Threads)?;
+        let deliveries = ThreadPool::start("deliveries", DELIVERY_THREADS).map_err(NodeError::Threads)?;
+        let scans = ThreadPool::start_low_priority("reading", SCAN_THREADS).map_err(NodeError::Threads)?;
         let replica = {
             let (config, disk, clock) = (config.replica.clone(), disk.clone(), clock.clone());
             let starting = consensus.run(async move { Replica::start(config, disk, preparer, clock).await });
@@ -220,25 +220,25 @@ impl Node {
 
         let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone());
         let logs = logs.map_or_else(Logs::default, |dir| Logs::open(dir, replica.levels().clone()));
-        let (delivering, questions) = Deliveries::channel();
-        let (its_logs, its_deliveries, answering) = (logs.clone(), delivering.clone(), Threads::current());
-        replica.tell_of_runs(move |run, asked| {
-            let (logs, delivering, answering) = (its_logs.clone(), its_deliveries.clone(), answering.clone());
-            let told = async move {
-                let (attempt, from, wait) = match asked {
-                    Asked::HeldBy => return Ok(AboutRun { log: None, held_by: delivering.held_by(run).await }),
-                    Asked::Printed { from, wait } => (None, from, wait),
-                    Asked::PrintedBy { attempt, from, wait } => (Some(attempt), from, wait),
+        let (dispatcher_handle, queries) = DispatcherHandle::channel();
+        let (query_logs, query_dispatcher, api_threads) = (logs.clone(), dispatcher_handle.clone(), Threads::current());
+        replica.set_run_query_handler(move |run, query| {
+            let (logs, dispatcher_handle, api_threads) = (query_logs.clone(), query_dispatcher.clone(), api_threads.clone());
+            let reply = async move {
+                let (attempt, from, wait) = match query {
+                    RunQuery::BlockedBy => return Ok(RunQueryReply { log: None, blocked_by: dispatcher_handle.blocking_limit(run).await }),
+                    RunQuery::Output { from, wait } => (None, from, wait),
+                    RunQuery::AttemptOutput { attempt, from, wait } => (Some(attempt), from, wait),
                 };
                 tokio::select! {
                     biased;
                     // Nobody waits here any more: who follows it would ask again and again.
                     () = logs.closed() => Err("it is shutting down".to_owned()),
-                    log = printed(node, &logs, run, attempt, from, wait) => Ok(AboutRun { log, held_by: None }),
+                    log = read_local_output(node, &logs, run, attempt, from, wait) => Ok(RunQueryReply { log, blocked_by: None }),
                 }
             };
             // It may be much: consensus is not to wait until it is put together.
-            Box::pin(async move { answering.run(told).await.unwrap_or_else(|error| Err(error.to_string())) })
+            Box::pin(async move { api_threads.run(reply).await.unwrap_or_else(|error| Err(error.to_string())) })
         });
 
         let supervisor = replica.supervisor();
@@ -248,7 +248,7 @@ impl Node {
                 weight: config.delivery_weight,
                 connections: connections.webhooks,
                 connections_per_host: connections.webhooks_per_host,
-                connections_open: connections.webhooks_open,
+                max_open_connections: connections.webhooks_open,
                 webhook_secret: config.webhook_secret.clone(),
                 api: address,
                 networks: config.networks.clone(),
@@ -257,19 +257,17 @@ impl Node {
                 tick: config.replica.timing.tick,
             };
             let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
-            async move {
-                Dispatcher::new(config, replica, clock, metrics, seam::rng()).run(dispatcher_drain, questions).await
-            }
+            async move { Dispatcher::new(config, replica, clock, metrics, seam::rng()).run(dispatcher_drain, queries).await }
         };
         let dispatcher_ended = start(&deliveries, supervisor, "the dispatcher", dispatcher);
-        let conductor = conductor::run(
-            ConductorConfig { node, catch_up_rate: config.catch_up_rate, tick: config.replica.timing.tick },
+        let scheduler = scheduler::run(
+            SchedulerConfig { node, catch_up_rate: config.catch_up_rate, tick: config.replica.timing.tick },
             replica.clone(),
             clock.clone(),
             plans.clone(),
             metrics.clone(),
         );
-        start(&consensus, supervisor, "the conductor", conductor);
+        start(&consensus, supervisor, "the conductor", scheduler);
         let gauges = gauges::watch(
             node,
             replica.clone(),
@@ -280,40 +278,41 @@ impl Node {
             config.min_free_disk_bytes,
         );
         let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
-        let (watched, its_clock) = (certificates.clone(), clock.clone());
-        start(&consensus, supervisor, "the certificates", async move { watched.watch(its_clock).await });
+        let (watched, watch_clock) = (certificates.clone(), clock.clone());
+        start(&consensus, supervisor, "the certificates", async move { watched.watch(watch_clock).await });
         metrics.insecure.set(i64::from(config.insecure));
-        metrics.show_guard(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
+        metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
         start(&consensus, supervisor, "the gauges", gauges);
         if config.insecure {
             let clock = clock.clone();
             start(&consensus, supervisor, "the warning", async move {
                 loop {
                     tracing::warn!("anyone who reaches this node may do everything, or read everything (--insecure)");
-                    clock.sleep(WARN_EVERY).await;
+                    clock.sleep(INSECURE_WARNING_INTERVAL).await;
                 }
             });
         }
 
         // Subscribed before the service looks how far the log has come: so no event falls between the two.
-        let changes = replica.subscribe("the events of runs", bound!(EventEffects, events::EFFECTS), events::concerns);
+        let changes =
+            replica.subscribe("the events of runs", knob!(EventEffects, events::EFFECTS), events::is_relevant);
         let service = Service::new(
             (node, config.insecure),
-            (replica.clone(), Threads::clone(&reading)),
+            (replica.clone(), Threads::clone(&scans)),
             (access.clone(), config.vault.clone()),
             clock.clone(),
             plans,
             disk_full,
-            (logs, delivering),
+            (logs, dispatcher_handle),
         );
-        let changes_for_it =
-            replica.subscribe("the executor", bound!(ExecutorEffects, executor::EFFECTS), executor::concerns);
+        let executor_effects =
+            replica.subscribe("the executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
         let executor = Executor::new(
             service.clone(),
             config.labels.clone(),
             config.commands.as_ref(),
             config.handlers.clone(),
-            changes_for_it,
+            executor_effects,
             metrics.clone(),
         );
         let executor_ended = start(&deliveries, supervisor, "the executor", executor.run(executor_drain));
@@ -322,44 +321,46 @@ impl Node {
             &consensus,
             supervisor,
             "the keys of issuers",
-            access.clone().ask_issuers(clock.clone(), config.egress.clone()),
+            access.clone().run_key_fetcher(clock.clone(), config.egress.clone()),
         );
-        let audit = access.clone().tell(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
+        let audit =
+            access.clone().run_audit_flusher(replica.clone(), clock.clone(), config.audit_kept, metrics.clone());
         start(&consensus, supervisor, "the audit", audit);
-        start(&consensus, supervisor, "the sealing of secrets", service.clone().seal_anew());
-        start(&consensus, supervisor, "the search for lost keys", service.clone().look_for_lost_keys());
-        start(&consensus, supervisor, "the hearing of workers", service.clone().hear_workers());
-        start(&consensus, supervisor, "the search for rot", wear::look_for(replica.clone(), clock.clone()));
-        let (room, events, logs) = (service.room.clone(), service.events.clone(), service.logs.clone());
-        let following = events.clone().follow(changes);
+        start(&consensus, supervisor, "the sealing of secrets", service.clone().run_key_rotation());
+        start(&consensus, supervisor, "the search for lost keys", service.clone().run_missing_key_scan());
+        start(&consensus, supervisor, "the hearing of workers", service.clone().run_worker_registry());
+        start(&consensus, supervisor, "the search for rot", scrub::run(replica.clone(), clock.clone()));
+        let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());
+        let running = events.clone().run(changes);
         start(&Threads::current(), supervisor, "the events of runs", async move {
-            following.await;
+            running.await;
             Ok(())
         });
-        let changes = replica.subscribe("the waiting room", bound!(RoomEffects, room::EFFECTS), room::concerns);
-        let following = room.clone().follow(changes, replica.leadership(), clock.clone());
+        let changes =
+            replica.subscribe("the waiting room", knob!(WaiterEffects, waiters::EFFECT_BUFFER), waiters::is_relevant);
+        let running = waiters.clone().run(changes, replica.leadership(), clock.clone());
         start(&Threads::current(), supervisor, "the waiting room", async move {
-            following.await;
+            running.await;
             Ok(())
         });
         let ReplicaConfig { api_advertise, cluster, .. } = &config.replica;
-        let own = config.listen.iter().chain([api_advertise]).chain(cluster.get(&node));
+        let own_names = config.listen.iter().chain([api_advertise]).chain(cluster.get(&node));
         // A machine on its network reaches one that listens there, with any name.
-        let names = address.is_some_and(|address| address.ip().is_loopback()).then(|| own.cloned().collect());
+        let names = address.is_some_and(|address| address.ip().is_loopback()).then(|| own_names.cloned().collect());
         let state = ApiState {
             service,
             metrics: metrics.clone(),
             certificates,
-            batches: api::Admission::default(),
-            bodies: api::Bodies::default(),
-            followers: api::Followers::default(),
-            paces: api::Paces::new(config.requests_per_caller),
+            batches: api::BatchLimiter::default(),
+            bodies: api::BodyBudget::default(),
+            subscribers: api::Subscribers::default(),
+            rate_limiter: api::RateLimiter::new(config.requests_per_caller),
             trusted_proxies: config.trusted_proxies.clone(),
             names,
             draining: draining.clone(),
         };
         let router = api::router(state);
-        let door = Door::to(router.clone());
+        let local_router = LocalRouter::new(router.clone());
         let server_ended = listening.map(|(listener, _)| {
             let server = http::serve(connections.api, (listener, config.tls), router, metrics.clone(), api_drain);
             start(&Threads::current(), supervisor, "the API", async move {
@@ -372,25 +373,25 @@ impl Node {
             api: address,
             access,
             metrics,
-            door,
+            local_router,
             drain_dispatcher,
             drain_executor,
             drain_api,
             draining,
-            room,
+            waiters,
             events,
             logs,
             dispatcher_ended,
             executor_ended,
             server_ended,
-            _threads: [reading, deliveries, consensus],
+            _threads: [scans, deliveries, consensus],
         })
     }
 
     /// Returns a function that tells the node which of its files cannot be used, for its metrics.
     pub fn unusable_files_reporter(&self) -> impl Fn(Vec<String>) + Send + use<> {
         let metrics = self.metrics.clone();
-        move |files| metrics.show_unusable_files(files)
+        move |files| metrics.set_unusable_files(files)
     }
 
     /// The address the API listens on, if it does, with the port the system chose.
@@ -400,12 +401,12 @@ impl Node {
 
     /// The HTTP API for this process. It may outlive the node, and answers then that the node has shut down.
     pub fn router(&self) -> Router {
-        self.door.router()
+        self.local_router.router()
     }
 
     /// The same for the node's owner: he is not asked who he is.
     pub fn own_router(&self) -> Router {
-        self.door.router().layer(Extension(Principal::cluster()))
+        self.local_router.router().layer(Extension(Principal::cluster()))
     }
 
     /// Ends when the node can take writes and the cluster counts on it, or when that will never be.
@@ -414,12 +415,12 @@ impl Node {
         let ready = async {
             while leadership.borrow_and_update().leader.is_none()
                 || self.replica.read_barrier().await.is_err()
-                || !is_taken_in(&self.replica)
+                || !is_registered(&self.replica)
             {
                 if self.replica.is_removed() {
                     return Err(NodeError::Removed);
                 }
-                let _ = seam::timeout(READY_AGAIN, leadership.changed()).await;
+                let _ = seam::timeout(READY_POLL_INTERVAL, leadership.changed()).await;
             }
             Ok(())
         };
@@ -446,34 +447,36 @@ impl Node {
     /// Ends at once with what is fatal, if anything is meanwhile: a node without consensus neither votes nor records
     /// outcomes, and the sooner it is started again the sooner there may be a majority.
     pub fn shutdown(self, within: Duration) -> BoxFuture<'static, Result<(), NodeError>> {
-        Box::pin(self.stop_parts(within))
+        Box::pin(self.stop_components(within))
     }
 
-    async fn stop_parts(self, within: Duration) -> Result<(), NodeError> {
-        let Self { door, replica, drain_dispatcher, drain_executor, drain_api, draining, room, events, .. } = self;
+    async fn stop_components(self, within: Duration) -> Result<(), NodeError> {
+        let Self {
+            local_router, replica, drain_dispatcher, drain_executor, drain_api, draining, waiters, events, ..
+        } = self;
         let (dispatcher_ended, executor_ended, logs) = (self.dispatcher_ended, self.executor_ended, self.logs);
         let (server_ended, access) = (self.server_ended, self.access);
-        replica.supervisor().expect_the_end();
+        replica.supervisor().begin_shutdown();
         draining.store(true, Ordering::Relaxed);
         // Workers ask elsewhere.
-        room.close();
+        waiters.close();
         events.close();
         replica.drain();
         let drained = async {
             // Before anything else, so that what it runs has the longest time to end.
             drain_executor.drain();
-            hear_who_stays(&replica).await;
-            hand_over(&replica).await;
+            await_peer_status(&replica).await;
+            transfer_leadership(&replica).await;
             drain_dispatcher.drain();
             let mut ended = pin!(async {
                 drop((dispatcher_ended.await, executor_ended.await));
-                stay_for_others(&replica).await;
+                await_peer_work(&replica).await;
             });
-            let last = (within / 3).min(limits::STOP_WITHIN.to_std());
-            if seam::timeout(within - last, ended.as_mut()).await.is_none() {
+            let grace = (within / 3).min(limits::STOP_WITHIN.to_std());
+            if seam::timeout(within - grace, ended.as_mut()).await.is_none() {
                 // The log has to hear of it, too.
-                drain_executor.end(last / 10 * 9);
-                if seam::timeout(last, ended).await.is_none() {
+                drain_executor.stop_within(grace / 10 * 9);
+                if seam::timeout(grace, ended).await.is_none() {
                     tracing::warn!(after = ?within, "attempts were left behind; they will be repeated");
                 }
             }
@@ -483,10 +486,10 @@ impl Node {
             if let Some(ended) = server_ended {
                 let _ = ended.await;
             }
-            access.tell_the_last(&replica).await;
+            access.flush_on_shutdown(&replica).await;
             // It may have been elected while it drained.
-            if !all_stop(&replica) {
-                hand_over(&replica).await;
+            if !is_cluster_stopping(&replica) {
+                transfer_leadership(&replica).await;
             }
         };
         tokio::select! {
@@ -494,7 +497,7 @@ impl Node {
             failure = replica.failed() => return Err(failure.into()),
             () = drained => {}
         }
-        drop(door);
+        drop(local_router);
         replica.shutdown().await;
         tracing::info!("stopped");
         Ok(())
@@ -509,7 +512,7 @@ async fn listen(address: &str) -> Result<(seam::Listener, SocketAddr), NodeError
 }
 
 /// Where others reach an API that listens there. One on all addresses is on the host by which the other nodes know this one.
-fn reached_at(address: SocketAddr, config: &NodeConfig) -> String {
+fn advertised_address(address: SocketAddr, config: &NodeConfig) -> String {
     let replica = &config.replica;
     let peer = replica.cluster.get(&replica.node).unwrap_or(&replica.peer_listen);
     // A certificate names the host as it was given, not the address that the name resolved to.
@@ -525,12 +528,12 @@ fn start(
     threads: &Threads,
     supervisor: &Supervisor,
     name: &'static str,
-    part: impl Future<Output = Result<(), StoreError>> + Send + 'static,
+    component: impl Future<Output = Result<(), StoreError>> + Send + 'static,
 ) -> oneshot::Receiver<()> {
     let (done, ended) = oneshot::channel();
     let failed = supervisor.clone();
     supervisor.start_on(threads, name, async move {
-        if let Err(error) = part.await {
+        if let Err(error) = component.await {
             failed.raise(format!("{name}: {error}"));
         }
         let _ = done.send(());

@@ -7,7 +7,7 @@ use campanile_store::{Store, engine::MemDisk};
 use rand::SeedableRng;
 
 use super::*;
-use crate::definition::Past;
+use crate::definition::PastInstants;
 use crate::testing::vault_keys;
 
 fn create(name: &str, schedule: Schedule) -> Command {
@@ -30,23 +30,23 @@ fn create(name: &str, schedule: Schedule) -> Command {
 }
 
 #[test]
-fn what_cannot_be_prepared_is_refused_alone() {
+fn invalid_command_does_not_fail_its_batch() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let good = || create("good", Schedule::Every(Millis(90_000)));
     let bad = || create("bad", Schedule::Every(Millis(1)));
     let prepare = |commands| preparer.prepare(&store.view(), now, commands);
-    let done = prepare(vec![good(), bad(), good()]).expect("two are prepared");
-    assert_eq!((done.commands.len(), done.replies), (2, 0..2));
-    assert!(matches!(&done.refused[..], [(1, Rejection { code: Code::LimitExceeded, .. })]));
-    assert_eq!(prepare(vec![bad()]).err().map(|refusal| refusal.code), Some(Code::LimitExceeded));
+    let output = prepare(vec![good(), bad(), good()]).expect("two are prepared");
+    assert_eq!((output.commands.len(), output.replies), (2, 0..2));
+    assert!(matches!(&output.rejected[..], [(1, Rejection { code: Code::LimitExceeded, .. })]));
+    assert_eq!(prepare(vec![bad()]).err().map(|rejection| rejection.code), Some(Code::LimitExceeded));
 }
 
 #[test]
-fn what_was_answered_is_answered_again_whatever_has_passed_since() {
+fn idempotent_replay_skips_validation() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let later = now.saturating_add(Millis(200_000));
     let mut command = create("", Schedule::Every(Millis(90_000)));
@@ -54,7 +54,7 @@ fn what_was_answered_is_answered_again_whatever_has_passed_since() {
     put.idempotency = Some(Idempotency { key: "once".into(), fingerprint: 1 });
     put.spec.end_at = Some(now.saturating_add(Millis(100_000)));
     let prepare = |time| preparer.prepare(&store.view(), time, vec![command.clone()]);
-    assert_eq!(prepare(later).err().map(|refusal| refusal.code), Some(Code::NeverOccurs));
+    assert_eq!(prepare(later).err().map(|rejection| rejection.code), Some(Code::NeverOccurs));
     let commands = prepare(now).expect("it is prepared").commands;
     let mut applier = store.applier();
     applier.apply(1, &campanile_model::Entry { time: now, commands }).expect("it applies");
@@ -63,20 +63,20 @@ fn what_was_answered_is_answered_again_whatever_has_passed_since() {
 }
 
 #[test]
-fn a_definition_outlives_the_key_that_has_sealed_it() {
+fn definition_is_unchanged_after_key_rotation() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
     let vault = Vault::new(vault_keys("a", &[("a", 1)])).expect("they are keys");
-    let preparer = Preparer::new(Arc::default(), Access::default(), vault.clone(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), vault.clone(), SmallRng::seed_from_u64(1));
     let prepare = |secret: &str| {
         let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
         put.mode = PutMode::Upsert;
         put.spec.receivers_mut().into_iter().flatten().for_each(|http| http.signing_secret = Some(secret.into()));
-        let mut done = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
-        let Some(Command::PutTask(put)) = done.commands.pop() else { panic!("a put") };
+        let mut output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let Some(Command::PutTask(put)) = output.commands.pop() else { panic!("a put") };
         put
     };
-    let told = |put: &PutTask| {
+    let summary = |put: &PutTask| {
         let secret = put.spec.receivers()[0].and_then(|http| http.signing_secret.clone());
         (put.prepared.as_ref().is_some_and(|prepared| prepared.unchanged), secret)
     };
@@ -90,31 +90,31 @@ fn a_definition_outlives_the_key_that_has_sealed_it() {
     let put = prepare(&old);
     let task = put.task.clone();
     apply(2, vec![Command::PutTask(put)]);
-    assert_eq!(told(&prepare(&old)), (true, Some(old.clone())));
+    assert_eq!(summary(&prepare(&old)), (true, Some(old.clone())));
     vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).expect("they are keys");
     let new = vault.seal("hush");
     let task = store.view().find_task(&task).expect("a disk").expect("it is there").id;
     apply(3, vec![Command::SealTask { task, version: 1, sealed: vec![(old, new.clone())] }]);
     vault.replace(vault_keys("b", &[("b", 2)])).expect("they are keys");
-    for secret in [new.as_str(), secret::REDACTED] {
-        assert_eq!(told(&prepare(secret)), (true, Some(new.clone())), "{secret}");
+    for secret in [new.as_str(), redact::REDACTED] {
+        assert_eq!(summary(&prepare(secret)), (true, Some(new.clone())), "{secret}");
     }
 }
 
 #[test]
-fn a_url_that_an_earlier_build_kept_as_it_came_is_no_change() {
+fn normalizing_a_stored_url_is_not_a_change() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let mut applier = store.applier();
     let mut is_unchanged = |index, url: &str| {
         let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
         put.mode = PutMode::Upsert;
         put.spec.receivers_mut().into_iter().flatten().for_each(|http| http.url = url.into());
-        let done = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
-        let Some(Command::PutTask(put)) = done.commands.last() else { panic!("a put") };
+        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let Some(Command::PutTask(put)) = output.commands.last() else { panic!("a put") };
         let is_unchanged = put.prepared.as_ref().is_some_and(|prepared| prepared.unchanged);
-        let entry = campanile_model::Entry { time: now, commands: done.commands };
+        let entry = campanile_model::Entry { time: now, commands: output.commands };
         applier.apply(index, &entry).expect("it applies");
         applier.commit(index, b"").expect("it is written");
         is_unchanged
@@ -124,7 +124,7 @@ fn a_url_that_an_earlier_build_kept_as_it_came_is_no_change() {
 }
 
 #[test]
-fn no_entry_looks_for_runs_in_a_ledger_without_end() {
+fn cancelling_delete_is_rejected_for_an_oversized_ledger() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
     let Command::PutTask(mut put) = create("a", Schedule::Every(Millis(90_000))) else { panic!("a put") };
@@ -135,12 +135,12 @@ fn no_entry_looks_for_runs_in_a_ledger_without_end() {
     let task = TaskName { namespace: "default".into(), name: "a".into() };
     let trigger = campanile_model::TriggerTask { task: task.clone(), idempotency: None };
     let mut applier = store.applier();
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let mut prepare = |index, commands, cancel_runs| {
         applier.apply(index, &campanile_model::Entry { time: now, commands }).expect("it applies");
         applier.commit(index, b"").expect("it is written");
         let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs };
-        preparer.prepare(&store.view(), now, vec![Command::DeleteTask(delete)]).err().map(|refusal| refusal.code)
+        preparer.prepare(&store.view(), now, vec![Command::DeleteTask(delete)]).err().map(|rejection| rejection.code)
     };
     assert_eq!(prepare(1, vec![Command::PutTask(put)], true), None);
     let many = vec![Command::TriggerTask(trigger); 2 * limits::LEDGER_LINES as usize + 1];
@@ -149,7 +149,7 @@ fn no_entry_looks_for_runs_in_a_ledger_without_end() {
 }
 
 #[test]
-fn nothing_comes_in_under_an_old_key() {
+fn secrets_are_resealed_under_the_active_key() {
     let keys = |active: &str| crate::VaultKeys {
         active: active.into(),
         keys: [("a".into(), "A".repeat(43) + "="), ("b".into(), "B".repeat(42) + "A=")].into(),
@@ -162,23 +162,23 @@ fn nothing_comes_in_under_an_old_key() {
     // As a node does that has not heard of the new key.
     old.seal_command(&mut command, Level::NEWEST);
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), new.clone(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
-    let done = preparer.prepare(&store.view(), now, vec![command]).expect("it is prepared");
-    let Command::PutTask(put) = &done.commands[0] else { unreachable!("it creates") };
+    let output = preparer.prepare(&store.view(), now, vec![command]).expect("it is prepared");
+    let Command::PutTask(put) = &output.commands[0] else { unreachable!("it creates") };
     let http = put.spec.receivers()[0].expect("it is a webhook");
     assert_eq!(http.signing_secret, Some(new.seal("hush")));
 }
 
 #[test]
-fn what_a_schedule_says_travels_in_the_entry() {
+fn next_occurrence_and_period_travel_in_the_entry() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let prepared = |schedule| {
         let put = create("a", schedule);
-        let done = preparer.prepare(&store.view(), now, vec![put]).expect("it is prepared");
-        match &done.commands[..] {
+        let output = preparer.prepare(&store.view(), now, vec![put]).expect("it is prepared");
+        match &output.commands[..] {
             [Command::PutTask(put)] => put.prepared.clone().expect("what was prepared"),
             other => panic!("{other:?}"),
         }
@@ -194,9 +194,9 @@ fn what_a_schedule_says_travels_in_the_entry() {
 }
 
 #[test]
-fn a_delay_begins_anew_only_with_other_schedules() {
+fn delay_restarts_only_when_the_schedules_change() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
     let (mut applier, mut index) = (store.applier(), 0);
     let mut put = |secs, delays: &[u64], priority| {
@@ -213,42 +213,42 @@ fn a_delay_begins_anew_only_with_other_schedules() {
             other => panic!("{other:?}"),
         }
     };
-    let (active, over) = (|secs| (TaskStatus::Active, Some(at(secs))), (TaskStatus::Finished, None));
+    let (active, finished) = (|secs| (TaskStatus::Active, Some(at(secs))), (TaskStatus::Finished, None));
     assert_eq!(put(0, &[60], 0), active(60));
     assert_eq!(put(30, &[60], 1), active(60), "it goes on");
     assert_eq!(put(40, &[60], 0), active(60), "however often");
-    assert_eq!(put(100, &[60], 2), over, "it came before the update, in the same entry");
-    assert_eq!(put(101, &[60], 3), over);
+    assert_eq!(put(100, &[60], 2), finished, "it came before the update, in the same entry");
+    assert_eq!(put(101, &[60], 3), finished);
     assert_eq!(put(102, &[30, 40], 3), active(132));
     assert_eq!(put(135, &[30, 40], 4), active(142), "one of them is still to come");
-    assert_eq!(put(200, &[30, 40], 5), over);
-    assert_eq!(put(201, &[30, 40], 6), over);
+    assert_eq!(put(200, &[30, 40], 5), finished);
+    assert_eq!(put(201, &[30, 40], 6), finished);
 }
 
 #[test]
-fn what_an_update_says_of_instants_in_the_past_is_what_happens() {
+fn warnings_about_past_instants_match_the_fires() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
     let (mut applier, mut index) = (store.applier(), 0);
     // The warnings of an update, and the occurrences that fire as soon as it is written.
     let mut put = |secs, schedules: Vec<Schedule>, remaining| {
         let Command::PutTask(mut put) = create("a", Schedule::Delay(Millis(1))) else { panic!("a put") };
         (put.mode, put.spec.schedules, put.spec.remaining) = (PutMode::Upsert, schedules, remaining);
-        let (time, past) = (at(secs), Past::of(&put.spec, at(secs)));
+        let (time, past) = (at(secs), PastInstants::of(&put.spec, at(secs)));
         let prepared = preparer.prepare(&store.view(), time, vec![Command::PutTask(put)]).expect("it is prepared");
         index += 1;
         let entry = campanile_model::Entry { time, commands: prepared.commands };
         let replies = applier.apply(index, &entry).expect("it applies");
         applier.commit(index, b"").expect("it is written");
         let Some(campanile_model::Reply::Task(reply)) = replies.last() else { panic!("{replies:?}") };
-        let told = past.warnings(reply).iter().filter(|told| told.message.ends_with("fires at once")).count();
+        let warned = past.warnings(reply).iter().filter(|warned| warned.message.ends_with("fires at once")).count();
         let view = store.view();
         let task = view.task(reply.id).expect("it reads").expect("it is there");
-        let planned = preparer.plans.of(&view, &task).expect("it is a plan");
-        let lines = decide(&task, &planned.spec, &planned.plan, time).lines;
+        let compiled = preparer.plans.get(&view, &task).expect("it is a plan");
+        let lines = decide(&task, &compiled.spec, &compiled.plan, time).lines;
         let fires = lines.iter().filter(|line| line.decision == campanile_model::Decision::Fire).count();
-        (told, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
+        (warned, fires.min(task.remaining.map_or(usize::MAX, |left| left as usize)))
     };
     let hourly = || vec![Schedule::Every(Millis::from_hours(1))];
     assert_eq!(put(0, hourly(), None), (0, 0));
@@ -261,17 +261,17 @@ fn what_an_update_says_of_instants_in_the_past_is_what_happens() {
 }
 
 #[test]
-fn what_a_restored_task_has_decided_does_not_come_again() {
+fn restored_task_does_not_repeat_decided_occurrences() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
-    let preparer = Preparer::new(Arc::default(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let before = |secs| now.saturating_sub(Millis::from_secs(secs));
     let first = |decided_until: Option<Timestamp>| {
         let Command::PutTask(mut put) = create("a", Schedule::At(before(90))) else { panic!("a put") };
         put.spec.schedules.extend([Schedule::At(before(30)), Schedule::Every(Millis::from_secs(60))]);
         put.prepared = decided_until.map(PreparedPut::restored);
-        let done = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
-        let [Command::PutTask(put)] = &done.commands[..] else { panic!("a put") };
+        let output = preparer.prepare(&store.view(), now, vec![Command::PutTask(put)]).expect("it is prepared");
+        let [Command::PutTask(put)] = &output.commands[..] else { panic!("a put") };
         put.prepared.as_ref().and_then(|prepared| prepared.next).map(|next| next.scheduled_at)
     };
     assert_eq!(first(None), Some(before(90)));
@@ -300,8 +300,8 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     applier.apply(1, &campanile_model::Entry { time, commands: vec![Command::PutTask(put)] }).expect("it applies");
     applier.commit(1, b"").expect("it is written");
 
-    let plans = Arc::<Plans>::default();
-    let preparer = Preparer::new(plans.clone(), Access::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let plans = Arc::<PlanCache>::default();
+    let preparer = Preparer::new(plans.clone(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let view = store.view();
     let task = TaskName { namespace: "default".into(), name: "a".into() };
     let state = view.find_task(&task).expect("it reads").expect("it is there");
@@ -310,8 +310,8 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     change.mode = PutMode::Upsert;
     let delete = campanile_model::DeleteTask { task: task.clone(), if_version: None, cancel_runs: false };
     for command in [Command::PutTask(change), Command::DeleteTask(delete)] {
-        let done = preparer.prepare(&view, now, vec![command]).expect("it is prepared");
-        let Command::Fire { lines } = &done.commands[0] else { panic!("what is due is decided first") };
+        let output = preparer.prepare(&view, now, vec![command]).expect("it is prepared");
+        let Command::Fire { lines } = &output.commands[0] else { panic!("what is due is decided first") };
         assert_eq!((lines.len(), lines[0].scheduled_at, lines[0].next), (1, now, None));
     }
     let pause = Command::PauseTask(campanile_model::PauseTask { task, if_version: None });

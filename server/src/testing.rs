@@ -11,8 +11,8 @@ use campanile_raft::{Lane, Replica, ReplicaConfig};
 use campanile_seam::{self as seam, Clock};
 use campanile_store::engine::MemDisk;
 
-use crate::access::Access;
-use crate::plans::Plans;
+use crate::auth::Auth;
+use crate::plan_cache::PlanCache;
 use crate::prepare::Preparer;
 use crate::vault::{Vault, VaultKeys};
 
@@ -30,7 +30,7 @@ pub fn webhook(schedules: Vec<Schedule>) -> TaskSpec {
 }
 
 /// Fires by hand, and waits in the queue `mail`.
-pub fn for_workers() -> TaskSpec {
+pub fn queue_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
@@ -41,7 +41,7 @@ pub fn vault_keys(active: &str, ids: &[(&str, u8)]) -> VaultKeys {
 }
 
 /// A run whose first attempt has begun.
-pub fn begun() -> Run {
+pub fn running_run() -> Run {
     Run {
         id: RunId(1),
         task: TaskId(1),
@@ -68,39 +68,39 @@ pub fn begun() -> Run {
 pub struct OneNode {
     pub replica: Replica,
     pub clock: Clock,
-    pub plans: Arc<Plans>,
+    pub plans: Arc<PlanCache>,
 }
 
 impl OneNode {
     /// It leads, owns all shards, and knows all that there is.
     pub async fn start() -> Self {
-        let node = Self::unknown().await;
+        let node = Self::unregistered().await;
         node.write(Command::NodeUp { node: NodeId(1), incarnation: 1, shards: Vec::new() }).await;
         node
     }
 
     /// It leads, and no shard has an owner yet.
-    pub async fn unknown() -> Self {
+    pub async fn unregistered() -> Self {
         Self::at_level(Level::NEWEST).await
     }
 
     /// The same in a cluster that has come to this feature level.
     pub async fn at_level(level: Level) -> Self {
         // Whatever the clock does is right.
-        Self::with(level, Clock::standing(at(0)), Duration::from_secs(1 << 40)).await
+        Self::with(level, Clock::fixed(at(0)), Duration::from_secs(1 << 40)).await
     }
 
     /// It leads, and no shard has an owner yet. Its clock goes on, and is distrusted for a while when it is shifted.
-    pub async fn wary() -> Self {
+    pub async fn with_clock_guard() -> Self {
         Self::with(Level::NEWEST, Clock::system(), Duration::from_millis(500)).await
     }
 
     async fn with(level: Level, clock: Clock, max_clock_skew: Duration) -> Self {
-        let plans = Arc::new(Plans::default());
+        let plans = Arc::new(PlanCache::default());
         let peer = "127.0.0.1:0".to_owned();
         let mut config = ReplicaConfig::new(NodeId(1), [(NodeId(1), peer.clone())].into(), peer, String::new());
         config.max_clock_skew = max_clock_skew;
-        let preparer = Preparer::new(plans.clone(), Access::default(), Vault::default(), seam::rng());
+        let preparer = Preparer::new(plans.clone(), Auth::default(), Vault::default(), seam::rng());
         let disk = MemDisk::new().attach();
         let replica = Replica::start(config, disk, Arc::new(preparer), clock.clone()).await.expect("it starts");
         let mut leadership = replica.leadership();
@@ -121,7 +121,7 @@ impl OneNode {
         let (task, mode, begins) = (named(name), PutMode::Create, TaskStatus::Active);
         let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
         match self.write(Command::PutTask(Box::new(put))).await {
-            Reply::Task(made) => made.id,
+            Reply::Task(written) => written.id,
             reply => panic!("{reply:?}"),
         }
     }
@@ -139,8 +139,8 @@ impl OneNode {
 
     /// The run's attempt has ended so.
     pub async fn end(&self, run: RunId, result: Outcome) {
-        let line = OutcomeLine { run, token: self.run(run).token, result, status: None, error: String::new() };
-        let reply = self.write(Command::Outcomes { lines: vec![line] }).await;
+        let item = OutcomeItem { run, token: self.run(run).token, result, status: None, error: String::new() };
+        let reply = self.write(Command::Outcomes { lines: vec![item] }).await;
         assert_eq!(reply, Reply::Outcomes { accepted: vec![true] });
     }
 

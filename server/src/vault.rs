@@ -14,26 +14,26 @@ use aes_gcm_siv::aead::{Aead, KeyInit};
 use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use campanile_model::secrets::{is_secret_header, is_secret_variable, names_secrets, parts, reference};
+use campanile_model::secrets::{has_only_references, is_secret_header, is_secret_variable, parts, reference};
 use campanile_model::{Command, HttpTarget, Level, Secret, TaskSpec, Timestamp};
 use campanile_raft::Replica;
 use campanile_seam::planted;
 use campanile_store::View;
 use serde::{Deserialize, Serialize};
 
-use crate::secret::{REDACTED, host_and_port};
+use crate::redact::{REDACTED, host_and_port};
 
 /// What a sealed text begins with; the key's id, a `:` and base64 follow.
-const SEALED: &str = "sealed:";
+const SEALED_PREFIX: &str = "sealed:";
 /// Missing keys that are remembered, and bytes of their ids: builds before this one let in texts that only look sealed.
-const MISSING: usize = 20;
+const MAX_MISSING: usize = 20;
 const ID_BYTES: usize = 64;
 /// From this length on a word may be a password.
-const WORD_BYTES: usize = 8;
+const MIN_PASSWORD_BYTES: usize = 8;
 
 /// Whether a text looks like one that was sealed.
 pub fn is_sealed(text: &str) -> bool {
-    text.starts_with(SEALED)
+    text.starts_with(SEALED_PREFIX)
 }
 
 /// Keys as a file has them.
@@ -67,7 +67,7 @@ struct Ciphers {
     generation: u64,
     active: String,
     by_id: BTreeMap<String, Aes256GcmSiv>,
-    given: VaultKeys,
+    source: VaultKeys,
 }
 
 impl Vault {
@@ -80,7 +80,7 @@ impl Vault {
 
     /// Whether they were others before.
     pub fn replace(&self, keys: VaultKeys) -> Result<bool, VaultError> {
-        if self.ciphers().as_ref().is_some_and(|known| known.given == keys) {
+        if self.ciphers().as_ref().is_some_and(|current| current.source == keys) {
             return Ok(false);
         }
         let cipher = |(id, key): (&String, &String)| {
@@ -92,7 +92,7 @@ impl Vault {
             return Err(VaultError::NoActive(keys.active));
         }
         let generation = self.generation() + 1;
-        let ciphers = Ciphers { generation, active: keys.active.clone(), by_id, given: keys };
+        let ciphers = Ciphers { generation, active: keys.active.clone(), by_id, source: keys };
         *self.ciphers.write().unwrap_or_else(PoisonError::into_inner) = Some(ciphers);
         Ok(true)
     }
@@ -121,12 +121,12 @@ impl Vault {
     /// opened, by giving it as a secret of his own.
     pub fn seal(&self, text: &str) -> String {
         let ciphers = self.ciphers();
-        let Some(Ciphers { active, by_id, .. }) = ciphers.as_ref().filter(|_| !planted!(SecretBare)) else {
+        let Some(Ciphers { active, by_id, .. }) = ciphers.as_ref().filter(|_| !planted!(SecretUnencrypted)) else {
             return text.to_owned();
         };
         // It fails only for texts of many gigabytes.
         let sealed = by_id[active].encrypt(&Nonce::default(), text.as_bytes()).unwrap_or_default();
-        format!("{SEALED}{active}:{}", STANDARD.encode(sealed))
+        format!("{SEALED_PREFIX}{active}:{}", STANDARD.encode(sealed))
     }
 
     /// The text that was sealed. One that never was is given back as it is.
@@ -137,7 +137,7 @@ impl Vault {
         let ciphers = self.ciphers();
         let cipher = ciphers.as_ref().and_then(|ciphers| ciphers.by_id.get(id));
         let cipher = cipher.ok_or_else(|| {
-            remember(&mut self.noted(), id);
+            record_missing(&mut self.missing_ids(), id);
             format!("a secret is sealed with key {id:?}, which this node does not have")
         })?;
         let opened = STANDARD.decode(sealed).ok().and_then(|sealed| cipher.decrypt(&Nonce::default(), &*sealed).ok());
@@ -149,36 +149,36 @@ impl Vault {
     /// Adds the id of the key that has sealed a text, if it is not here.
     pub fn find_missing(&self, text: &str, missing: &mut BTreeSet<String>) {
         if let Some((id, _)) = split(text)
-            && !self.has(id)
+            && !self.has_key(id)
         {
-            remember(missing, id);
+            record_missing(missing, id);
         }
     }
 
-    fn has(&self, id: &str) -> bool {
+    fn has_key(&self, id: &str) -> bool {
         let ciphers = self.ciphers();
         ciphers.as_ref().is_some_and(|ciphers| ciphers.by_id.contains_key(id))
     }
 
     /// Ids of the keys that are missing: those that the last search has found, and those that something needed since.
     pub fn missing(&self) -> BTreeSet<String> {
-        let noted = self.noted().clone();
-        noted.into_iter().filter(|id| !self.has(id)).collect()
+        let recorded = self.missing_ids().clone();
+        recorded.into_iter().filter(|id| !self.has_key(id)).collect()
     }
 
     /// Takes over what a search through all secrets has found.
     pub fn know_missing(&self, ids: BTreeSet<String>) {
-        *self.noted() = ids;
+        *self.missing_ids() = ids;
     }
 
-    fn noted(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn missing_ids(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether it was sealed with another key than the one that seals now.
     pub fn is_outdated(&self, text: &str) -> bool {
         let ciphers = self.ciphers();
-        ciphers.as_ref().is_some_and(|ciphers| !text.starts_with(&format!("{SEALED}{}:", ciphers.active)))
+        ciphers.as_ref().is_some_and(|ciphers| !text.starts_with(&format!("{SEALED_PREFIX}{}:", ciphers.active)))
     }
 
     /// The text under the key that seals now. What that has sealed already is given back as it is.
@@ -197,7 +197,7 @@ impl Vault {
     /// The same for the secrets of a definition, which another key may have sealed, or none. Answers what has come in whose place.
     pub fn renew(&self, spec: &mut TaskSpec, level: Level) -> Vec<(String, String)> {
         let mut renewed = Vec::new();
-        for text in own(spec, level).filter(|text| self.is_outdated(text)) {
+        for text in literal_secrets(spec, level).filter(|text| self.is_outdated(text)) {
             if let Ok(new) = self.reseal(text) {
                 renewed.push((std::mem::replace(text, new.clone()), new));
             }
@@ -207,40 +207,40 @@ impl Vault {
 
     /// Why a secret of a definition is not sealed with the key that seals now, and cannot be.
     pub fn lost(&self, spec: &mut TaskSpec, level: Level) -> Option<String> {
-        own(spec, level).find_map(|text| self.reseal(text).err())
+        literal_secrets(spec, level).find_map(|text| self.reseal(text).err())
     }
 
     /// Whether there is anything in it to be sealed.
     pub fn seals(&self, command: &mut Command) -> bool {
         let Command::PutTask(put) = command else { return false };
-        self.has_keys() && own(&mut put.spec, Level::NEWEST).next().is_some()
+        self.has_keys() && literal_secrets(&mut put.spec, Level::NEWEST).next().is_some()
     }
 
     /// Seals what a definition says in the clear.
     pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };
-        own(&mut put.spec, level).for_each(|text| *text = self.seal(text));
+        literal_secrets(&mut put.spec, level).for_each(|text| *text = self.seal(text));
     }
 }
 
 /// The id of the key that has sealed a text, and what it has made of it; nothing if the text does not look sealed.
 fn split(text: &str) -> Option<(&str, &str)> {
-    text.strip_prefix(SEALED)?.split_once(':')
+    text.strip_prefix(SEALED_PREFIX)?.split_once(':')
 }
 
 /// Keeps the id of a missing key, unless there are many or it cannot be one: metrics show it as it is, and in a text
 /// that only looks sealed anything may stand there.
-fn remember(missing: &mut BTreeSet<String>, id: &str) {
+fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
     let is_id = id.len() <= ID_BYTES && !id.contains(|letter: char| letter.is_control() || "\"\\".contains(letter));
-    if is_id && missing.len() < MISSING {
+    if is_id && missing.len() < MAX_MISSING {
         missing.insert(id.to_owned());
     }
 }
 
 /// Those of a definition that are its own: not what stands for the one that it has already, nor the name of one.
-fn own(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &mut String> {
+fn literal_secrets(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &mut String> {
     let secrets = spec.secrets_mut(level).into_iter().map(|(_, text)| text);
-    secrets.filter(|text| *text != REDACTED && !names_secrets(text))
+    secrets.filter(|text| *text != REDACTED && !has_only_references(text))
 }
 
 /// The secrets that definitions name, and what is sealed in them. Clones are the same.
@@ -295,7 +295,7 @@ impl Secrets {
 
     /// What nobody is to read in what comes of such texts: the secrets that they name, as far as there are any, and what
     /// stands in those that are secrets themselves.
-    pub fn hidden_in(
+    pub fn values_to_redact(
         &self,
         namespace: &str,
         texts: &BTreeMap<String, String>,
@@ -305,13 +305,15 @@ impl Secrets {
         for (name, text) in texts {
             let is_secret = is_secret(name);
             let opened = if is_secret { self.vault.open(text).unwrap_or_default() } else { text.clone() };
-            let is_own = is_secret && !names_secrets(&opened);
+            let is_literal = is_secret && !has_only_references(&opened);
             for (part, name) in parts(&opened) {
                 match name {
                     Some(name) => {
-                        values.extend(named(&view, namespace, name).and_then(|secret| self.vault.open(&secret.value)));
+                        values.extend(
+                            find_secret(&view, namespace, name).and_then(|secret| self.vault.open(&secret.value)),
+                        );
                     }
-                    None if is_own && !is_word(part.trim()) => values.push(part.to_owned()),
+                    None if is_literal && !is_common_word(part.trim()) => values.push(part.to_owned()),
                     None => {}
                 }
             }
@@ -322,7 +324,7 @@ impl Secrets {
     /// A URL with the secrets that it names in their places, written as they can stand there.
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
         let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
-        self.fill((&self.replica.store().view(), namespace, Some(&bare)), url, |secret| encode(&secret))
+        self.fill((&self.replica.store().view(), namespace, Some(&bare)), url, |secret| percent_encode(&secret))
     }
 
     fn fill(
@@ -332,31 +334,32 @@ impl Secrets {
         write: impl Fn(String) -> String,
     ) -> Result<String, String> {
         let filled = parts(text).into_iter().map(|(part, name)| match name {
-            Some(name) => Ok(write(self.vault.open(&named_for(view, namespace, name, url)?.value)?)),
+            Some(name) => Ok(write(self.vault.open(&find_secret_for(view, namespace, name, url)?.value)?)),
             None => Ok(part.to_owned()),
         });
         filled.collect()
     }
 
     /// With what a webhook is signed: its receiver may know the new secret already, or only the one before.
-    pub fn signing(&self, namespace: &str, http: &HttpTarget, now: Timestamp) -> Result<Vec<String>, String> {
+    pub fn signing_secrets(&self, namespace: &str, http: &HttpTarget, now: Timestamp) -> Result<Vec<String>, String> {
         let Some(text) = &http.signing_secret else { return Ok(Vec::new()) };
         let Some(name) = reference(text) else { return Ok(vec![self.vault.open(text)?]) };
-        let Secret { value, before, .. } = named_for(&self.replica.store().view(), namespace, name, Some(&http.url))?;
+        let Secret { value, before, .. } =
+            find_secret_for(&self.replica.store().view(), namespace, name, Some(&http.url))?;
         // One whose key has gone signs nothing, and holds up nothing.
         let before = before.filter(|(_, until)| *until > now).and_then(|(value, _)| self.vault.open(&value).ok());
         Ok([self.vault.open(&value)?].into_iter().chain(before).collect())
     }
 }
 
-fn named(view: &View, namespace: &str, name: &str) -> Result<Secret, String> {
-    let known = view.secret(namespace, name).map_err(|error| error.to_string())?;
-    known.ok_or_else(|| format!("there is no secret {name:?} in namespace {namespace:?}"))
+fn find_secret(view: &View, namespace: &str, name: &str) -> Result<Secret, String> {
+    let stored = view.secret(namespace, name).map_err(|error| error.to_string())?;
+    stored.ok_or_else(|| format!("there is no secret {name:?} in namespace {namespace:?}"))
 }
 
 /// A secret that is about to go to `url`, or without a URL to a command.
-fn named_for(view: &View, namespace: &str, name: &str, url: Option<&str>) -> Result<Secret, String> {
-    let secret = named(view, namespace, name)?;
+fn find_secret_for(view: &View, namespace: &str, name: &str, url: Option<&str>) -> Result<Secret, String> {
+    let secret = find_secret(view, namespace, name)?;
     let destination = url.and_then(host_and_port);
     if secret.may_go_to(destination.as_ref().map(|(host, port)| (host.as_str(), *port))) {
         return Ok(secret);
@@ -366,13 +369,13 @@ fn named_for(view: &View, namespace: &str, name: &str, url: Option<&str>) -> Res
 }
 
 /// Whether it is a short word or a number, such as `debug` or `8080`. Those stand in all that is printed.
-fn is_word(text: &str) -> bool {
+fn is_common_word(text: &str) -> bool {
     let is_plain = |is: fn(&u8) -> bool| text.as_bytes().iter().all(is);
-    text.len() < WORD_BYTES && (is_plain(u8::is_ascii_alphabetic) || is_plain(u8::is_ascii_digit))
+    text.len() < MIN_PASSWORD_BYTES && (is_plain(u8::is_ascii_alphabetic) || is_plain(u8::is_ascii_digit))
 }
 
 /// Whatever a URL may have a use for is percent-encoded (RFC 3986, section 2.3).
-fn encode(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let write = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
         _ => format!("%{byte:02X}"),
@@ -389,7 +392,7 @@ mod tests {
     use crate::testing::{OneNode, vault_keys as keys};
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_and_with_no_other() {
+    fn a_sealed_text_opens_only_with_its_key() {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let sealed = vault.seal("hush");
         assert!(sealed.starts_with("sealed:a:") && !sealed.contains("hush"));
@@ -416,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_sealed_writes_no_metrics_and_takes_no_room() {
+    fn missing_key_ids_are_validated_and_bounded() {
         let (vault, mut found) = (Vault::default(), BTreeSet::new());
         for id in ["a\"} 1\ncampanile_insecure 1", "a\\", &"a".repeat(ID_BYTES + 1)] {
             let text = format!("sealed:{id}:b");
@@ -426,11 +429,11 @@ mod tests {
         for number in 0..1000 {
             vault.find_missing(&format!("sealed:{number}:b"), &mut found);
         }
-        assert_eq!(found.len(), MISSING);
+        assert_eq!(found.len(), MAX_MISSING);
     }
 
     #[test]
-    fn a_definition_is_sealed_with_the_key_that_seals_now() {
+    fn a_definition_is_resealed_with_the_active_key() {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let http = |text: &str| HttpTarget { signing_secret: Some(text.to_owned()), ..HttpTarget::new("http://a/") };
         let mut spec = TaskSpec::new(Vec::new(), Target::Http(http(&vault.seal("hush"))));
@@ -457,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_sealed_with_the_key_that_seals_now() {
+    fn a_secret_is_resealed_with_the_active_key() {
         let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let until = Timestamp::from_millis(9);
         let mut secret = Secret {
@@ -479,7 +482,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_password_beside_the_name_of_a_secret_is_sealed_with_it() {
+    async fn a_password_beside_a_placeholder_is_sealed() {
         let (node, vault) = (OneNode::start().await, Vault::new(keys("a", &[("a", 1)])).unwrap());
         let secret =
             Box::new(Secret { hosts: Vec::new(), value: vault.seal("db"), before: None, changed_at: Timestamp::MIN });
@@ -494,7 +497,7 @@ mod tests {
         assert!(is_sealed(&exec.env["DB"]));
         let secrets = Secrets::new(vault, node.replica.clone());
         assert_eq!(secrets.fill_in_variables("default", &exec.env).unwrap()["DB"], "pg://app:hush@db/");
-        let hidden = |env: &BTreeMap<String, String>| secrets.hidden_in("default", env, is_secret_variable);
+        let hidden = |env: &BTreeMap<String, String>| secrets.values_to_redact("default", env, is_secret_variable);
         assert_eq!(hidden(&exec.env), ["pg://app:hush@", "db", "/"]);
         let plain = [("A", "debug"), ("B", "8080"), ("C", "Bearer {{ secrets.host }}"), ("PATH", "/usr/bin")];
         let own = [("D", "hunter2"), ("E", "production")];
@@ -504,21 +507,21 @@ mod tests {
     }
 
     #[test]
-    fn without_keys_all_stays_as_it_is() {
+    fn without_keys_secrets_stay_unsealed() {
         let vault = Vault::default();
         assert_eq!((vault.seal("hush").as_str(), vault.open("hush").as_deref()), ("hush", Ok("hush")));
         assert!(!vault.has_keys());
     }
 
     #[test]
-    fn keys_that_cannot_be_used_are_named() {
+    fn invalid_keys_are_named_in_the_error() {
         let short = VaultKeys { active: "a".into(), keys: [("a".to_owned(), "AAAA".to_owned())].into() };
         assert!(Vault::new(short).err().unwrap().to_string().contains("\"a\" is not 32 bytes"));
         assert!(Vault::new(keys("c", &[("a", 1)])).err().unwrap().to_string().contains("\"c\" is not among"));
     }
 
     #[test]
-    fn a_password_may_have_what_means_something_in_a_url() {
-        assert_eq!(encode("a-1.~_@:/ü"), "a-1.~_%40%3A%2F%C3%BC");
+    fn reserved_url_characters_are_percent_encoded() {
+        assert_eq!(percent_encode("a-1.~_@:/ü"), "a-1.~_%40%3A%2F%C3%BC");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::{AttemptResult, Kind, RunState};
 
 use crate::history::{Event, History, RunRow, Source};
-use crate::invariants::{Facts, runs_in_the_end};
+use crate::invariants::{Facts, runs_at_end};
 use crate::scenario::Scenario;
 use crate::verdict::{Finding, Violation};
 
@@ -15,22 +15,22 @@ pub const NAMES: [&str; 5] = ["max_lateness", "no_missed", "no_repeats", "all_su
 /// Judges a history by what its scenario expects.
 pub fn check(scenario: &Scenario, history: &History) -> Finding {
     let expect = &scenario.expect;
-    let mut judge = Judge { history, checked: 0, violations: Vec::new() };
-    if let Some(most) = expect.max_lateness {
-        let most = i64::try_from(most.0).unwrap_or(i64::MAX);
-        judge.expect("max_lateness", "no schedule fired", |judge| judge.max_lateness(most));
+    let mut checker = Checker { history, checked: 0, violations: Vec::new() };
+    if let Some(max_ms) = expect.max_lateness {
+        let max_ms = i64::try_from(max_ms.0).unwrap_or(i64::MAX);
+        checker.expect("max_lateness", "no schedule fired", |checker| checker.max_lateness(max_ms));
     }
     if expect.no_missed {
-        judge.expect("no_missed", "nothing came due", Judge::no_missed);
+        checker.expect("no_missed", "nothing came due", Checker::no_missed);
     }
     if expect.no_repeats {
-        judge.expect("no_repeats", "no attempt was made", Judge::no_repeats);
+        checker.expect("no_repeats", "no attempt was made", Checker::no_repeats);
     }
     if expect.all_succeed {
-        judge.expect("all_succeed", "no run came to its end", Judge::all_succeed);
+        checker.expect("all_succeed", "no run came to its end", Checker::all_succeed);
     }
-    judge.marks(&expect.marks);
-    let Judge { checked, mut violations, .. } = judge;
+    checker.marks(&expect.marks);
+    let Checker { checked, mut violations, .. } = checker;
     if violations.is_empty() {
         return Finding::Held { checked };
     }
@@ -40,12 +40,14 @@ pub fn check(scenario: &Scenario, history: &History) -> Finding {
 
 /// What is said of a scenario that asks for a closing round, and whose simulated cluster converged and had none. Where it
 /// did not converge, `liveness` says so.
-pub fn missing_closing(scenario: &Scenario, history: &History) -> Option<Violation> {
-    let is = |wanted: fn(&Event) -> bool| history.events.iter().rposition(|timed| wanted(&timed.event));
-    let is_asked_for = scenario.closing && history.header.source == Source::Simulated;
-    let has_converged =
-        is(|event| matches!(event, Event::Converged)) > is(|event| matches!(event, Event::Healed { .. }));
-    let is_missing = is_asked_for && has_converged && is(|event| matches!(event, Event::Closing)).is_none();
+pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Violation> {
+    let last_position =
+        |predicate: fn(&Event) -> bool| history.events.iter().rposition(|timed| predicate(&timed.event));
+    let is_requested = scenario.closing && history.header.source == Source::Simulated;
+    let has_converged = last_position(|event| matches!(event, Event::Converged))
+        > last_position(|event| matches!(event, Event::Healed { .. }));
+    let is_missing =
+        is_requested && has_converged && last_position(|event| matches!(event, Event::FinalPhase)).is_none();
     is_missing.then(|| Violation {
         invariant: "closing".into(),
         t: history.end(),
@@ -55,20 +57,20 @@ pub fn missing_closing(scenario: &Scenario, history: &History) -> Option<Violati
 
 /// Fires of schedules: when, and the row. The log's where the history has it, else what the converged cluster told.
 pub fn fires(history: &History) -> Vec<(u64, RunRow)> {
-    let fire = |row: &RunRow| row.is_scheduled() && row.index == row.run.place().index();
+    let is_fire = |row: &RunRow| row.is_scheduled() && row.index == row.run.place().index();
     let mut seen = BTreeSet::new();
     let from_log: Vec<(u64, RunRow)> = history
         .events
         .iter()
         .filter_map(|timed| match &timed.event {
-            Event::Run(row) if fire(row) && seen.insert(row.run) => Some((timed.t, row.clone())),
+            Event::Run(row) if is_fire(row) && seen.insert(row.run) => Some((timed.t, row.clone())),
             _ => None,
         })
         .collect();
     if !from_log.is_empty() {
         return from_log;
     }
-    let mut told: Vec<(u64, RunRow)> = history
+    let mut from_final_state: Vec<(u64, RunRow)> = history
         .events
         .iter()
         .filter_map(|timed| match &timed.event {
@@ -95,8 +97,8 @@ pub fn fires(history: &History) -> Vec<(u64, RunRow)> {
             _ => None,
         })
         .collect();
-    told.sort_by_key(|(t, row)| (*t, row.run));
-    told
+    from_final_state.sort_by_key(|(t, row)| (*t, row.run));
+    from_final_state
 }
 
 /// How late a fire was by the true clock, in milliseconds.
@@ -104,58 +106,58 @@ pub fn lateness_ms(history: &History, t: u64, row: &RunRow) -> i64 {
     history.wall_ms(t) - row.due_at.as_millis()
 }
 
-struct Judge<'h> {
+struct Checker<'h> {
     history: &'h History,
     checked: u64,
     violations: Vec<Violation>,
 }
 
-impl Judge<'_> {
-    fn refuse(&mut self, invariant: &str, t: u64, what: String) {
+impl Checker<'_> {
+    fn add_violation(&mut self, invariant: &str, t: u64, what: String) {
         self.violations.push(Violation { invariant: invariant.into(), t, what });
     }
 
     /// Judges one of them. What was not put to the test is not met.
-    fn expect(&mut self, name: &str, nothing: &str, judge: impl FnOnce(&mut Self)) {
+    fn expect(&mut self, name: &str, if_empty: &str, check: impl FnOnce(&mut Self)) {
         let before = (self.checked, self.violations.len());
-        judge(self);
+        check(self);
         if (self.checked, self.violations.len()) == before {
-            self.refuse(name, self.history.end(), format!("{nothing}, so there was nothing to look at"));
+            self.add_violation(name, self.history.end(), format!("{if_empty}, so there was nothing to look at"));
         }
     }
 
-    fn max_lateness(&mut self, most: i64) {
+    fn max_lateness(&mut self, max_ms: i64) {
         for (t, row) in fires(self.history) {
             self.checked += 1;
             let late = lateness_ms(self.history, t, &row);
-            if late > most {
-                let what = format!("occurrence {} fired {late} ms late; {most} ms are allowed", row.occurrence);
-                self.refuse("max_lateness", t, what);
+            if late > max_ms {
+                let what = format!("occurrence {} fired {late} ms late; {max_ms} ms are allowed", row.occurrence);
+                self.add_violation("max_lateness", t, what);
             }
         }
     }
 
     fn no_missed(&mut self) {
-        let in_log = self.history.events.iter().any(|timed| matches!(timed.event, Event::Lapse { .. }));
+        let in_log = self.history.events.iter().any(|timed| matches!(timed.event, Event::Skipped { .. }));
         for timed in &self.history.events {
             match &timed.event {
-                Event::Lapse { task, first, last, count, reason, .. } if reason.kind() == Kind::Missed => {
+                Event::Skipped { task, first, last, count, reason, .. } if reason.kind() == Kind::Missed => {
                     let what =
                         format!("{count} occurrences of task {task} from {first} to {last} were missed ({reason:?})");
-                    self.refuse("no_missed", timed.t, what);
+                    self.add_violation("no_missed", timed.t, what);
                 }
                 Event::FinalLedger { ledger } if !in_log => {
-                    for line in ledger.items.iter().filter(|line| line.kind == Kind::Missed) {
-                        let (task, count) = (ledger.task_id, line.count);
+                    for entry in ledger.items.iter().filter(|entry| entry.kind == Kind::Missed) {
+                        let (task, count) = (ledger.task_id, entry.count);
                         let what = format!(
                             "{count} occurrences of task {task} from {} to {} were missed",
-                            line.scheduled_at, line.last
+                            entry.scheduled_at, entry.last
                         );
-                        self.refuse("no_missed", timed.t, what);
+                        self.add_violation("no_missed", timed.t, what);
                     }
                     self.checked += ledger.tally.total();
                 }
-                Event::Run(_) | Event::Lapse { .. } => self.checked += 1,
+                Event::Run(_) | Event::Skipped { .. } => self.checked += 1,
                 _ => {}
             }
         }
@@ -175,7 +177,7 @@ impl Judge<'_> {
                             "attempt {attempt} of run {run} arrived as delivery {first} and again as {}",
                             delivery.delivery
                         );
-                        self.refuse("no_repeats", timed.t, what);
+                        self.add_violation("no_repeats", timed.t, what);
                     }
                     continue;
                 }
@@ -187,32 +189,32 @@ impl Judge<'_> {
             for record in records.iter().filter(|record| record.result == AttemptResult::OutcomeUnknown) {
                 if record.number < attempt && lost.insert((run, record.number)) {
                     let what = format!("run {run} repeated attempt {}, whose outcome was lost", record.number);
-                    self.refuse("no_repeats", timed.t, what);
+                    self.add_violation("no_repeats", timed.t, what);
                 }
             }
         }
     }
 
-    fn marks(&mut self, wanted: &[String]) {
-        for mark in wanted {
+    fn marks(&mut self, expected: &[String]) {
+        for mark in expected {
             self.checked += 1;
             let hit = |event: &Event| matches!(event, Event::Sometimes { mark: hit, count: 1.. } if hit == mark);
             if !self.history.events.iter().any(|timed| hit(&timed.event)) {
-                self.refuse("marks", self.history.end(), format!("{mark} never happened"));
+                self.add_violation("marks", self.history.end(), format!("{mark} never happened"));
             }
         }
     }
 
     /// Each run that has had its time. One that has just begun may still be on its way when the history ends.
     fn all_succeed(&mut self) {
-        for seen in runs_in_the_end(&Facts::new(self.history)) {
-            if matches!(seen.state, RunState::Pending | RunState::Running) && !seen.is_forgotten {
+        for last in runs_at_end(&Facts::new(self.history)) {
+            if matches!(last.state, RunState::Pending | RunState::Running) && !last.is_stuck {
                 continue;
             }
             self.checked += 1;
-            if seen.state != RunState::Succeeded {
-                let what = format!("run {} is {} in the end", seen.run, seen.state.as_str());
-                self.refuse("all_succeed", seen.t, what);
+            if last.state != RunState::Succeeded {
+                let what = format!("run {} is {} in the end", last.run, last.state.as_str());
+                self.add_violation("all_succeed", last.t, what);
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Each expectation, met and not met.
 
 use campanile_model::{
-    AttemptRecord, LogPlace, Millis, NodeId, OccurrenceId, Origin, Partition, Reason, RunId, TaskId, Timestamp, Token,
+    AttemptRecord, LogPosition, Millis, NodeId, OccurrenceId, Origin, Partition, Reason, RunId, TaskId, Timestamp,
+    Token,
 };
 
 use super::*;
@@ -35,7 +36,7 @@ fn history(events: Vec<(u64, Event)>) -> History {
 /// The row of the run that entry `fire` fired, as entry `index` left it; due one second in.
 fn row(index: u64, fire: u64, state: RunState) -> Event {
     let due_at = Timestamp::from_millis(EPOCH + 1000);
-    let run = RunId::at(LogPlace::new(Partition::FIRST, fire, 0));
+    let run = RunId::at(LogPosition::new(Partition::FIRST, fire, 0));
     Event::Run(RunRow {
         index,
         run,
@@ -55,7 +56,7 @@ fn row(index: u64, fire: u64, state: RunState) -> Event {
 }
 
 /// The same run in its second attempt: what became of the first one is as told.
-fn again(result: AttemptResult) -> Event {
+fn second_attempt(result: AttemptResult) -> Event {
     let Event::Run(mut row) = row(7, 5, RunState::Running) else { unreachable!("a row is one") };
     let (token, node, ended_at) = (row.token, row.owner, row.due_at);
     row.last = Some(AttemptRecord { number: 1, token, node, ended_at, result, status: None, error: String::new() });
@@ -79,9 +80,9 @@ fn delivery(number: u64, attempt: u32) -> Event {
     })
 }
 
-fn lapse(reason: Reason) -> Event {
+fn skipped(reason: Reason) -> Event {
     let first = Timestamp::from_millis(EPOCH);
-    Event::Lapse { index: 9, task: TaskId(1), version: 1, first, last: first, count: 3, reason }
+    Event::Skipped { index: 9, task: TaskId(1), version: 1, first, last: first, count: 3, reason }
 }
 
 /// The names of what is violated.
@@ -95,44 +96,44 @@ fn violated(expect: Expect, events: Vec<(u64, Event)>) -> Vec<String> {
 }
 
 #[test]
-fn expectations_are_met_or_named() {
+fn violated_expectations_are_reported_by_name() {
     use AttemptResult::{OutcomeUnknown, TimedOut};
     use RunState::{Failed, Running, Succeeded};
     let lateness = Expect { max_lateness: Some(Millis(100)), ..Expect::default() };
     let no_missed = Expect { no_missed: true, ..Expect::default() };
     let marks = Expect { marks: vec!["lane_full".into()], ..Expect::default() };
-    let sometimes = |mark: &str, count| Event::Sometimes { mark: mark.into(), count };
+    let mark_hit = |mark: &str, count| Event::Sometimes { mark: mark.into(), count };
     let no_repeats = Expect { no_repeats: true, ..Expect::default() };
     let all_succeed = Expect { all_succeed: true, ..Expect::default() };
-    for (expect, events, named) in [
+    for (expect, events, expected) in [
         (&lateness, vec![(1100, row(5, 5, Running))], None),
         (&lateness, vec![(1101, row(5, 5, Running))], Some("max_lateness")),
         // A later row of the run is not its fire.
         (&lateness, vec![(1001, row(5, 5, Running)), (9000, row(7, 5, Succeeded))], None),
-        (&no_missed, vec![(1000, lapse(Reason::Paused)), (1000, lapse(Reason::Overlap))], None),
-        (&no_missed, vec![(1000, lapse(Reason::Coalesced))], Some("no_missed")),
-        (&no_missed, vec![(1000, lapse(Reason::BeyondWindow))], Some("no_missed")),
+        (&no_missed, vec![(1000, skipped(Reason::Paused)), (1000, skipped(Reason::Overlap))], None),
+        (&no_missed, vec![(1000, skipped(Reason::Coalesced))], Some("no_missed")),
+        (&no_missed, vec![(1000, skipped(Reason::BeyondWindow))], Some("no_missed")),
         (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 2))], None),
-        (&marks, vec![(1000, sometimes("lane_full", 2))], None),
-        (&marks, vec![(1000, sometimes("lane_full", 0)), (1000, sometimes("keys_full", 1))], Some("marks")),
+        (&marks, vec![(1000, mark_hit("lane_full", 2))], None),
+        (&marks, vec![(1000, mark_hit("lane_full", 0)), (1000, mark_hit("keys_full", 1))], Some("marks")),
         (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 1))], Some("no_repeats")),
         // Retention may have removed the run by the end: then only the log tells.
-        (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, again(OutcomeUnknown))], Some("no_repeats")),
-        (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, again(TimedOut))], None),
+        (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, second_attempt(OutcomeUnknown))], Some("no_repeats")),
+        (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, second_attempt(TimedOut))], None),
         (&all_succeed, vec![(1000, row(5, 5, Running)), (1200, row(6, 5, Succeeded))], None),
         // One has just begun, and one is still at it after its time.
         (&all_succeed, vec![(1000, row(5, 5, Succeeded)), (1200, row(6, 6, Running))], None),
         (
             &all_succeed,
-            vec![(1000, row(5, 5, Succeeded)), (1200, row(6, 6, Running)), (99_000, lapse(Reason::Overlap))],
+            vec![(1000, row(5, 5, Succeeded)), (1200, row(6, 6, Running)), (99_000, skipped(Reason::Overlap))],
             Some("all_succeed"),
         ),
         (&all_succeed, vec![(1000, row(5, 5, Running)), (1200, row(6, 5, Failed))], Some("all_succeed")),
         (&all_succeed, vec![(1000, row(5, 5, Running))], Some("all_succeed")),
-        (&Expect::default(), vec![(9999, row(5, 5, Failed)), (9999, lapse(Reason::PolicySkip))], None),
+        (&Expect::default(), vec![(9999, row(5, 5, Failed)), (9999, skipped(Reason::PolicySkip))], None),
     ] {
         let found = violated(expect.clone(), events.clone());
-        assert_eq!(found.first().map(String::as_str), named, "{expect:?} {events:?}");
+        assert_eq!(found.first().map(String::as_str), expected, "{expect:?} {events:?}");
     }
     // What was not put to the test is not met.
     for (expect, name) in [
@@ -141,23 +142,23 @@ fn expectations_are_met_or_named() {
         (&no_repeats, "no_repeats"),
         (&all_succeed, "all_succeed"),
     ] {
-        assert_eq!(violated(expect.clone(), vec![(9000, sometimes("lane_full", 1))]), [name]);
+        assert_eq!(violated(expect.clone(), vec![(9000, mark_hit("lane_full", 1))]), [name]);
     }
     let all = serde_json::to_value(Expect { max_lateness: Some(Millis(1)), ..marks }).unwrap();
     assert!(NAMES.iter().all(|name| all.get(name).is_some()));
 }
 
 #[test]
-fn a_closing_round_that_was_asked_for_takes_place() {
+fn a_requested_final_phase_must_run() {
     let is_missing = |closing, events| {
         let scenario = Scenario { closing, ..Scenario::default() };
-        missing_closing(&scenario, &history(events)).is_some()
+        missing_final_phase(&scenario, &history(events)).is_some()
     };
     let healed = || (1000, Event::Healed { nodes: vec![NodeId(1)] });
     let converged = |ms| (ms, Event::Converged);
     assert!(is_missing(true, vec![converged(1), healed(), converged(2000)]));
     assert!(!is_missing(false, vec![converged(1), healed(), converged(2000)]));
-    assert!(!is_missing(true, vec![converged(1), healed(), converged(2000), (3000, Event::Closing)]));
+    assert!(!is_missing(true, vec![converged(1), healed(), converged(2000), (3000, Event::FinalPhase)]));
     // It did not come to that, which is what `liveness` finds.
     assert!(!is_missing(true, vec![converged(1), healed()]));
 }

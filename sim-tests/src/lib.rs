@@ -5,19 +5,19 @@
 //! `--cfg madsim` only, what drives real processes (`real`) without it only; what both share is `drive`.
 
 pub mod cli;
-pub mod drive;
-pub mod expect;
 pub mod expectations;
 pub mod history;
 pub mod invariants;
-pub mod order;
+pub mod job;
+pub mod oracle;
 pub mod plan;
 pub mod postconditions;
 #[cfg(not(madsim))]
 pub mod real;
+pub mod regressions;
 pub mod report;
-pub mod returned;
 pub mod scenario;
 pub mod verdict;
+pub mod workload;
 #[cfg(madsim)]
 pub mod world;

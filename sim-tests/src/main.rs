@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 #[cfg(madsim)]
 #[global_allocator]
-static ALLOCATOR: campanile_sim::world::allocator::Counting = campanile_sim::world::allocator::Counting;
+static ALLOCATOR: campanile_sim::world::allocator::CountingAllocator =
+    campanile_sim::world::allocator::CountingAllocator;
 
 fn main() -> ExitCode {
     campanile_sim::cli::main()

@@ -10,7 +10,7 @@ use crate::history::Action;
 /// All that a seed decided to do to a cluster and to ask of it, so that a part of it can be tried alone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct DrawnPlan {
+pub struct Plan {
     /// Those written by hand included.
     pub faults: Vec<PlannedFault>,
     pub operations: Vec<PlannedOperation>,
@@ -42,7 +42,7 @@ pub struct PlannedFault {
     pub at: Millis,
     /// How long it lasts. Absent: until the faults end.
     #[serde(rename = "for", default, skip_serializing_if = "Option::is_none")]
-    pub lasts: Option<Millis>,
+    pub duration: Option<Millis>,
     #[serde(flatten)]
     pub fault: Fault,
 }
@@ -50,14 +50,14 @@ pub struct PlannedFault {
 /// Whom a fault strikes. Roles are looked up when it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Who {
+pub enum NodeSelector {
     Node(NodeId),
-    Role(RoleOf),
+    Role(NodeRole),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RoleOf {
+pub enum NodeRole {
     Leader,
     /// The follower with the lowest id.
     Follower,
@@ -79,23 +79,23 @@ pub enum Fault {
     },
     /// One node hears nobody and is heard by nobody; clients and receivers still reach it.
     Isolate {
-        node: Who,
+        node: NodeSelector,
     },
     /// What the others send does not reach the node; what it sends arrives.
     InboundCut {
-        node: Who,
+        node: NodeSelector,
     },
     /// What the node sends reaches no other; what they send arrives.
     OutboundCut {
-        node: Who,
+        node: NodeSelector,
     },
     /// Nobody can connect to the node's peer port; it connects to the others as before.
     PeerPortClosed {
-        node: Who,
+        node: NodeSelector,
     },
     /// The node is restarted listening for its peers elsewhere than they look for it; at the end it is put right.
     WrongAddress {
-        node: Who,
+        node: NodeSelector,
     },
     /// The leader with fewer than half of the others, against the rest.
     LeaderInMinority,
@@ -103,7 +103,7 @@ pub enum Fault {
     LeaderInMajority,
     /// Isolated and back again, over and over.
     Flap {
-        node: Who,
+        node: NodeSelector,
         every: Millis,
     },
     /// Nodes are isolated one after another in a drawn order and come back in another.
@@ -125,16 +125,16 @@ pub enum Fault {
     },
     /// A node's messages in both directions are held back and arrive at the end.
     Clog {
-        node: Who,
+        node: NodeSelector,
     },
 
     /// The process dies; its disk keeps what was written. It comes back at the end of the span.
     Kill {
-        node: Who,
+        node: NodeSelector,
     },
     /// The power goes: what was not synced is lost, kept or cut at random.
     PowerCut {
-        node: Who,
+        node: NodeSelector,
     },
     PowerCutAll,
     /// Every node is killed and restarted, one after another.
@@ -143,7 +143,7 @@ pub enum Fault {
     },
     /// The cluster began with the build before this one. Every node is killed and restarted with this one, one after
     /// another; at the end those that are left. With `back`, half of them are put back once before all of them go on,
-    /// where they [`may_go_back`].
+    /// where they [`may_roll_back`].
     RollingUpgrade {
         every: Millis,
         #[serde(default)]
@@ -151,72 +151,72 @@ pub enum Fault {
     },
     /// One node is killed over and over.
     RestartStorm {
-        node: Who,
+        node: NodeSelector,
         every: Millis,
     },
     /// The process stands still, then goes on as if nothing had been.
     Pause {
-        node: Who,
+        node: NodeSelector,
     },
     /// A part of the node panics: the node ends and is started again.
     Panic {
-        node: Who,
+        node: NodeSelector,
         /// By the name that the node's end gives it. Absent: whichever.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         part: Option<String>,
     },
     /// The node is told to stop, drains and hands over.
     Terminate {
-        node: Who,
+        node: NodeSelector,
     },
     /// The process dies, if it still runs, and never comes back: not even when the faults end.
     LoseNode {
-        node: Who,
+        node: NodeSelector,
     },
 
     /// Syncs take this long.
     SlowDisk {
-        node: Who,
+        node: NodeSelector,
         sync: Millis,
     },
     /// The next sync fails.
     FailSync {
-        node: Who,
+        node: NodeSelector,
     },
     /// Every write fails.
     DiskErrors {
-        node: Who,
+        node: NodeSelector,
     },
     DiskFull {
-        node: Who,
+        node: NodeSelector,
     },
     /// A bit of what is on the disk changes; found at the latest when the node starts again.
     BitFlip {
-        node: Who,
+        node: NodeSelector,
     },
     /// The disk is lost; the node comes back under a new id.
     WipeDisk {
-        node: Who,
+        node: NodeSelector,
     },
 
     /// The wall clock jumps by this much, either way, and jumps back at the end.
     ClockJump {
-        node: Who,
+        node: NodeSelector,
         by_ms: i64,
     },
     /// Both clocks run fast (or slow) by so many of a million.
     ClockDrift {
-        node: Who,
+        node: NodeSelector,
         ppm: i32,
     },
     /// The wall clock stands still.
     ClockFreeze {
-        node: Who,
+        node: NodeSelector,
     },
 
     AddNode,
     RemoveNode {
-        node: Who,
+        node: NodeSelector,
     },
     TransferLeader,
 
@@ -305,14 +305,14 @@ impl Fault {
 }
 
 /// The links between two sides, each in both directions.
-pub fn both_ways(one: &[NodeId], other: &[NodeId]) -> Vec<(NodeId, NodeId)> {
-    one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
+pub fn both_ways(left: &[NodeId], right: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+    left.iter().flat_map(|a| right.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
 /// Whether nodes with the newest build may be put on the one before again, as operators are told: only until the
 /// cluster's level is raised. A member that is behind holds it up; a machine that was removed does not.
-pub fn may_go_back(members: &[NodeId], behind: &[NodeId]) -> bool {
-    members.iter().any(|member| behind.contains(member))
+pub fn may_roll_back(members: &[NodeId], outdated: &[NodeId]) -> bool {
+    members.iter().any(|member| outdated.contains(member))
 }
 
 #[cfg(test)]
@@ -320,13 +320,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_node_goes_back_when_no_member_is_behind() {
+    fn rollback_needs_a_member_on_the_old_build() {
         let [one, two, three] = [1, 2, 3].map(NodeId);
-        assert!(may_go_back(&[one, two], &[two]));
-        assert!(!may_go_back(&[one, two], &[]));
+        assert!(may_roll_back(&[one, two], &[two]));
+        assert!(!may_roll_back(&[one, two], &[]));
         // The second was removed, and its machine runs on; the third came with the newest build.
-        assert!(!may_go_back(&[one, three], &[two]));
+        assert!(!may_roll_back(&[one, three], &[two]));
         // Nobody leads: who is a member is not known.
-        assert!(!may_go_back(&[], &[two]));
+        assert!(!may_roll_back(&[], &[two]));
     }
 }

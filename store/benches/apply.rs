@@ -6,7 +6,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use campanile_model::{
-    Command, Decision, Entry, FireLine, HttpMethod, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeLine,
+    Command, Decision, Entry, FireItem, HttpMethod, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeItem,
     Partition, PreparedPut, PutMode, PutTask, Reply, Schedule, ShardId, Target, TaskId, TaskName, TaskSpec, TaskStatus,
     Timer, Timestamp,
 };
@@ -15,39 +15,39 @@ use campanile_store::keys::{self, TimerKey};
 use campanile_store::{Applier, Effect, Store};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-const LINES: usize = 512;
+const BATCH_SIZE: usize = 512;
 /// Recurring tasks that fire in turn.
-const TASKS: usize = 20 * LINES;
+const TASKS: usize = 20 * BATCH_SIZE;
 const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 const PERIOD: Millis = Millis(60_000);
 
-struct Machine {
+struct Harness {
     _store: Store,
     applier: Applier,
     index: u64,
     now: Timestamp,
     /// Each with its next occurrence.
     tasks: Vec<(TaskId, Timestamp)>,
-    turn: usize,
+    next_task: usize,
 }
 
-impl Machine {
+impl Harness {
     /// One node that owns everything, and the recurring tasks.
     fn new(disk: Arc<dyn Disk>) -> Self {
         let store = Store::open(disk, Partition::FIRST).expect("an empty disk");
         let applier = store.applier();
-        let mut machine = Self { _store: store, applier, index: 0, now: START, tasks: Vec::new(), turn: 0 };
+        let mut harness = Self { _store: store, applier, index: 0, now: START, tasks: Vec::new(), next_task: 0 };
         let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(1))).collect();
-        machine.run(vec![Command::NodeUp { node: NodeId(1), incarnation: 1, shards }]);
-        while machine.tasks.len() < TASKS {
+        harness.run(vec![Command::NodeUp { node: NodeId(1), incarnation: 1, shards }]);
+        while harness.tasks.len() < TASKS {
             let first = START.saturating_add(PERIOD);
-            let (replies, _) = machine.put(Schedule::Every(PERIOD), first);
-            machine.tasks.extend(replies.into_iter().map(|reply| match reply {
+            let (replies, _) = harness.put(Schedule::Every(PERIOD), first);
+            harness.tasks.extend(replies.into_iter().map(|reply| match reply {
                 Reply::Task(task) => (task.id, first),
                 other => panic!("{other:?}"),
             }));
         }
-        machine
+        harness
     }
 
     fn run(&mut self, commands: Vec<Command>) -> (Vec<Reply>, Vec<Effect>) {
@@ -84,35 +84,35 @@ impl Machine {
                 spread: 7,
             }),
         };
-        self.run((0..LINES).map(|_| Command::PutTask(Box::new(put.clone()))).collect())
+        self.run((0..BATCH_SIZE).map(|_| Command::PutTask(Box::new(put.clone()))).collect())
     }
 
     /// The next tasks in turn fire, and their runs succeed.
     fn fire(&mut self) {
-        let turn = self.turn..self.turn + LINES;
-        self.turn = (self.turn + LINES) % TASKS;
-        let lines = self.tasks[turn.clone()].iter().map(|(task, at)| {
+        let range = self.next_task..self.next_task + BATCH_SIZE;
+        self.next_task = (self.next_task + BATCH_SIZE) % TASKS;
+        let items = self.tasks[range.clone()].iter().map(|(task, at)| {
             let at = *at;
             let next = at.saturating_add(PERIOD);
             let next = Some(Next { scheduled_at: next, due_at: next });
-            FireLine { task: *task, version: 1, scheduled_at: at, decision: Decision::Fire, next }
+            FireItem { task: *task, version: 1, scheduled_at: at, decision: Decision::Fire, next }
         });
-        let lines: Vec<FireLine> = lines.collect();
-        for (_, at) in &mut self.tasks[turn] {
+        let items: Vec<FireItem> = items.collect();
+        for (_, at) in &mut self.tasks[range] {
             self.now = self.now.max(*at);
             *at = at.saturating_add(PERIOD);
         }
-        let (_, effects) = self.run(vec![Command::Fire { lines }]);
+        let (_, effects) = self.run(vec![Command::Fire { lines: items }]);
         let outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run } => {
                 let (result, status) = (Outcome::Succeeded, Some(200));
-                Some(OutcomeLine { run: run.id, token: run.token, result, status, error: String::new() })
+                Some(OutcomeItem { run: run.id, token: run.token, result, status, error: String::new() })
             }
             _ => None,
         });
-        let lines: Vec<OutcomeLine> = outcomes.collect();
-        assert_eq!(lines.len(), LINES);
-        black_box(self.run(vec![Command::Outcomes { lines }]));
+        let items: Vec<OutcomeItem> = outcomes.collect();
+        assert_eq!(items.len(), BATCH_SIZE);
+        black_box(self.run(vec![Command::Outcomes { lines: items }]));
     }
 }
 
@@ -120,15 +120,15 @@ fn apply(criterion: &mut Criterion) {
     let directory = tempfile::tempdir().expect("a directory");
     let real: Arc<dyn Disk> = Arc::new(FsDisk::open(directory.path()).expect("a disk"));
     let mut group = criterion.benchmark_group("apply");
-    group.throughput(Throughput::Elements(LINES as u64)).sample_size(20);
+    group.throughput(Throughput::Elements(BATCH_SIZE as u64)).sample_size(20);
     for (engine, disk) in [("memory", MemDisk::new().attach()), ("RocksDB", real)] {
-        let mut machine = Machine::new(disk);
+        let mut harness = Harness::new(disk);
         group.bench_function(format!("create one-shots, {engine}"), |bencher| {
             let far = START.saturating_add(Millis(u64::from(u32::MAX) * 1000));
-            bencher.iter(|| black_box(machine.put(Schedule::At(far), far)));
+            bencher.iter(|| black_box(harness.put(Schedule::At(far), far)));
         });
         group.bench_function(format!("fire recurring tasks and end their runs, {engine}"), |bencher| {
-            bencher.iter(|| machine.fire());
+            bencher.iter(|| harness.fire());
         });
     }
     group.finish();
@@ -137,13 +137,13 @@ fn apply(criterion: &mut Criterion) {
 fn time_index(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("keys");
     let key = |n: u64| TimerKey { wake_at: START.saturating_add(Millis(n)), timer: Timer::Task(TaskId(n)) };
-    group.throughput(Throughput::Elements(LINES as u64));
+    group.throughput(Throughput::Elements(BATCH_SIZE as u64));
     group.bench_function("encode timers", |bencher| {
-        bencher.iter(|| (0..LINES as u64).map(|n| keys::timer(black_box(key(n))).len()).sum::<usize>());
+        bencher.iter(|| (0..BATCH_SIZE as u64).map(|n| keys::timer_key(black_box(key(n))).len()).sum::<usize>());
     });
-    let encoded: Vec<Vec<u8>> = (0..LINES as u64).map(|n| keys::timer(key(n))).collect();
+    let encoded: Vec<Vec<u8>> = (0..BATCH_SIZE as u64).map(|n| keys::timer_key(key(n))).collect();
     group.bench_function("decode timers", |bencher| {
-        bencher.iter(|| encoded.iter().filter_map(|key| keys::read_timer(black_box(key))).count());
+        bencher.iter(|| encoded.iter().filter_map(|key| keys::parse_timer_key(black_box(key))).count());
     });
     group.finish();
 }

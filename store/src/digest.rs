@@ -19,24 +19,24 @@ impl fmt::Display for Digest {
     }
 }
 
-pub(crate) fn of(read: &dyn Read) -> StoreResult<Digest> {
+pub(crate) fn compute(read: &dyn Read) -> StoreResult<Digest> {
     let mut hash = Xxh3::new();
     for family in keys::FAMILIES {
-        part(&mut hash, family.0.as_bytes());
+        hash_field(&mut hash, family.0.as_bytes());
         for row in read.scan(family, Bound::Unbounded, Bound::Unbounded, false) {
             let (key, value) = row?;
             if family == keys::META && key.ends_with(keys::POSITION) {
                 continue;
             }
-            part(&mut hash, &key);
-            part(&mut hash, &value);
+            hash_field(&mut hash, &key);
+            hash_field(&mut hash, &value);
         }
     }
     Ok(Digest(hash.digest128()))
 }
 
 /// With its length in front, so that no two sequences of parts run together alike.
-fn part(hash: &mut Xxh3, bytes: &[u8]) {
+fn hash_field(hash: &mut Xxh3, bytes: &[u8]) {
     hash.update(&(bytes.len() as u64).to_be_bytes());
     hash.update(bytes);
 }

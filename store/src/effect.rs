@@ -3,7 +3,7 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::{
-    Labels, LogPlace, Millis, Next, NodeId, Run, RunId, RunState, TaskId, TaskState, TaskStatus, Timestamp, Token,
+    Labels, LogPosition, Millis, Next, NodeId, Run, RunId, RunState, TaskId, TaskState, TaskStatus, Timestamp, Token,
     WorkerName,
 };
 
@@ -24,7 +24,7 @@ pub enum Effect {
     /// The task has no next occurrence any more (finished or deleted).
     TaskDisarmed { task: TaskId },
     /// The run waits for its next attempt.
-    RetryArmed { run: RunId, token: Token, wake_at: Timestamp },
+    RunTimerArmed { run: RunId, token: Token, wake_at: Timestamp },
     /// A finished or deleted task is to be removed at `wake_at`.
     ExpiryArmed { task: TaskId, wake_at: Timestamp },
     /// An attempt is to be delivered by `run.owner`.
@@ -38,16 +38,16 @@ pub enum Effect {
     /// Shards changed owners.
     ShardsMoved,
     /// Leases of workers end at `wake_at`; which, is in the time index.
-    LeasesArmed { place: LogPlace, wake_at: Timestamp },
+    LeasesArmed { position: LogPosition, wake_at: Timestamp },
     /// There may be a run to be claimed from this queue: one has come, or another one may go. Or it is one of the nodes, and has just
     /// begun. Where only workers with certain labels may have what waits, `wanted` are the sets of which one is enough.
-    QueueReady { namespace: String, queue: String, wanted: Vec<Labels> },
+    QueueReady { namespace: String, queue: String, selectors: Vec<Labels> },
     /// An operator wants something else of the worker.
-    WorkerOrdered { worker: WorkerName },
+    WorkerModeChanged { worker: WorkerName },
     /// The run has come to a state, or to another attempt.
     RunChanged(RunChange),
     /// A task's `concurrency` was raised or taken away: some of those who stand in line for it may go.
-    LimitEased,
+    LimitRaised,
     /// The run was taken from its worker.
     WorkCancelled { worker: WorkerName, run: RunId, token: Token },
 }
@@ -60,18 +60,18 @@ impl Effect {
         match self {
             Self::TaskArmed { task, wake_at, .. } => Hint::TaskArmed(*task, *wake_at),
             Self::TaskDisarmed { task } => Hint::TaskDisarmed(*task),
-            Self::RetryArmed { run, token, wake_at } => Hint::RetryArmed(*run, *token, *wake_at),
+            Self::RunTimerArmed { run, token, wake_at } => Hint::RunTimerArmed(*run, *token, *wake_at),
             Self::ExpiryArmed { task, wake_at } => Hint::ExpiryArmed(*task, *wake_at),
             Self::LeasesArmed { wake_at, .. } => Hint::LeasesArmed(*wake_at),
             Self::AttemptReady { run } => Hint::AttemptReady(run.id, run.token),
             Self::RunChanged(change) => Hint::RunChanged(change.run, change.state, change.attempt),
             Self::RunEnded { run, .. } => Hint::RunEnded(*run),
-            Self::QueueReady { namespace, queue, wanted } => {
+            Self::QueueReady { namespace, queue, selectors: wanted } => {
                 Hint::QueueReady(namespace.clone(), queue.clone(), wanted.clone())
             }
             Self::WorkCancelled { run, .. } => Hint::WorkCancelled(*run),
-            Self::WorkerOrdered { .. } => Hint::WorkerOrdered,
-            Self::LimitEased => Hint::LimitEased,
+            Self::WorkerModeChanged { .. } => Hint::WorkerModeSet,
+            Self::LimitRaised => Hint::LimitRaised,
             Self::TrimDue { task } => Hint::TrimDue(*task),
             Self::NodeFenced { node, fence } => Hint::NodeFenced(*node, *fence),
             Self::ShardsMoved => Hint::ShardsMoved,

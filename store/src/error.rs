@@ -1,4 +1,4 @@
-//! What can go wrong below the state machine. All but [`StoreError::Refused`] is fatal to the node: a disk that fails or
+//! What can go wrong below the state machine. All but [`StoreError::SnapshotRejected`] is fatal to the node: a disk that fails or
 //! lies must not be voted with.
 
 use std::io;
@@ -18,7 +18,7 @@ pub enum StoreError {
     /// What a peer sent or asked for does not fit its manifest. The transfer has failed; the node's own state is
     /// untouched.
     #[error("snapshot refused: {0}")]
-    Refused(String),
+    SnapshotRejected(String),
 }
 
 pub type StoreResult<T> = Result<T, StoreError>;

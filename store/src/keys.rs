@@ -30,7 +30,7 @@
 //! | `names` | 3, namespace, 0, worker                          | `WorkerState`        | it is heard, now and then |
 //! | `names` | 4, namespace, 0, worker, 0, number               | `ClaimRow`           | a claim is answered |
 //! | `names` | 5, namespace, 0, queue, 0, `RunId`               | nothing              | a run for workers fails for good |
-//! | `names` | 6, namespace, 0, key                             | `Line`               | a run of a `concurrency` key comes or goes |
+//! | `names` | 6, namespace, 0, key                             | `WaitQueue`               | a run of a `concurrency` key comes or goes |
 //! | `names` | 7, namespace, 0, key, 0, priority, `RunId`       | nothing              | a run stands in line |
 //! | `names` | 8, 0, token; 9, 0, role                          | `AccessToken`, `Role` | somebody creates one |
 //! | `names` | 11, namespace, 0, name                           | `Secret`             | somebody gives it a value |
@@ -44,7 +44,7 @@ mod work;
 
 use std::ops::Bound;
 
-use campanile_model::{LogPlace, Millis, NodeId, Origin, Partition, RunId, TaskId, Timer, Timestamp};
+use campanile_model::{LogPosition, Millis, NodeId, Origin, Partition, RunId, TaskId, Timer, Timestamp};
 
 use crate::engine::Family;
 pub use work::*;
@@ -77,12 +77,12 @@ pub const SHARDS: &[u8] = b"shards";
 pub const ACCESS: &[u8] = b"access";
 
 /// `meta`.
-pub fn meta(partition: Partition, word: &[u8]) -> Vec<u8> {
-    after_partition(partition, word)
+pub fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
+    with_partition(partition, name)
 }
 
 /// A key that is no id, behind its partition.
-fn after_partition(partition: Partition, rest: &[u8]) -> Vec<u8> {
+fn with_partition(partition: Partition, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(partition.0);
     key.extend_from_slice(rest);
@@ -99,73 +99,73 @@ pub struct TimerKey {
 impl TimerKey {
     /// The last key of a partition before every key of an instant, so that a scan after it starts with that instant.
     pub fn before(partition: Partition, instant: Timestamp) -> Self {
-        let last = LogPlace::new(partition, (1 << 40) - 1, LogPlace::POSITIONS_PER_ENTRY - 1);
+        let last = LogPosition::new(partition, (1 << 40) - 1, LogPosition::POSITIONS_PER_ENTRY - 1);
         Self { wake_at: instant.saturating_sub(Millis(1)), timer: Timer::Leases(last) }
     }
 
     pub fn partition(self) -> Partition {
-        let place = match self.timer {
+        let position = match self.timer {
             Timer::Task(task) | Timer::Expire(task) => task.place(),
             Timer::Retry(run) => run.place(),
-            Timer::Leases(place) => place,
+            Timer::Leases(position) => position,
         };
-        place.partition()
+        position.partition()
     }
 }
 
 /// Bytes that sort as the instants do: the sign bit is flipped, so that instants before 1970 come first.
-pub fn instant(at: Timestamp) -> [u8; 8] {
+pub fn encode_instant(at: Timestamp) -> [u8; 8] {
     ((at.as_millis() as u64) ^ (1 << 63)).to_be_bytes()
 }
 
 /// Where the rows of an instant begin in `time` and `idem_expiry`.
-pub fn instant_in(partition: Partition, at: Timestamp) -> [u8; 9] {
+pub fn instant_prefix(partition: Partition, at: Timestamp) -> [u8; 9] {
     let mut key = [partition.0; 9];
-    key[1..].copy_from_slice(&instant(at));
+    key[1..].copy_from_slice(&encode_instant(at));
     key
 }
 
-fn read_instant(bytes: [u8; 8]) -> Timestamp {
+fn decode_instant(bytes: [u8; 8]) -> Timestamp {
     Timestamp::from_millis((u64::from_be_bytes(bytes) ^ (1 << 63)) as i64)
 }
 
-pub fn task(id: TaskId) -> [u8; 8] {
+pub fn task_key(id: TaskId) -> [u8; 8] {
     id.0.to_be_bytes()
 }
 
-pub fn run(id: RunId) -> [u8; 8] {
+pub fn run_key(id: RunId) -> [u8; 8] {
     id.0.to_be_bytes()
 }
 
-pub fn node(partition: Partition, id: NodeId) -> Vec<u8> {
-    after_partition(partition, &id.0.to_be_bytes())
+pub fn node_key(partition: Partition, id: NodeId) -> Vec<u8> {
+    with_partition(partition, &id.0.to_be_bytes())
 }
 
 /// `namespaces`.
-pub fn namespace(partition: Partition, name: &str) -> Vec<u8> {
-    after_partition(partition, name.as_bytes())
+pub fn namespace_key(partition: Partition, name: &str) -> Vec<u8> {
+    with_partition(partition, name.as_bytes())
 }
 
 /// The name of a key of `namespaces`.
-pub fn read_namespace(key: &[u8]) -> Option<&str> {
+pub fn parse_namespace_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.get(1..)?).ok()
 }
 
 /// `specs` and `versions`.
-pub fn version(id: TaskId, version: u32) -> Vec<u8> {
+pub fn version_key(id: TaskId, version: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(12);
-    key.extend_from_slice(&task(id));
+    key.extend_from_slice(&task_key(id));
     key.extend_from_slice(&version.to_be_bytes());
     key
 }
 
-pub fn read_version(key: &[u8]) -> Option<(TaskId, u32)> {
+pub fn parse_version_key(key: &[u8]) -> Option<(TaskId, u32)> {
     let (id, version) = key.split_at_checked(8)?;
     Some((TaskId(u64::from_be_bytes(id.try_into().ok()?)), u32::from_be_bytes(version.try_into().ok()?)))
 }
 
 /// `names` and `idem`. No namespace has a zero byte in its name, so the first one ends it.
-pub fn named(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
+pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 2 + name.len());
     key.push(partition.0);
     key.extend_from_slice(namespace.as_bytes());
@@ -175,51 +175,66 @@ pub fn named(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
 }
 
 /// The namespace of a key of `names` or `idem`, other than that of a task without a name.
-pub fn namespace_of(named: &[u8]) -> Option<&str> {
-    let end = named.iter().skip(1).position(|byte| *byte == 0)?;
-    std::str::from_utf8(&named[1..=end]).ok()
+pub fn parse_key_namespace(key: &[u8]) -> Option<&str> {
+    let end = key.iter().skip(1).position(|byte| *byte == 0)?;
+    std::str::from_utf8(&key[1..=end]).ok()
 }
 
 /// What lies in `names` beside names. No namespace begins with such a byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beside {
+pub enum Subspace {
     Queue = 1,
-    Waiting = 2,
+    QueueEntry = 2,
     Worker = 3,
     Claim = 4,
-    Dead = 5,
-    Line = 6,
-    InLine = 7,
+    DeadLetter = 5,
+    WaitQueue = 6,
+    WaitQueueEntry = 7,
     Token = 8,
     Role = 9,
     Audit = 10,
     Secret = 11,
     /// The rows of the audit by whose they are: see [`campanile_model::Actor::share`].
-    AuditOf = 12,
+    AuditIndex = 12,
     AuditCount = 13,
-    /// See [`campanile_model::Replacement`].
-    Replacement = 14,
+    /// See [`campanile_model::TokenReplacement`].
+    TokenReplacement = 14,
 }
 
-impl Beside {
+impl Subspace {
     /// What a key of `names` is, if it is not the name of a task.
     pub fn of(key: &[u8]) -> Option<Self> {
-        let of_work = [Self::Queue, Self::Waiting, Self::Worker, Self::Claim, Self::Dead, Self::Line, Self::InLine];
-        let of_access =
-            [Self::Token, Self::Role, Self::Audit, Self::Secret, Self::AuditOf, Self::AuditCount, Self::Replacement];
-        of_work.into_iter().chain(of_access).find(|kind| key.get(1) == Some(&(*kind as u8)))
+        let work_kinds = [
+            Self::Queue,
+            Self::QueueEntry,
+            Self::Worker,
+            Self::Claim,
+            Self::DeadLetter,
+            Self::WaitQueue,
+            Self::WaitQueueEntry,
+        ];
+        let access_kinds = [
+            Self::Token,
+            Self::Role,
+            Self::Audit,
+            Self::Secret,
+            Self::AuditIndex,
+            Self::AuditCount,
+            Self::TokenReplacement,
+        ];
+        work_kinds.into_iter().chain(access_kinds).find(|kind| key.get(1) == Some(&(*kind as u8)))
     }
 }
 
 /// What the keys of all of a kind begin with.
-pub fn beside(partition: Partition, kind: Beside) -> [u8; 2] {
+pub fn subspace_prefix(partition: Partition, kind: Subspace) -> [u8; 2] {
     [partition.0, kind as u8]
 }
 
 /// A queue or a worker; without a name, what all of the namespace begin with.
-pub fn beside_named(partition: Partition, kind: Beside, namespace: &str, name: &str) -> Vec<u8> {
+pub fn subspace_key(partition: Partition, kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 3 + name.len());
-    key.extend_from_slice(&beside(partition, kind));
+    key.extend_from_slice(&subspace_prefix(partition, kind));
     key.extend_from_slice(namespace.as_bytes());
     key.push(0);
     key.extend_from_slice(name.as_bytes());
@@ -227,50 +242,50 @@ pub fn beside_named(partition: Partition, kind: Beside, namespace: &str, name: &
 }
 
 /// Namespace and name of the key of a queue or a worker.
-pub fn read_beside(key: &[u8]) -> Option<(&str, &str)> {
+pub fn parse_subspace_key(key: &[u8]) -> Option<(&str, &str)> {
     let text = std::str::from_utf8(key.get(2..)?).ok()?;
     text.split_once('\0')
 }
 
 /// A row of the audit. They are ordered by time.
-pub fn audit(partition: Partition, at: Timestamp, place: LogPlace) -> Vec<u8> {
-    [&beside(partition, Beside::Audit)[..], &instant(at), &run(RunId::at(place))].concat()
+pub fn audit_key(partition: Partition, at: Timestamp, position: LogPosition) -> Vec<u8> {
+    [&subspace_prefix(partition, Subspace::Audit)[..], &encode_instant(at), &run_key(RunId::at(position))].concat()
 }
 
 /// Where the rows of an instant begin.
-pub fn audit_from(partition: Partition, at: Timestamp) -> Vec<u8> {
-    [&beside(partition, Beside::Audit)[..], &instant(at)].concat()
+pub fn audit_prefix(partition: Partition, at: Timestamp) -> Vec<u8> {
+    [&subspace_prefix(partition, Subspace::Audit)[..], &encode_instant(at)].concat()
 }
 
 /// When it was written.
-pub fn read_audit(key: &[u8]) -> Option<Timestamp> {
-    key.get(2..)?.first_chunk::<8>().map(|at| read_instant(*at))
+pub fn parse_audit_time(key: &[u8]) -> Option<Timestamp> {
+    key.get(2..)?.first_chunk::<8>().map(|at| decode_instant(*at))
 }
 
 /// What lies beside the audit for one of those who share its room.
-pub fn audit_share(partition: Partition, kind: Beside, share: u64) -> Vec<u8> {
-    [&beside(partition, kind)[..], &share.to_be_bytes()].concat()
+pub fn audit_bucket_key(partition: Partition, kind: Subspace, bucket: u64) -> Vec<u8> {
+    [&subspace_prefix(partition, kind)[..], &bucket.to_be_bytes()].concat()
 }
 
 /// Whose it is.
-pub fn read_audit_share(key: &[u8]) -> Option<u64> {
-    key.get(2..)?.first_chunk::<8>().map(|share| u64::from_be_bytes(*share))
+pub fn parse_audit_bucket(key: &[u8]) -> Option<u64> {
+    key.get(2..)?.first_chunk::<8>().map(|bucket| u64::from_be_bytes(*bucket))
 }
 
 /// The row of the audit with this key, among those of whose it is.
-pub fn audit_of(share: u64, audit: &[u8]) -> Vec<u8> {
-    [&beside(Partition(audit[0]), Beside::AuditOf)[..], &share.to_be_bytes(), &audit[2..]].concat()
+pub fn audit_index_key(bucket: u64, row_key: &[u8]) -> Vec<u8> {
+    [&subspace_prefix(Partition(row_key[0]), Subspace::AuditIndex)[..], &bucket.to_be_bytes(), &row_key[2..]].concat()
 }
 
 /// The key in the audit of a row that was found among those of whose it is.
-pub fn read_audit_of(key: &[u8]) -> Option<Vec<u8>> {
-    let (partition, place) = (Partition(*key.first()?), key.get(10..)?);
-    Some([&beside(partition, Beside::Audit)[..], place].concat())
+pub fn audit_key_from_index(key: &[u8]) -> Option<Vec<u8>> {
+    let (partition, suffix) = (Partition(*key.first()?), key.get(10..)?);
+    Some([&subspace_prefix(partition, Subspace::Audit)[..], suffix].concat())
 }
 
 /// What else is kept for a time among the idempotency keys, which are printable: none begins with such a byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum TtlKeyKind {
     /// When the next attempt of a `rate_limit` key may begin.
     Rate = 1,
     /// The run that has a `dedup` key.
@@ -278,22 +293,22 @@ pub enum Kept {
 }
 
 /// `idem`, of a key of that kind.
-pub fn kept(partition: Partition, kind: Kept, namespace: &str, key: &str) -> Vec<u8> {
-    let mut named = named(partition, namespace, "");
-    named.push(kind as u8);
-    named.extend_from_slice(key.as_bytes());
-    named
+pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &str) -> Vec<u8> {
+    let mut bytes = namespaced_key(partition, namespace, "");
+    bytes.push(kind as u8);
+    bytes.extend_from_slice(key.as_bytes());
+    bytes
 }
 
 /// What kind a key of `idem` is of, if it is no idempotency key.
-pub fn kept_kind(named: &[u8]) -> Option<Kept> {
-    let kind = *named.get(namespace_of(named)?.len() + 2)?;
-    [Kept::Rate, Kept::Dedup].into_iter().find(|kept| *kept as u8 == kind)
+pub fn ttl_key_kind(key: &[u8]) -> Option<TtlKeyKind> {
+    let kind = *key.get(parse_key_namespace(key)?.len() + 2)?;
+    [TtlKeyKind::Rate, TtlKeyKind::Dedup].into_iter().find(|candidate| *candidate as u8 == kind)
 }
 
 /// What a run leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum RunBlob {
     /// For the next attempt.
     Checkpoint,
     /// For those who ask.
@@ -303,25 +318,25 @@ pub enum Left {
     /// The workers that are to do it, each its part.
     Workers,
     /// The run that took its place last, if it had failed for good.
-    Successor,
+    Replay,
 }
 
 /// In `runs`, behind the run itself.
-pub fn left(id: RunId, what: Left) -> Vec<u8> {
-    let mut key = run(id).to_vec();
-    key.push(what as u8);
+pub fn run_blob_key(id: RunId, kind: RunBlob) -> Vec<u8> {
+    let mut key = run_key(id).to_vec();
+    key.push(kind as u8);
     key
 }
 
 /// `names`, of a task without a name: after all that have one, in the order of their ids.
-pub fn unnamed(namespace: &str, id: TaskId) -> Vec<u8> {
-    let mut key = unnamed_prefix(id.place().partition(), namespace);
-    key.extend_from_slice(&task(id));
+pub fn unnamed_task_key(namespace: &str, id: TaskId) -> Vec<u8> {
+    let mut key = unnamed_task_prefix(id.place().partition(), namespace);
+    key.extend_from_slice(&task_key(id));
     key
 }
 
 /// What the keys of all tasks without a name begin with.
-pub fn unnamed_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
+pub fn unnamed_task_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 10);
     key.push(partition.0);
     key.extend_from_slice(namespace.as_bytes());
@@ -330,35 +345,35 @@ pub fn unnamed_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
 }
 
 /// `idem_expiry`, of a key of `idem`.
-pub fn key_expiry(expires_at: Timestamp, named: &[u8]) -> Vec<u8> {
-    let mut bytes = instant_in(Partition(named.first().copied().unwrap_or_default()), expires_at).to_vec();
-    bytes.extend_from_slice(named);
+pub fn expiry_key(expires_at: Timestamp, idem_key: &[u8]) -> Vec<u8> {
+    let mut bytes = instant_prefix(Partition(idem_key.first().copied().unwrap_or_default()), expires_at).to_vec();
+    bytes.extend_from_slice(idem_key);
     bytes
 }
 
 /// The instant of a key of `idem_expiry` and the key of `idem` it speaks of.
-pub fn read_key_expiry(key: &[u8]) -> Option<(Timestamp, &[u8])> {
+pub fn parse_expiry_key(key: &[u8]) -> Option<(Timestamp, &[u8])> {
     let (_, rest) = key.split_first()?;
-    let (at, named) = rest.split_first_chunk::<8>()?;
-    Some((read_instant(*at), named))
+    let (at, idem_key) = rest.split_first_chunk::<8>()?;
+    Some((decode_instant(*at), idem_key))
 }
 
 /// `time`.
-pub fn timer(key: TimerKey) -> Vec<u8> {
+pub fn timer_key(key: TimerKey) -> Vec<u8> {
     let (kind, id) = match key.timer {
         Timer::Task(id) => (0, id.0),
         Timer::Retry(id) => (1, id.0),
         Timer::Expire(id) => (2, id.0),
-        Timer::Leases(place) => (3, place.0),
+        Timer::Leases(position) => (3, position.0),
     };
     let mut bytes = Vec::with_capacity(18);
-    bytes.extend_from_slice(&instant_in(key.partition(), key.wake_at));
+    bytes.extend_from_slice(&instant_prefix(key.partition(), key.wake_at));
     bytes.push(kind);
     bytes.extend_from_slice(&id.to_be_bytes());
     bytes
 }
 
-pub fn read_timer(key: &[u8]) -> Option<TimerKey> {
+pub fn parse_timer_key(key: &[u8]) -> Option<TimerKey> {
     let (_, rest) = key.split_first()?;
     let (at, rest) = rest.split_first_chunk::<8>()?;
     let (&kind, id) = rest.split_first()?;
@@ -367,24 +382,24 @@ pub fn read_timer(key: &[u8]) -> Option<TimerKey> {
         0 => Timer::Task(TaskId(id)),
         1 => Timer::Retry(RunId(id)),
         2 => Timer::Expire(TaskId(id)),
-        3 => Timer::Leases(LogPlace(id)),
+        3 => Timer::Leases(LogPosition(id)),
         _ => return None,
     };
-    Some(TimerKey { wake_at: read_instant(*at), timer })
+    Some(TimerKey { wake_at: decode_instant(*at), timer })
 }
 
 /// What tells a task's ledger lines apart, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LineKey {
+pub struct LedgerKey {
     pub task: TaskId,
     pub scheduled_at: Timestamp,
     pub origin: Origin,
 }
 
 /// `ledger`.
-pub fn ledger(line: LineKey) -> Vec<u8> {
-    let mut key = ledger_from(line.task, line.scheduled_at);
-    match line.origin {
+pub fn ledger_key(entry: LedgerKey) -> Vec<u8> {
+    let mut key = ledger_prefix(entry.task, entry.scheduled_at);
+    match entry.origin {
         Origin::Schedule => key.push(0),
         Origin::Manual(n) => {
             key.push(1);
@@ -395,14 +410,14 @@ pub fn ledger(line: LineKey) -> Vec<u8> {
 }
 
 /// Before every ledger line of the task at or after `at`, and after every earlier one.
-pub fn ledger_from(id: TaskId, at: Timestamp) -> Vec<u8> {
+pub fn ledger_prefix(id: TaskId, at: Timestamp) -> Vec<u8> {
     let mut key = Vec::with_capacity(21);
-    key.extend_from_slice(&task(id));
-    key.extend_from_slice(&instant(at));
+    key.extend_from_slice(&task_key(id));
+    key.extend_from_slice(&encode_instant(at));
     key
 }
 
-pub fn read_ledger(key: &[u8]) -> Option<LineKey> {
+pub fn parse_ledger_key(key: &[u8]) -> Option<LedgerKey> {
     let (id, rest) = key.split_first_chunk::<8>()?;
     let (at, rest) = rest.split_first_chunk::<8>()?;
     let origin = match rest {
@@ -410,11 +425,11 @@ pub fn read_ledger(key: &[u8]) -> Option<LineKey> {
         [1, n @ ..] => Origin::Manual(u32::from_be_bytes(n.try_into().ok()?)),
         _ => return None,
     };
-    Some(LineKey { task: TaskId(u64::from_be_bytes(*id)), scheduled_at: read_instant(*at), origin })
+    Some(LedgerKey { task: TaskId(u64::from_be_bytes(*id)), scheduled_at: decode_instant(*at), origin })
 }
 
 /// The key after every key that starts with `prefix`: where a scan of the prefix ends. `None` if there is none.
-pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
@@ -432,7 +447,7 @@ pub fn is_empty_range(lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::Share;
+    use campanile_model::FairnessBucket;
     use proptest::prelude::*;
 
     use super::*;
@@ -452,90 +467,90 @@ mod tests {
                 0 => Timer::Task(TaskId(id)),
                 1 => Timer::Retry(RunId(id)),
                 2 => Timer::Expire(TaskId(id)),
-                _ => Timer::Leases(LogPlace(id)),
+                _ => Timer::Leases(LogPosition(id)),
             };
             TimerKey { wake_at, timer }
         })
     }
 
-    fn any_line() -> impl Strategy<Value = LineKey> {
-        (0u64..3, any_instant(), any_origin()).prop_map(|(id, scheduled_at, origin)| LineKey {
+    fn any_ledger_key() -> impl Strategy<Value = LedgerKey> {
+        (0u64..3, any_instant(), any_origin()).prop_map(|(id, scheduled_at, origin)| LedgerKey {
             task: TaskId(id),
             scheduled_at,
             origin,
         })
     }
 
-    fn any_place() -> impl Strategy<Value = Place> {
-        (any::<i8>(), 0u16..3, 0u16..3, 0u64..3).prop_map(|(priority, share, labels, run)| Place {
-            rank: Rank::new(priority, Share(share), labels),
+    fn any_queue_position() -> impl Strategy<Value = QueuePosition> {
+        (any::<i8>(), 0u16..3, 0u16..3, 0u64..3).prop_map(|(priority, share, labels, run)| QueuePosition {
+            rank: Rank::new(priority, FairnessBucket(share), labels),
             run: RunId(run),
         })
     }
 
     #[test]
-    fn a_row_of_the_audit_is_found_by_whose_it_is() {
-        let place = LogPlace::new(Partition(3), 7, 2);
-        let row = audit(Partition(3), Timestamp::from_millis(5), place);
-        let of = audit_of(77, &row);
-        assert!(of.starts_with(&audit_share(Partition(3), Beside::AuditOf, 77)));
-        assert_eq!((read_audit_of(&of), read_audit_share(&of)), (Some(row), Some(77)));
+    fn an_audit_index_key_yields_its_row_and_bucket() {
+        let position = LogPosition::new(Partition(3), 7, 2);
+        let row = audit_key(Partition(3), Timestamp::from_millis(5), position);
+        let index_key = audit_index_key(77, &row);
+        assert!(index_key.starts_with(&audit_bucket_key(Partition(3), Subspace::AuditIndex, 77)));
+        assert_eq!((audit_key_from_index(&index_key), parse_audit_bucket(&index_key)), (Some(row), Some(77)));
     }
 
     proptest! {
         #[test]
-        fn places_in_a_queue_sort_as_runs_go_and_read_back(a in any_place(), b in any_place()) {
-            let queue = beside_named(Partition::FIRST, Beside::Queue, "default", "mail");
-            prop_assert_eq!(read_beside(&queue), Some(("default", "mail")));
+        fn queue_entry_keys_sort_by_position_and_round_trip(a in any_queue_position(), b in any_queue_position()) {
+            let queue = subspace_key(Partition::FIRST, Subspace::Queue, "default", "mail");
+            prop_assert_eq!(parse_subspace_key(&queue), Some(("default", "mail")));
             if a.rank.labels == b.rank.labels {
-                prop_assert_eq!(waiting(&queue, a).cmp(&waiting(&queue, b)), a.cmp(&b));
+                prop_assert_eq!(queue_entry_key(&queue, a).cmp(&queue_entry_key(&queue, b)), a.cmp(&b));
             }
-            let key = waiting(&queue, a);
-            prop_assert_eq!(read_waiting(&key), Some((queue.clone(), a)));
-            prop_assert!(waiting(&queue, a).starts_with(&waiting_of(&queue, a.rank)));
+            let key = queue_entry_key(&queue, a);
+            prop_assert_eq!(parse_queue_entry_key(&key), Some((queue.clone(), a)));
+            prop_assert!(queue_entry_key(&queue, a).starts_with(&queue_rank_prefix(&queue, a.rank)));
         }
 
         #[test]
-        fn timer_keys_sort_as_timers_and_read_back(a in any_timer(), b in any_timer()) {
-            prop_assert_eq!(timer(a).cmp(&timer(b)), a.partition().cmp(&b.partition()).then(a.cmp(&b)));
-            prop_assert_eq!(read_timer(&timer(a)), Some(a));
+        fn timer_keys_sort_like_timers_and_round_trip(a in any_timer(), b in any_timer()) {
+            prop_assert_eq!(timer_key(a).cmp(&timer_key(b)), a.partition().cmp(&b.partition()).then(a.cmp(&b)));
+            prop_assert_eq!(parse_timer_key(&timer_key(a)), Some(a));
         }
 
         #[test]
-        fn ledger_keys_sort_as_lines_and_read_back(a in any_line(), b in any_line()) {
-            prop_assert_eq!(ledger(a).cmp(&ledger(b)), a.cmp(&b));
-            prop_assert_eq!(read_ledger(&ledger(a)), Some(a));
-            prop_assert!(ledger_from(a.task, a.scheduled_at) < ledger(a));
+        fn ledger_keys_sort_like_entries_and_round_trip(a in any_ledger_key(), b in any_ledger_key()) {
+            prop_assert_eq!(ledger_key(a).cmp(&ledger_key(b)), a.cmp(&b));
+            prop_assert_eq!(parse_ledger_key(&ledger_key(a)), Some(a));
+            prop_assert!(ledger_prefix(a.task, a.scheduled_at) < ledger_key(a));
         }
 
         #[test]
-        fn expiry_keys_sort_by_instant_and_read_back(a in any_instant(), b in any_instant(), key in "[a-z]{0,4}") {
-            let named = named(Partition::FIRST, "default", &key);
-            prop_assert_eq!(namespace_of(&named), Some("default"));
-            let (x, y) = (key_expiry(a, &named), key_expiry(b, &named));
+        fn expiry_keys_sort_by_instant_and_round_trip(a in any_instant(), b in any_instant(), key in "[a-z]{0,4}") {
+            let named = namespaced_key(Partition::FIRST, "default", &key);
+            prop_assert_eq!(parse_key_namespace(&named), Some("default"));
+            let (x, y) = (expiry_key(a, &named), expiry_key(b, &named));
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
-            prop_assert_eq!(read_key_expiry(&x), Some((a, named.as_slice())));
+            prop_assert_eq!(parse_expiry_key(&x), Some((a, named.as_slice())));
         }
 
         #[test]
         fn arbitrary_keys_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let _ = read_timer(&bytes);
-            let _ = read_ledger(&bytes);
-            let _ = read_key_expiry(&bytes);
-            let _ = read_waiting(&bytes);
-            let _ = read_beside(&bytes);
-            let _ = read_audit_of(&bytes);
-            let _ = read_audit_share(&bytes);
-            let _ = kept_kind(&bytes);
+            let _ = parse_timer_key(&bytes);
+            let _ = parse_ledger_key(&bytes);
+            let _ = parse_expiry_key(&bytes);
+            let _ = parse_queue_entry_key(&bytes);
+            let _ = parse_subspace_key(&bytes);
+            let _ = audit_key_from_index(&bytes);
+            let _ = parse_audit_bucket(&bytes);
+            let _ = ttl_key_kind(&bytes);
         }
 
         #[test]
-        fn the_end_of_a_prefix_is_after_all_it_starts(
+        fn prefix_end_sorts_after_every_key_with_the_prefix(
             prefix in proptest::collection::vec(prop_oneof![Just(0xffu8), any::<u8>()], 1..4),
             rest in proptest::collection::vec(any::<u8>(), 0..4),
         ) {
             let key = [prefix.as_slice(), &rest].concat();
-            match after_prefix(&prefix) {
+            match prefix_end(&prefix) {
                 Some(end) => prop_assert!(key < end && !end.starts_with(&prefix)),
                 None => prop_assert!(prefix.iter().all(|byte| *byte == 0xff)),
             }

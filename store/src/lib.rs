@@ -10,34 +10,34 @@
 
 mod apply;
 mod database;
+mod dead_letters;
 mod digest;
+mod duplicate_completion;
 pub mod effect;
 pub mod engine;
 pub mod error;
 pub mod keys;
-mod letters;
 mod lookups;
 mod overlay;
+mod read_errors;
 #[cfg(test)]
 mod readers_tests;
-mod repeated;
 mod shared;
 pub mod snapshot;
 mod store;
 mod tables;
 mod view;
-mod watched;
 
 pub use apply::Applier;
 pub use digest::Digest;
 pub use effect::{Effect, Effects, RunChange, TaskTimer};
 pub use error::{StoreError, StoreResult};
-pub use keys::{Left, TimerKey};
-pub use snapshot::{Manifest, ManifestFile, Received, Receiving, Snapshot};
+pub use keys::{RunBlob, TimerKey};
+pub use snapshot::{IncomingSnapshot, Manifest, ManifestFile, ReceivedSnapshot, Snapshot};
 pub use store::Store;
 pub use tables::TimerRow;
 pub use view::{
-    AuditQuery, Bookmark, DeadQuery, LedgerLine, LedgerQuery, Page, RunQuery, TaskQuery, View, WorkerQuery,
+    AuditQuery, DeadLetterQuery, LedgerQuery, LedgerRecord, Page, RunQuery, ScrubCursor, TaskQuery, View, WorkerQuery,
 };
 #[cfg(madsim)]
-pub use view::{Census, TaskRows};
+pub use view::{RowCounts, TaskRows};

@@ -39,14 +39,14 @@ impl Overlay {
 
     pub fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         #[cfg(madsim)]
-        tell(family, &key, Some(&value));
+        probe_row(family, &key, Some(&value));
         self.bytes += key.len() + value.len();
         self.families.entry(family).or_default().rows.insert(key, Some(value));
     }
 
     pub fn delete(&mut self, family: Family, key: Vec<u8>) {
         #[cfg(madsim)]
-        tell(family, &key, None);
+        probe_row(family, &key, None);
         self.bytes += key.len();
         self.families.entry(family).or_default().rows.insert(key, None);
     }
@@ -96,10 +96,10 @@ impl Overlay {
 
 /// Tells the simulator of a row, unless it hears of those of this family in another way.
 #[cfg(madsim)]
-pub(crate) fn tell(family: Family, key: &[u8], value: Option<&[u8]>) {
+pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
     use crate::keys::{IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS};
     if [IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS].contains(&family) {
-        campanile_seam::wrote!(
+        campanile_seam::probe_row!(
             Detail,
             campanile_seam::sim::Detail::Stored(family.0, key.to_vec(), value.map(Vec::from))
         );
@@ -134,21 +134,25 @@ impl Read for Layered<'_> {
         if is_empty_range(lower, upper) {
             return base;
         }
-        let below = base.filter(|row| row.as_ref().map_or(true, |(key, _)| !changes.hides(key)));
-        let above = changes
+        let base_rows = base.filter(|row| row.as_ref().map_or(true, |(key, _)| !changes.hides(key)));
+        let overlay_rows = changes
             .rows
             .range::<[u8], _>((lower, upper))
             .filter_map(|(key, value)| Some((key.clone(), value.as_ref()?.clone())));
-        let above: Box<dyn Iterator<Item = KeyValue> + Send> =
-            if reverse { Box::new(above.rev()) } else { Box::new(above) };
-        Box::new(Merged { below: (Box::new(below) as Rows<'a>).peekable(), above: above.peekable(), reverse })
+        let overlay_rows: Box<dyn Iterator<Item = KeyValue> + Send> =
+            if reverse { Box::new(overlay_rows.rev()) } else { Box::new(overlay_rows) };
+        Box::new(Merged {
+            base: (Box::new(base_rows) as Rows<'a>).peekable(),
+            overlay: overlay_rows.peekable(),
+            reverse,
+        })
     }
 }
 
 /// Two sorted streams without a common key, as one.
 struct Merged<'a> {
-    below: Peekable<Rows<'a>>,
-    above: Peekable<Box<dyn Iterator<Item = KeyValue> + Send + 'a>>,
+    base: Peekable<Rows<'a>>,
+    overlay: Peekable<Box<dyn Iterator<Item = KeyValue> + Send + 'a>>,
     reverse: bool,
 }
 
@@ -156,13 +160,13 @@ impl Iterator for Merged<'_> {
     type Item = io::Result<KeyValue>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let below_first = match (self.below.peek(), self.above.peek()) {
-            (Some(Ok((below, _))), Some((above, _))) => (below < above) != self.reverse,
+        let base_first = match (self.base.peek(), self.overlay.peek()) {
+            (Some(Ok((base_key, _))), Some((overlay_key, _))) => (base_key < overlay_key) != self.reverse,
             // An error comes out at once.
             (Some(_), _) => true,
             (None, _) => false,
         };
-        if below_first { self.below.next() } else { self.above.next().map(Ok) }
+        if base_first { self.base.next() } else { self.overlay.next().map(Ok) }
     }
 }
 
@@ -224,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_layered_state_reads_as_the_written_one(
+        fn layered_reads_match_the_state_after_writing_the_batch(
             first in proptest::collection::vec(any_change(), 0..30),
             second in proptest::collection::vec(any_change(), 0..30),
             lower in any_bound(),
@@ -236,23 +240,23 @@ mod tests {
             engine.write(overlay_of(&first, &mut model).into_batch()).unwrap();
             let overlay = overlay_of(&second, &mut model);
             let (lower, upper) = (lower.as_ref().map(Vec::as_slice), upper.as_ref().map(Vec::as_slice));
-            let mut wanted: Vec<KeyValue> = if is_empty_range(lower, upper) {
+            let mut expected: Vec<KeyValue> = if is_empty_range(lower, upper) {
                 Vec::new()
             } else {
                 model.range::<[u8], _>((lower, upper)).map(|(k, v)| (k.clone(), v.clone())).collect()
             };
             if reverse {
-                wanted.reverse();
+                expected.reverse();
             }
             let layered = Layered { base: engine.as_ref(), overlay: &overlay };
             let rows: Result<Vec<_>, _> = layered.scan(FAMILY, lower, upper, reverse).collect();
-            prop_assert_eq!(&rows.unwrap(), &wanted);
+            prop_assert_eq!(&rows.unwrap(), &expected);
             for key in 0..20u8 {
                 prop_assert_eq!(layered.get(FAMILY, &[key]).unwrap(), model.get(&vec![key]).cloned());
             }
             engine.write(overlay.into_batch()).unwrap();
             let rows: Result<Vec<_>, _> = engine.scan(FAMILY, lower, upper, reverse).collect();
-            prop_assert_eq!(rows.unwrap(), wanted);
+            prop_assert_eq!(rows.unwrap(), expected);
         }
     }
 }

@@ -13,44 +13,44 @@ use futures::future::BoxFuture;
 use crate::apply::testing::at;
 use crate::engine::{Batch, Disk, Engine, Family, MemDisk, Purpose, Read, Rows, Space, Statistic};
 use crate::shared::Shared;
-use crate::{Received, Snapshot, Store, tables};
+use crate::{ReceivedSnapshot, Snapshot, Store, tables};
 
 type Pause = Box<dyn Fn() + Send + Sync>;
 
 /// Looks, whenever the engine is at work, whether a reader would have to wait, and whether what he gets is of one
 /// piece.
 #[derive(Clone, Default)]
-struct Looks {
+struct ReaderProbe {
     shared: Arc<OnceLock<Weak<Shared>>>,
     count: Arc<AtomicU32>,
     /// Done before the engine copies its files and again after, while the checkpoint is under way.
-    meanwhile: Arc<OnceLock<Pause>>,
+    checkpoint_hook: Arc<OnceLock<Pause>>,
 }
 
-impl Looks {
-    fn look(&self) {
+impl ReaderProbe {
+    fn check(&self) {
         if let Some(shared) = self.shared.get().and_then(Weak::upgrade) {
             let mut current = shared.current.try_lock().expect("a reader would wait for the disk");
             let view = current.view();
-            let position = tables::position(view.read(), Partition::FIRST).unwrap();
+            let position = tables::applied_position(view.read(), Partition::FIRST).unwrap();
             assert_eq!(position.map_or(0, |position| position.index), view.index(), "its rows are of another index");
             self.count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn pause(&self) {
-        if let Some(meanwhile) = self.meanwhile.get() {
-            meanwhile();
+        if let Some(hook) = self.checkpoint_hook.get() {
+            hook();
         }
     }
 }
 
-struct Busy {
+struct ProbedEngine {
     engine: Arc<dyn Engine>,
-    looks: Looks,
+    probe: ReaderProbe,
 }
 
-impl Read for Busy {
+impl Read for ProbedEngine {
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.engine.get(family, key)
     }
@@ -60,11 +60,11 @@ impl Read for Busy {
     }
 }
 
-impl Engine for Busy {
+impl Engine for ProbedEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
         self.engine.write(batch)?;
         // The state is not said to be there yet.
-        self.looks.look();
+        self.probe.check();
         Ok(())
     }
 
@@ -77,15 +77,15 @@ impl Engine for Busy {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.looks.look();
+        self.probe.check();
         self.engine.flush()
     }
 
     fn checkpoint(&self, name: &str) -> io::Result<Arc<dyn Read>> {
-        self.looks.look();
-        self.looks.pause();
+        self.probe.check();
+        self.probe.pause();
         let copy = self.engine.checkpoint(name)?;
-        self.looks.pause();
+        self.probe.pause();
         Ok(copy)
     }
 
@@ -94,22 +94,22 @@ impl Engine for Busy {
     }
 }
 
-struct BusyDisk {
+struct ProbedDisk {
     disk: Arc<dyn Disk>,
-    looks: Looks,
+    probe: ReaderProbe,
 }
 
-impl Disk for BusyDisk {
+impl Disk for ProbedDisk {
     fn open(&self, name: &str, purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>> {
-        self.looks.look();
+        self.probe.check();
         let engine = self.disk.open(name, purpose, families)?;
-        Ok(Arc::new(Busy { engine, looks: self.looks.clone() }))
+        Ok(Arc::new(ProbedEngine { engine, probe: self.probe.clone() }))
     }
     fn read_file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         self.disk.read_file(name)
     }
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.looks.look();
+        self.probe.check();
         self.disk.write_file(name, content)
     }
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
@@ -128,7 +128,7 @@ impl Disk for BusyDisk {
         self.disk.sync_dir(dir)
     }
     fn remove_dir(&self, dir: &str) -> io::Result<()> {
-        self.looks.look();
+        self.probe.check();
         self.disk.remove_dir(dir)
     }
     fn space(&self) -> io::Result<Space> {
@@ -136,15 +136,15 @@ impl Disk for BusyDisk {
     }
 }
 
-fn busy() -> (Store, Looks) {
-    let looks = Looks::default();
-    let disk = BusyDisk { disk: MemDisk::new().attach(), looks: looks.clone() };
+fn probed_store() -> (Store, ReaderProbe) {
+    let probe = ReaderProbe::default();
+    let disk = ProbedDisk { disk: MemDisk::new().attach(), probe: probe.clone() };
     let store = Store::open(Arc::new(disk), Partition::FIRST).unwrap();
-    looks.shared.set(Arc::downgrade(&store.shared)).unwrap();
-    (store, looks)
+    probe.shared.set(Arc::downgrade(&store.shared)).unwrap();
+    (store, probe)
 }
 
-fn transfer(snapshot: &Snapshot, to: &Store) -> Received {
+fn transfer(snapshot: &Snapshot, to: &Store) -> ReceivedSnapshot {
     let mut receiving = to.receive_snapshot(snapshot.manifest().clone()).unwrap();
     for file in 0..snapshot.manifest().files.len() {
         receiving.write(file, 0, &snapshot.read(file, 0, usize::MAX).unwrap()).unwrap();
@@ -153,53 +153,53 @@ fn transfer(snapshot: &Snapshot, to: &Store) -> Received {
 }
 
 #[test]
-fn readers_wait_for_no_write_checkpoint_or_installation() {
-    let (store, looks) = busy();
-    let looked = || looks.count.swap(0, Ordering::Relaxed) > 0;
+fn readers_do_not_block_on_writes_checkpoints_or_installs() {
+    let (store, probe) = probed_store();
+    let was_probed = || probe.count.swap(0, Ordering::Relaxed) > 0;
 
     let mut applier = store.applier();
     applier.apply(1, &Entry { time: at(1), commands: Vec::new() }).unwrap();
     applier.commit(1, b"mark").unwrap();
-    assert!(looked(), "a write");
+    assert!(was_probed(), "a write");
     assert_eq!(store.view().index(), 1);
     store.flush().unwrap();
-    assert!(looked(), "a flush");
+    assert!(was_probed(), "a flush");
 
     let snapshot = store.snapshot(1).unwrap();
-    assert!(looked(), "a checkpoint");
+    assert!(was_probed(), "a checkpoint");
     applier.install_snapshot(transfer(&snapshot, &store)).unwrap();
-    assert!(looked(), "an installation");
+    assert!(was_probed(), "an installation");
     assert_eq!(store.view().index(), 1);
 }
 
 #[test]
-fn commits_go_on_while_a_snapshot_is_made_and_it_says_which_of_them_it_has() {
-    const PATIENCE: Duration = Duration::from_secs(20);
-    let (store, looks) = busy();
+fn commits_continue_during_a_snapshot_and_its_index_is_exact() {
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    let (store, probe) = probed_store();
     let mut applier = store.applier();
     applier.commit(1, b"before").unwrap();
 
-    let (ask, asked) = mpsc::channel();
-    let (answer, answered) = mpsc::channel();
-    let answered = Mutex::new(answered);
-    let meanwhile = move || {
-        ask.send(()).unwrap();
-        answered.lock().unwrap().recv_timeout(PATIENCE).expect("a commit waits for the checkpoint");
+    let (paused_tx, paused_rx) = mpsc::channel();
+    let (resume_tx, resume_rx) = mpsc::channel();
+    let resume_rx = Mutex::new(resume_rx);
+    let hook = move || {
+        paused_tx.send(()).unwrap();
+        resume_rx.lock().unwrap().recv_timeout(TIMEOUT).expect("a commit waits for the checkpoint");
     };
-    assert!(looks.meanwhile.set(Box::new(meanwhile)).is_ok());
+    assert!(probe.checkpoint_hook.set(Box::new(hook)).is_ok());
     let snapshot = std::thread::scope(|scope| {
-        let making = scope.spawn(|| store.snapshot(1).unwrap());
-        for (index, mark) in [(2, "copied"), (3, "too late")] {
-            asked.recv_timeout(PATIENCE).unwrap();
-            applier.commit(index, mark.as_bytes()).unwrap();
-            answer.send(()).unwrap();
+        let snapshot_thread = scope.spawn(|| store.snapshot(1).unwrap());
+        for (index, meta) in [(2, "copied"), (3, "too late")] {
+            paused_rx.recv_timeout(TIMEOUT).unwrap();
+            applier.commit(index, meta.as_bytes()).unwrap();
+            resume_tx.send(()).unwrap();
         }
-        making.join().unwrap()
+        snapshot_thread.join().unwrap()
     });
-    assert_eq!(store.mark().unwrap(), (3, Some(b"too late".to_vec())));
-    assert_eq!((snapshot.manifest().index, snapshot.manifest().mark.as_slice()), (2, &b"copied"[..]));
+    assert_eq!(store.last_applied().unwrap(), (3, Some(b"too late".to_vec())));
+    assert_eq!((snapshot.manifest().index, snapshot.manifest().applied_meta.as_slice()), (2, &b"copied"[..]));
 
     let other = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
     other.applier().install_snapshot(transfer(&snapshot, &other)).unwrap();
-    assert_eq!(other.mark().unwrap(), (2, Some(b"copied".to_vec())), "its rows are of another index");
+    assert_eq!(other.last_applied().unwrap(), (2, Some(b"copied".to_vec())), "its rows are of another index");
 }

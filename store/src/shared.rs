@@ -11,17 +11,17 @@ use crate::database::Database;
 use crate::engine::{Batch, Disk};
 use crate::error::{StoreError, StoreResult};
 use crate::keys;
-use crate::snapshot::{Generation, Received, Snapshots};
+use crate::read_errors::ReadErrorReporter;
+use crate::snapshot::{Generation, ReceivedSnapshot, Snapshots};
 use crate::tables::{self, Globals};
 use crate::view::View;
-use crate::watched::FailedReads;
 
 /// What the store, its applier and its views have in common.
 pub(crate) struct Shared {
     pub disk: Arc<dyn Disk>,
     pub snapshots: Snapshots,
     /// Held while a snapshot is made: only those who want one, too, wait for it.
-    pub making: Mutex<()>,
+    pub snapshot_lock: Mutex<()>,
     /// Held for moments, and never while the disk is at work.
     pub current: Mutex<Current>,
     /// There is one writer, or none.
@@ -38,14 +38,18 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    pub fn open(partition: Partition, generation: Arc<Generation>, failed_reads: FailedReads) -> StoreResult<Self> {
-        let database = Arc::new(Database::new(partition, generation, failed_reads));
-        let position = tables::position(database.engine(), partition)?;
+    pub fn open(
+        partition: Partition,
+        generation: Arc<Generation>,
+        read_errors: ReadErrorReporter,
+    ) -> StoreResult<Self> {
+        let database = Arc::new(Database::new(partition, generation, read_errors));
+        let position = tables::applied_position(database.engine(), partition)?;
         if position.is_none()
             && let Some(row) = database.engine().scan(keys::META, Bound::Unbounded, Bound::Unbounded, false).next()
         {
-            let found = row?.0.first().copied().unwrap_or_default();
-            return Err(StoreError::Corrupt(format!("it is of partition {found}, not {partition}")));
+            let stored = row?.0.first().copied().unwrap_or_default();
+            return Err(StoreError::Corrupt(format!("it is of partition {stored}, not {partition}")));
         }
         let index = position.map_or(0, |position| position.index);
         let globals = tables::globals(database.engine(), partition)?;
@@ -90,7 +94,7 @@ impl Shared {
     }
 
     /// Goes on from a received state; only the one writer may. Views taken before keep reading the old one.
-    pub fn install(&self, received: Received) -> StoreResult<()> {
+    pub fn install(&self, received: ReceivedSnapshot) -> StoreResult<()> {
         let old = self.database();
         let generation = self.snapshots.install(received)?;
         if planted!(SnapshotWithoutKeys) {
@@ -98,7 +102,7 @@ impl Shared {
             batch.delete_range(keys::IDEM, vec![old.partition.0], vec![old.partition.0 + 1]);
             generation.engine().write(batch)?;
         }
-        let new = Current::open(old.partition, generation, old.failed_reads.clone())?;
+        let new = Current::open(old.partition, generation, old.read_errors.clone())?;
         // Dropped when readers have the new one: its files may go with it.
         let _replaced = std::mem::replace(&mut *self.current(), new);
         Ok(())

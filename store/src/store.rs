@@ -9,11 +9,11 @@ use crate::apply::Applier;
 use crate::engine::{Disk, Statistic};
 use crate::error::{StoreError, StoreResult};
 use crate::keys;
+use crate::read_errors::ReadErrorReporter;
 use crate::shared::{Current, Shared};
-use crate::snapshot::{Manifest, Receiving, Snapshot, Snapshots};
+use crate::snapshot::{IncomingSnapshot, Manifest, Snapshot, Snapshots};
 use crate::tables;
 use crate::view::View;
-use crate::watched::FailedReads;
 
 /// The state on a disk. Clones are the same state.
 #[derive(Clone)]
@@ -25,14 +25,16 @@ impl Store {
     /// Opens the state of a partition on this disk, or creates an empty one.
     pub fn open(disk: Arc<dyn Disk>, partition: Partition) -> StoreResult<Self> {
         let (snapshots, generation) = Snapshots::open(disk.clone(), &keys::FAMILIES)?;
-        let current = Mutex::new(Current::open(partition, generation, FailedReads::default())?);
+        let current = Mutex::new(Current::open(partition, generation, ReadErrorReporter::default())?);
         let applier_taken = AtomicBool::new(false);
-        Ok(Self { shared: Arc::new(Shared { disk, snapshots, making: Mutex::default(), current, applier_taken }) })
+        Ok(Self {
+            shared: Arc::new(Shared { disk, snapshots, snapshot_lock: Mutex::default(), current, applier_taken }),
+        })
     }
 
     /// Tells whenever a view cannot be read, whatever its reader makes of that. The first listener stays.
     pub fn on_failed_read(&self, listener: impl Fn(&std::io::Error) + Send + Sync + 'static) {
-        self.shared.database().failed_reads.listen(listener);
+        self.shared.database().read_errors.listen(listener);
     }
 
     pub fn partition(&self) -> Partition {
@@ -67,8 +69,8 @@ impl Store {
     }
 
     /// Index of the last committed batch and the mark written with it; 0 and `None` in an empty state.
-    pub fn mark(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
-        self.shared.database().mark()
+    pub fn last_applied(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
+        self.shared.database().last_applied()
     }
 
     /// Makes the state durable as it is now, and says how far it is, as [`Store::mark`] does: nothing up to there is
@@ -76,23 +78,23 @@ impl Store {
     /// takes to write what was written since the last time; commits go on.
     pub fn flush(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
         let database = self.shared.database();
-        let mark = database.mark()?;
+        let applied = database.last_applied()?;
         database.engine().flush()?;
-        Ok(mark)
+        Ok(applied)
     }
 
     /// A snapshot of this index or a later one: the last that was made, or else one of the state as it is now. Blocks
     /// for as long as it takes to read the whole state; commits go on.
     pub fn snapshot(&self, at_least: u64) -> StoreResult<Arc<Snapshot>> {
         // The second caller finds what the first has made.
-        let _making = self.shared.making.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.shared.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(latest) = self.shared.snapshots.latest().filter(|latest| latest.manifest().index >= at_least) {
             return Ok(latest);
         }
         let database = self.shared.database();
         self.shared.snapshots.take(database.engine(), database.partition, |copy| {
-            let position = tables::position(copy, database.partition)?.unwrap_or_default();
-            Ok((position.index, position.mark))
+            let position = tables::applied_position(copy, database.partition)?.unwrap_or_default();
+            Ok((position.index, position.applied_meta))
         })
     }
 
@@ -102,10 +104,13 @@ impl Store {
     }
 
     /// Begins to receive the snapshot that a peer described so.
-    pub fn receive_snapshot(&self, manifest: Manifest) -> StoreResult<Receiving> {
-        let ours = self.partition();
-        if manifest.partition != ours {
-            return Err(StoreError::Refused(format!("a snapshot of partition {} for {ours}", manifest.partition)));
+    pub fn receive_snapshot(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
+        let partition = self.partition();
+        if manifest.partition != partition {
+            return Err(StoreError::SnapshotRejected(format!(
+                "a snapshot of partition {} for {partition}",
+                manifest.partition
+            )));
         }
         self.shared.snapshots.receive(manifest)
     }
@@ -117,20 +122,20 @@ mod tests {
 
     use super::*;
     use crate::apply::testing::*;
-    use crate::snapshot::Received;
+    use crate::snapshot::ReceivedSnapshot;
 
     /// Brings a snapshot from one store to another, in small pieces.
-    fn transfer(from: &Snapshot, to: &Store) -> Received {
+    fn transfer(from: &Snapshot, to: &Store) -> ReceivedSnapshot {
         let mut receiving = to.receive_snapshot(from.manifest().clone()).unwrap();
         for file in 0..from.manifest().files.len() {
             let mut offset = 0;
             loop {
-                let piece = from.read(file, offset, 1000).unwrap();
-                if piece.is_empty() {
+                let chunk = from.read(file, offset, 1000).unwrap();
+                if chunk.is_empty() {
                     break;
                 }
-                offset += piece.len() as u64;
-                receiving.write(file, offset - piece.len() as u64, &piece).unwrap();
+                offset += chunk.len() as u64;
+                receiving.write(file, offset - chunk.len() as u64, &chunk).unwrap();
             }
         }
         receiving.finish().unwrap()
@@ -138,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_and_the_rest_of_the_log_equal_the_whole_log() {
-        let (mut m, mut behind) = (Machine::new(), Machine::unborn());
+        let (mut m, mut behind) = (Machine::new(), Machine::blank());
         let id = m.create("a", recurring(), next(60));
         let run = m.fire(id, next(120)).unwrap();
         let snapshot = m.store.snapshot(0).unwrap();
@@ -148,7 +153,7 @@ mod tests {
 
         let received = transfer(&snapshot, &behind.store);
         behind.applier.install_snapshot(received).unwrap();
-        assert_eq!(behind.store.mark().unwrap(), m.store.mark().unwrap());
+        assert_eq!(behind.store.last_applied().unwrap(), m.store.last_applied().unwrap());
         assert_eq!(behind.view().digest().unwrap(), m.view().digest().unwrap());
         assert_eq!(behind.view().index(), m.index);
         assert_eq!(old.task(id).unwrap(), None, "an old view stays as it was");
@@ -162,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_made_once_for_all_who_need_no_later_one() {
+    fn a_snapshot_is_reused_while_it_is_recent_enough() {
         let mut m = Machine::new();
         m.create("a", recurring(), next(60));
         let first = m.store.snapshot(m.index).unwrap();
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_survives_the_power() {
+    fn flushed_state_survives_a_power_failure() {
         let hardware = crate::engine::MemDisk::new();
         let store = Store::open(hardware.attach(), Partition::FIRST).unwrap();
         let mut applier = store.applier();
@@ -190,13 +195,13 @@ mod tests {
         apply(2);
         hardware.power_off();
         assert_eq!(
-            Store::open(hardware.attach(), Partition::FIRST).unwrap().mark().unwrap(),
+            Store::open(hardware.attach(), Partition::FIRST).unwrap().last_applied().unwrap(),
             (1, Some(b"mark".to_vec()))
         );
     }
 
     #[test]
-    fn an_opened_state_goes_on_where_it_was_left() {
+    fn a_reopened_store_has_the_same_state() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let digest = m.view().digest().unwrap();

@@ -19,13 +19,13 @@ pub(crate) use writing::*;
 
 /// How far the state has been applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Position {
+pub(crate) struct AppliedPosition {
     pub index: u64,
     /// Raft's own words about that index.
-    pub mark: Vec<u8>,
+    pub applied_meta: Vec<u8>,
 }
 
-impl Versioned for Position {
+impl Versioned for AppliedPosition {
     const NAME: &'static str = "applied position";
 }
 
@@ -108,7 +108,7 @@ impl Versioned for NameRow {
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct VersionRow {
     /// Ledger lines of this version.
-    lines: u32,
+    entries: u32,
 }
 
 impl Versioned for VersionRow {
@@ -141,21 +141,21 @@ impl Versioned for LeaseTimer {
 
 /// What a queue holds of a run.
 #[derive(Debug, Encode, Decode)]
-pub(crate) struct WaitingRow {
+pub(crate) struct QueueEntryRow {
     since: Timestamp,
 }
 
-impl Versioned for WaitingRow {
+impl Versioned for QueueEntryRow {
     const NAME: &'static str = "waiting run";
 }
 
 /// A checkpoint or an output.
 #[derive(Debug, Encode, Decode)]
-pub(crate) struct LeftRow {
+pub(crate) struct RunBlobRow {
     json: Json,
 }
 
-impl Versioned for LeftRow {
+impl Versioned for RunBlobRow {
     const NAME: &'static str = "what a run left";
 }
 
@@ -185,10 +185,10 @@ fn get_many<T: Versioned, K: AsRef<[u8]>>(read: &dyn Read, family: Family, keys:
 }
 
 /// The row as a batch leaves it, where `below` is what the engine has: read before, together with others.
-fn over<T: Versioned>(overlay: &Overlay, below: Option<T>, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
+fn overlaid<T: Versioned>(overlay: &Overlay, stored: Option<T>, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
     match overlay.change(family, key) {
         Some(change) => change.map(decode).transpose(),
-        None => Ok(below),
+        None => Ok(stored),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Reading: one consistent state at a known log index, for as long as the reader likes.
 
-#[cfg(madsim)]
-mod census;
 mod history;
 #[cfg(any(test, madsim))]
 mod integrity;
 mod lists;
-mod wear;
+#[cfg(madsim)]
+mod row_counts;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,25 +14,25 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::{
-    AccessToken, Bell, CompleteLine, Completing, Counts, IdempotencyRow, Json, Level, Line, LogPlace, Namespace,
-    NodeState, Partition, Queue, Role, Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer,
-    Timestamp, WorkerName, WorkerState, limits, read_own_queue,
+    AccessToken, CompleteItem, CompleteReply, Counts, IdempotencyRow, Json, Level, LogPosition, Namespace, NodeState,
+    Partition, Queue, Role, Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer, Timestamp,
+    WaitQueue, WakeTimer, WorkerName, WorkerState, limits, parse_private_queue,
 };
 
+pub use history::{LedgerQuery, LedgerRecord, RunQuery};
+pub use lists::{AuditQuery, DeadLetterQuery, Page, TaskQuery, WorkerQuery};
 #[cfg(madsim)]
-pub use census::{Census, TaskRows};
-pub use history::{LedgerLine, LedgerQuery, RunQuery};
-pub use lists::{AuditQuery, DeadQuery, Page, TaskQuery, WorkerQuery};
-pub use wear::Bookmark;
+pub use row_counts::{RowCounts, TaskRows};
+pub use scrub::ScrubCursor;
 
 use crate::database::Database;
 use crate::digest::{self, Digest};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, Beside, Left, TimerKey};
+use crate::keys::{self, RunBlob, Subspace, TimerKey};
+use crate::read_errors::ReportingRead;
 use crate::tables::{self, Globals, TimerRow};
-use crate::watched::Watched;
-use crate::{lookups, repeated};
+use crate::{duplicate_completion, lookups};
 
 /// A task, and which of its versions.
 type Version = (TaskId, u32);
@@ -52,12 +52,12 @@ struct Inner {
     globals: Globals,
     /// No run below this one is live in this state.
     live_floor: RunId,
-    known: Mutex<Known>,
+    cache: Mutex<RowCache>,
 }
 
 /// Rows that nearly every request reads, once one has, by key. Only those that are there: anybody may ask for others.
 #[derive(Default)]
-struct Known {
+struct RowCache {
     namespaces: BTreeMap<Vec<u8>, Namespace>,
     queues: BTreeMap<Vec<u8>, Queue>,
     tokens: BTreeMap<Vec<u8>, AccessToken>,
@@ -68,28 +68,29 @@ impl View {
     pub(crate) fn new(database: &Arc<Database>, index: u64, globals: Globals) -> Self {
         // The floor first: one found by a later state must not be taken for this one's.
         let live_floor = RunId(database.live_floor.load(Ordering::Acquire));
-        let read = Arc::new(Watched { read: database.engine().snapshot(), failures: database.failed_reads.clone() });
-        let (database, known) = (database.clone(), Mutex::default());
-        Self { inner: Arc::new(Inner { read, database, index, globals, live_floor, known }) }
+        let read =
+            Arc::new(ReportingRead { read: database.engine().snapshot(), reporter: database.read_errors.clone() });
+        let (database, cache) = (database.clone(), Mutex::default());
+        Self { inner: Arc::new(Inner { read, database, index, globals, live_floor, cache }) }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.inner.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_cache(&self) -> MutexGuard<'_, RowCache> {
+        self.inner.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A row that is read once.
-    fn once<T: Clone>(
+    fn cached<T: Clone>(
         &self,
-        of: impl Fn(&mut Known) -> &mut BTreeMap<Vec<u8>, T>,
+        select: impl Fn(&mut RowCache) -> &mut BTreeMap<Vec<u8>, T>,
         key: Vec<u8>,
         read: impl FnOnce(&dyn Read, &[u8]) -> StoreResult<Option<T>>,
     ) -> StoreResult<Option<T>> {
-        if let Some(row) = of(&mut self.known()).get(&key) {
+        if let Some(row) = select(&mut self.lock_cache()).get(&key) {
             return Ok(Some(row.clone()));
         }
         let row = read(self.read(), &key)?;
         if let Some(row) = &row {
-            of(&mut self.known()).insert(key, row.clone());
+            select(&mut self.lock_cache()).insert(key, row.clone());
         }
         Ok(row)
     }
@@ -144,12 +145,12 @@ impl View {
     /// The next versions of all tasks behind this one, in the order of their ids, and the last of them if there are more: at most so
     /// many, and fewer where they are large.
     pub fn all_specs(&self, after: Option<Version>, max: usize) -> StoreResult<SpecPage> {
-        let after = after.map(|(id, version)| keys::version(id, version));
+        let after = after.map(|(id, version)| keys::version_key(id, version));
         let lower = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (mut page, mut bytes) = (Vec::new(), 0);
         for row in self.read().scan(keys::SPECS, lower, Bound::Unbounded, false) {
             let (key, spec) = row?;
-            let version = keys::read_version(&key).ok_or_else(|| tables::bad_key(keys::SPECS, &key))?;
+            let version = keys::parse_version_key(&key).ok_or_else(|| tables::bad_key(keys::SPECS, &key))?;
             page.push((version, tables::decode(&spec)?));
             bytes += spec.len();
             if page.len() == max || bytes >= limits::PAGE_BYTES {
@@ -192,7 +193,7 @@ impl View {
         // Runs end about as they began, so below the first live one lie the remains of all those before it. A reader that
         // has waded through them tells the others where to begin.
         let from_start = after.is_none_or(|after| after < floor);
-        let (floor_key, after_key) = (keys::run(floor), after.map(keys::run));
+        let (floor_key, after_key) = (keys::run_key(floor), after.map(keys::run_key));
         let lower = match &after_key {
             Some(after) if !from_start => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(floor_key.as_slice()),
@@ -205,7 +206,7 @@ impl View {
             .collect::<StoreResult<_>>()?;
         if from_start && max > 0 {
             let first =
-                runs.first().map_or(RunId::at(LogPlace::new(self.partition(), self.index() + 1, 0)), |run| run.id);
+                runs.first().map_or(RunId::at(LogPosition::new(self.partition(), self.index() + 1, 0)), |run| run.id);
             self.inner.database.live_floor.fetch_max(first.0, Ordering::AcqRel);
         }
         Ok(runs)
@@ -213,7 +214,7 @@ impl View {
 
     /// All runs after this one, live and finished, in log order.
     pub fn runs_after(&self, run: RunId) -> StoreResult<Vec<Run>> {
-        let after = keys::run(run);
+        let after = keys::run_key(run);
         let rows = |family| self.read().scan(family, Bound::Excluded(after.as_slice()), Bound::Unbounded, false);
         let mut runs = Vec::new();
         for row in rows(keys::LIVE).chain(rows(keys::RUNS)) {
@@ -229,15 +230,15 @@ impl View {
 
     /// Rows of the time index after `after` and before `until`, in key order. Stale ones are among them.
     pub fn timers(&self, after: Option<TimerKey>, until: Timestamp, max: usize) -> StoreResult<Vec<TimerRow>> {
-        let trimmed = keys::instant_in(self.partition(), self.timers_trimmed_until()).to_vec();
-        let after = after.map(keys::timer);
+        let trimmed = keys::instant_prefix(self.partition(), self.timers_trimmed_until()).to_vec();
+        let after = after.map(keys::timer_key);
         let lower = match &after {
             Some(after) if *after >= trimmed => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(trimmed.as_slice()),
         };
-        let upper = keys::instant_in(self.partition(), until);
+        let upper = keys::instant_prefix(self.partition(), until);
         let rows = self.read().scan(keys::TIME, lower, Bound::Excluded(&upper), false);
-        rows.take(max).map(|row| tables::read_timer(row?)).collect()
+        rows.take(max).map(|row| tables::decode_timer_row(row?)).collect()
     }
 
     /// Whether the row's task, if it is one's, or its run still waits for it.
@@ -252,14 +253,14 @@ impl View {
             Timer::Retry(run) => match self.run(run)?.filter(|run| Some(run.token) == row.token) {
                 Some(run) => {
                     run.retry_at == Some(row.key.wake_at)
-                        || run.given_up_at().is_some_and(|at| at <= row.key.wake_at)
-                        || run.goes_on_by_itself()
-                        || self.wakes_line(&run, row.key.wake_at)?
+                        || run.expires_at().is_some_and(|at| at <= row.key.wake_at)
+                        || run.has_immediate_step()
+                        || self.is_rate_wakeup(&run, row.key.wake_at)?
                 }
                 None => false,
             },
             Timer::Leases(_) => {
-                let runs = self.live_among(&self.leases_ending(row.key)?)?;
+                let runs = self.live_among(&self.lease_timer_runs(row.key)?)?;
                 runs.iter().filter_map(Run::lease).any(|lease| lease.until == row.key.wake_at)
             }
             // An expired task that is still there is waiting for its runs; it is armed again when it is looked at.
@@ -281,137 +282,141 @@ impl View {
     }
 
     pub fn idempotency(&self, namespace: &str, key: &str) -> StoreResult<Option<IdempotencyRow>> {
-        tables::idempotency(self.read(), &keys::named(self.partition(), namespace, key))
+        tables::idempotency(self.read(), &keys::namespaced_key(self.partition(), namespace, key))
     }
 
     /// The runs whose leases end with this timer; none if it has gone.
-    pub fn leases_ending(&self, key: TimerKey) -> StoreResult<Vec<RunId>> {
-        tables::leases_ending(self.read(), key)
+    pub fn lease_timer_runs(&self, key: TimerKey) -> StoreResult<Vec<RunId>> {
+        tables::lease_timer_runs(self.read(), key)
     }
 
     pub fn queue(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
-        let key = keys::beside_named(self.partition(), Beside::Queue, namespace, queue);
-        self.once(|known| &mut known.queues, key, tables::queue)
+        let key = keys::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        self.cached(|cache| &mut cache.queues, key, tables::queue)
     }
 
     /// What a claim finds in a queue: where it is what waits for one worker alone, the other's limits hold.
-    pub fn claimed_queue(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
+    pub fn queue_for_claim(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
         let row = self.queue(namespace, queue)?;
-        let (Some(_), Some((shared, _))) = (&row, read_own_queue(queue)) else { return Ok(row) };
+        let (Some(_), Some((shared, _))) = (&row, parse_private_queue(queue)) else { return Ok(row) };
         let shared = self.queue(namespace, shared)?;
-        Ok(row.zip(shared).map(|(own, shared)| own.under(&shared)))
+        Ok(row.zip(shared).map(|(private, shared)| private.with_limits_of(&shared)))
     }
 
     /// A namespace's queues by name, without what waits for one worker alone: see [`campanile_model::limits::QUEUES`].
     pub fn queues(&self, namespace: &str) -> StoreResult<BTreeMap<String, Queue>> {
-        let prefix = keys::beside_named(self.partition(), Beside::Queue, namespace, "");
-        let of_namespace = tables::queues(self.read(), &prefix)?.into_iter();
-        let named = of_namespace.filter_map(|(key, queue)| Some((keys::read_beside(&key)?.1.to_owned(), queue)));
-        Ok(named.filter(|(name, _)| read_own_queue(name).is_none()).collect())
+        let prefix = keys::subspace_key(self.partition(), Subspace::Queue, namespace, "");
+        let rows = tables::queues(self.read(), &prefix)?.into_iter();
+        let named = rows.filter_map(|(key, queue)| Some((keys::parse_subspace_key(&key)?.1.to_owned(), queue)));
+        Ok(named.filter(|(name, _)| parse_private_queue(name).is_none()).collect())
     }
 
     /// The first queues of all, by namespace and name.
     pub fn first_queues(&self, max: usize) -> StoreResult<Vec<(String, String, Queue)>> {
-        let rows = tables::beside(self.read(), &keys::beside(self.partition(), Beside::Queue));
+        let rows = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue));
         rows.take(max)
             .map(|row| {
                 let (key, value) = row?;
-                let (namespace, name) = keys::read_beside(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
+                let (namespace, name) =
+                    keys::parse_subspace_key(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
                 Ok((namespace.to_owned(), name.to_owned(), tables::decode(&value)?))
             })
             .collect()
     }
 
     /// The runs of a `concurrency` key.
-    pub fn line(&self, namespace: &str, key: &str) -> StoreResult<Line> {
-        tables::line(self.read(), &keys::beside_named(self.partition(), Beside::Line, namespace, key))
+    pub fn concurrency_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
+        tables::wait_queue(self.read(), &keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
     /// Who of each priority stands first in the line of a `concurrency` key, the most urgent first.
-    pub fn first_in_line(&self, namespace: &str, key: &str) -> StoreResult<Vec<Run>> {
-        self.first_of(&keys::beside_named(self.partition(), Beside::Line, namespace, key))
+    pub fn wait_queue_heads(&self, namespace: &str, key: &str) -> StoreResult<Vec<Run>> {
+        self.heads_of(&keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
     /// The same of those who have both of a run's keys, of `concurrency` and of `rate_limit`.
-    pub fn first_with_both(&self, run: &Run) -> StoreResult<Vec<Run>> {
+    pub fn combined_queue_heads(&self, run: &Run) -> StoreResult<Vec<Run>> {
         let flow = run.flow.as_deref();
-        let both = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?)));
-        let Some((flow, place, time)) = both else { return Ok(Vec::new()) };
-        self.first_of(&keys::line_of_both(self.partition(), &flow.namespace, &place.key, &time.key))
+        let limits = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?)));
+        let Some((flow, concurrency, rate)) = limits else { return Ok(Vec::new()) };
+        self.heads_of(&keys::combined_wait_queue_key(self.partition(), &flow.namespace, &concurrency.key, &rate.key))
     }
 
-    fn first_of(&self, line: &[u8]) -> StoreResult<Vec<Run>> {
-        let mut after = keys::in_line_of(line);
-        let end = keys::after_prefix(&after);
+    fn heads_of(&self, queue_key: &[u8]) -> StoreResult<Vec<Run>> {
+        let mut after = keys::wait_entry_prefix(queue_key);
+        let end = keys::prefix_end(&after);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut first = Vec::new();
+        let mut heads = Vec::new();
         loop {
             let next = self.read().scan(keys::NAMES, Bound::Excluded(&after), upper, false).next().transpose()?;
-            let Some((row, _)) = next else { return Ok(first) };
-            let (priority, run) = keys::read_in_line(&row).ok_or_else(|| tables::bad_key(keys::NAMES, &row))?;
-            first.push(tables::known_live_run(self.read(), run)?);
+            let Some((row, _)) = next else { return Ok(heads) };
+            let (priority, run) = keys::parse_wait_entry_key(&row).ok_or_else(|| tables::bad_key(keys::NAMES, &row))?;
+            heads.push(tables::required_live_run(self.read(), run)?);
             // Behind all others of its priority.
-            after = keys::in_line(line, (priority, RunId(u64::MAX)));
+            after = keys::wait_entry_key(queue_key, (priority, RunId(u64::MAX)));
         }
     }
 
     /// The runs that wait for their times under a `rate_limit` key.
-    pub fn paced_line(&self, namespace: &str, key: &str) -> StoreResult<Line> {
-        tables::line(self.read(), &keys::paced_line(self.partition(), namespace, key))
+    pub fn rate_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
+        tables::wait_queue(self.read(), &keys::rate_wait_queue_key(self.partition(), namespace, key))
     }
 
     /// Whether the run's line is woken then, by its timer.
-    fn wakes_line(&self, run: &Run, at: Timestamp) -> StoreResult<bool> {
-        let flow = run.flow.as_deref().filter(|_| run.is_slowed());
+    fn is_rate_wakeup(&self, run: &Run, at: Timestamp) -> StoreResult<bool> {
+        let flow = run.flow.as_deref().filter(|_| run.waits_for_rate());
         let Some((flow, rate)) = flow.and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else { return Ok(false) };
-        let line = self.paced_line(&flow.namespace, &rate.key)?;
-        Ok(line.bell.as_deref() == Some(&Bell { run: run.id, at }))
+        let queue = self.rate_wait_queue(&flow.namespace, &rate.key)?;
+        Ok(queue.bell.as_deref() == Some(&WakeTimer { run: run.id, at }))
     }
 
     pub fn token(&self, name: &str) -> StoreResult<Option<AccessToken>> {
-        let key = keys::beside_named(self.partition(), Beside::Token, "", name);
-        self.once(|known| &mut known.tokens, key, tables::token)
+        let key = keys::subspace_key(self.partition(), Subspace::Token, "", name);
+        self.cached(|cache| &mut cache.tokens, key, tables::token)
     }
 
     pub fn secret(&self, namespace: &str, name: &str) -> StoreResult<Option<Secret>> {
-        tables::secret(self.read(), &keys::beside_named(self.partition(), Beside::Secret, namespace, name))
+        tables::secret(self.read(), &keys::subspace_key(self.partition(), Subspace::Secret, namespace, name))
     }
 
     /// One that somebody has made.
     pub fn role(&self, name: &str) -> StoreResult<Option<Role>> {
-        tables::role(self.read(), &keys::beside_named(self.partition(), Beside::Role, "", name))
+        tables::role(self.read(), &keys::subspace_key(self.partition(), Subspace::Role, "", name))
     }
 
     /// What replaced the secret of a token in the nodes' files.
-    pub fn replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
-        tables::replacement(self.read(), &keys::beside_named(self.partition(), Beside::Replacement, "", name))
+    pub fn token_replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
+        tables::token_replacement(
+            self.read(),
+            &keys::subspace_key(self.partition(), Subspace::TokenReplacement, "", name),
+        )
     }
 
     pub fn worker(&self, worker: &WorkerName) -> StoreResult<Option<WorkerState>> {
         tables::worker(
             self.read(),
-            &keys::beside_named(self.partition(), Beside::Worker, &worker.namespace, &worker.name),
+            &keys::subspace_key(self.partition(), Subspace::Worker, &worker.namespace, &worker.name),
         )
     }
 
     /// What a run left, if it is there still.
-    pub fn left(&self, run: RunId, what: Left) -> StoreResult<Option<Json>> {
-        tables::left(self.read(), run, what)
+    pub fn run_blob(&self, run: RunId, kind: RunBlob) -> StoreResult<Option<Json>> {
+        tables::run_blob(self.read(), run, kind)
     }
 
     /// What the log would answer to a completion of this run, if it need not hear it: the worker does not have the attempt, and no token
     /// is given twice.
-    pub fn told_before(&self, run: &Run, line: &CompleteLine) -> StoreResult<Option<Completing>> {
-        if run.token == line.token && run.lease().is_some() {
+    pub fn duplicate_completion_reply(&self, run: &Run, item: &CompleteItem) -> StoreResult<Option<CompleteReply>> {
+        if run.token == item.token && run.lease().is_some() {
             return Ok(None);
         }
-        repeated::told_before(self.read(), run, line).map(Some)
+        duplicate_completion::reply(self.read(), run, item).map(Some)
     }
 
     pub fn namespace(&self, name: &str) -> StoreResult<Option<Namespace>> {
         let (partition, globals) = (self.partition(), &self.inner.globals);
-        self.once(
-            |known| &mut known.namespaces,
+        self.cached(
+            |cache| &mut cache.namespaces,
             name.into(),
             |read, _| tables::namespace(read, partition, globals, name),
         )
@@ -429,7 +434,7 @@ impl View {
 
     /// Hash of the whole state: equal on every node at one index. Reads every row.
     pub fn digest(&self) -> StoreResult<Digest> {
-        digest::of(self.read())
+        digest::compute(self.read())
     }
 }
 
@@ -443,18 +448,18 @@ mod tests {
 
     #[test]
     fn an_empty_state_reads_as_empty() {
-        let m = Machine::unborn();
+        let m = Machine::blank();
         let view = m.view();
         assert_eq!((view.index(), view.time()), (0, Timestamp::MIN));
-        assert_eq!(m.store.mark().unwrap(), (0, None));
+        assert_eq!(m.store.last_applied().unwrap(), (0, None));
         assert!(view.shards().unwrap().shards.iter().all(|shard| shard.owner == NodeId(0)));
         assert!(view.timers(None, Timestamp::LAST, 9).unwrap().is_empty());
     }
 
     #[test]
-    fn live_runs_are_found_past_those_that_ended() {
+    fn live_runs_skips_finished_runs() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let runs: Vec<_> = (0..5).map(|_| m.trigger("a")).collect();
         let ids = |m: &Machine, after, max| {
             m.view().live_runs(after, max).unwrap().iter().map(|run| run.id).collect::<Vec<_>>()
@@ -479,9 +484,9 @@ mod tests {
     }
 
     #[test]
-    fn runs_come_in_log_order_whether_they_have_ended_or_not() {
+    fn runs_after_returns_live_and_finished_runs_in_log_order() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
+        m.create("a", queue_task(), None);
         let runs: Vec<_> = (0..4).map(|_| m.trigger("a")).collect();
         for claimed in m.claim(claim_of("w", None, 2)) {
             let output = Some(Json::from_value(&"sent".into()));
@@ -494,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_come_in_order_and_in_pages() {
+    fn timers_are_ordered_and_paginated() {
         let mut m = Machine::new();
         for secs in [90, 60, 60, 30] {
             m.create("", one_shot(secs), next(secs));
@@ -509,26 +514,26 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_that_of_its_index() {
+    fn a_view_shows_exactly_the_state_at_its_index() {
         let mut m = Machine::new();
         let before = m.view();
-        let id = m.create("a", by_hand(), None);
+        let id = m.create("a", manual_task(), None);
         assert_eq!(before.task(id).unwrap(), None);
         let index = m.index;
         assert_eq!((before.index(), m.view().index()), (index - 1, index));
         // What is applied and not committed is not there yet.
-        let put = m.prepared_put("b", by_hand(), PutMode::Create, None);
+        let put = m.prepared_put("b", manual_task(), PutMode::Create, None);
         m.applier.apply(index + 1, &Entry { time: at(5), commands: vec![Command::PutTask(Box::new(put))] }).unwrap();
         assert!(m.applier.pending_bytes() > 0);
         assert_eq!(m.view().find_task(&named("b")).unwrap(), None);
         m.applier.commit(index + 2, b"mark").unwrap();
         assert!(m.view().find_task(&named("b")).unwrap().is_some());
         assert_eq!((m.view().index(), m.view().time()), (index + 2, at(5)));
-        assert_eq!(m.store.mark().unwrap(), (index + 2, Some(b"mark".to_vec())));
+        assert_eq!(m.store.last_applied().unwrap(), (index + 2, Some(b"mark".to_vec())));
     }
 
     #[test]
-    fn what_was_read_before_is_that_of_the_same_view() {
+    fn cached_rows_are_not_shared_between_views() {
         let mut m = Machine::new();
         let put = |paused| {
             let settings = QueueSettings { paused, ..QueueSettings::default() };
@@ -542,7 +547,7 @@ mod tests {
         let second = m.view();
         assert_eq!([is_paused(&second), is_paused(&second)], [Some(false); 2]);
         m.run(put(true));
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let last = m.view();
         assert_eq!([&first, &second, &last].map(is_paused), [None, Some(false), Some(true)]);
         assert_eq!([&first, &last].map(tasks), [0, 1]);
@@ -550,7 +555,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "has a writer already")]
-    fn there_is_one_writer() {
+    fn a_second_applier_panics() {
         let m = Machine::new();
         m.store.applier();
     }

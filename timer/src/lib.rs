@@ -33,7 +33,7 @@ mod repeat;
 pub mod wheel;
 pub mod zone;
 
-pub use cron::{overridden_zone, surprises, unify_zone, zone_in};
+pub use cron::{cron_warnings, overridden_zone, unify_zone, zone_in};
 pub use plan::{Anchors, Plan, following, parse_expression, render};
 pub use wheel::Wheel;
 

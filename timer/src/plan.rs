@@ -64,11 +64,11 @@ impl Plan {
     /// A cron expression must have an occurrence after the version was written. A new task (`created_at` is
     /// `version_at`) must have one of any kind; an update of one whose occurrences are over may leave it with none.
     pub fn compile(spec: &TaskSpec, anchors: Anchors) -> Result<Self, Rejection> {
-        Self::of_known(spec, anchors)?.checked(&spec.schedules, anchors)
+        Self::compile_existing(spec, anchors)?.require_occurrence(&spec.schedules, anchors)
     }
 
     /// The same of a definition that is there already, or was once: all of its occurrences may be over.
-    pub fn of_known(spec: &TaskSpec, anchors: Anchors) -> Result<Self, Rejection> {
+    pub fn compile_existing(spec: &TaskSpec, anchors: Anchors) -> Result<Self, Rejection> {
         if let (Some(start), Some(end)) = (spec.start_at, spec.end_at)
             && end <= start
         {
@@ -79,7 +79,7 @@ impl Plan {
         let end_at = spec.end_at.unwrap_or(AFTER_LAST);
         let jitter = match spec.jitter {
             Millis(0) => Millis(0),
-            Millis(most) => Millis(xxh3_64_with_seed(b"jitter", anchors.spread) % most),
+            Millis(max_jitter) => Millis(xxh3_64_with_seed(b"jitter", anchors.spread) % max_jitter),
         };
         let rules = compile_all(&spec.schedules, spec.start_at, anchors)?;
         let Anchors { version_at, since, .. } = anchors;
@@ -91,11 +91,11 @@ impl Plan {
         let rules = compile_all(schedules, None, anchors)?;
         let (start_at, end_at, jitter) = (Timestamp::MIN, AFTER_LAST, Millis(0));
         let Anchors { version_at, since, .. } = anchors;
-        Self { rules, version_at, since, start_at, end_at, jitter }.checked(schedules, anchors)
+        Self { rules, version_at, since, start_at, end_at, jitter }.require_occurrence(schedules, anchors)
     }
 
     /// Refuses what has no occurrence. The rules are those of the schedules, in their order.
-    fn checked(self, schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
+    fn require_occurrence(self, schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
         for (index, (rule, schedule)) in self.rules.iter().zip(schedules).enumerate() {
             if let (Rule::Cron(cron), Schedule::Cron { expression, .. }) = (rule, schedule)
                 && cron.next_after(anchors.version_at).is_none()
@@ -116,8 +116,8 @@ impl Plan {
     /// occurrences at or before [`Anchors::since`].
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let after = after.max(just_before(self.start_at));
-        let nexts = self.rules.iter().filter_map(|rule| rule.next_after(after, self.since));
-        nexts.min().filter(|next| *next < self.end_at)
+        let candidates = self.rules.iter().filter_map(|rule| rule.next_after(after, self.since));
+        candidates.min().filter(|next| *next < self.end_at)
     }
 
     /// [`Plan::next_after`] and when it is due: jitter later, and never before the version was written.
@@ -180,12 +180,12 @@ impl Rule {
                 Ok(Self::Every { first, period: *period })
             }
             Schedule::Cron { expression, time_zone, dst } => {
-                bounded("cron", expression)?;
-                bounded("time_zone", time_zone)?;
+                check_length("cron", expression)?;
+                check_length("time_zone", time_zone)?;
                 Ok(Self::Cron(Box::new(Cron::compile(expression, time_zone, *dst, anchors.spread)?)))
             }
             Schedule::Repeat(text) => {
-                bounded("repeat", text)?;
+                check_length("repeat", text)?;
                 let repeat = Repeat::compile(text).map_err(|rejection| rejection.with_field("repeat"))?;
                 Ok(Self::Repeat(Box::new(repeat)))
             }
@@ -208,9 +208,9 @@ fn every_after(first: Timestamp, period: Millis, after: Timestamp) -> Option<Tim
     if first > after {
         return Some(first);
     }
-    let passed = i128::from(after.as_millis()) - i128::from(first.as_millis());
+    let elapsed = i128::from(after.as_millis()) - i128::from(first.as_millis());
     let period = i128::from(period.0);
-    let next = i128::from(first.as_millis()) + (passed / period + 1) * period;
+    let next = i128::from(first.as_millis()) + (elapsed / period + 1) * period;
     i64::try_from(next).ok().map(Timestamp::from_millis)
 }
 
@@ -230,7 +230,7 @@ fn just_before(instant: Timestamp) -> Timestamp {
     instant.saturating_sub(Millis(1))
 }
 
-fn bounded(field: &str, text: &str) -> Result<(), Rejection> {
+fn check_length(field: &str, text: &str) -> Result<(), Rejection> {
     if text.len() <= limits::SCHEDULE_BYTES {
         return Ok(());
     }
@@ -248,7 +248,7 @@ fn too_late(field: &str) -> Rejection {
 /// is valid as far as can be said without knowing what time it is.
 pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedule, Rejection> {
     let text = text.trim();
-    bounded("expression", text)?;
+    check_length("expression", text)?;
     if text.starts_with('R') && text.contains('/') {
         Repeat::compile(text)?;
         return Ok(Schedule::Repeat(text.into()));

@@ -97,7 +97,7 @@ fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
 
 /// An instant with offset, and perhaps the name of a zone in brackets.
 fn parse_start(text: &str) -> Result<Zoned, Rejection> {
-    let unreadable = || {
+    let parse_error = || {
         invalid(format!(
             "{text:?} is not an RFC 3339 instant with offset, such as 2026-01-31T09:00:00+08:00 or the same with \
              [Asia/Shanghai] after it"
@@ -105,11 +105,11 @@ fn parse_start(text: &str) -> Result<Zoned, Rejection> {
     };
     let (instant, name) = match text.split_once('[') {
         None => (text, None),
-        Some((instant, name)) => (instant, Some(name.strip_suffix(']').ok_or_else(unreadable)?)),
+        Some((instant, name)) => (instant, Some(name.strip_suffix(']').ok_or_else(parse_error)?)),
     };
-    let pieces = jiff::fmt::temporal::Pieces::parse(instant).map_err(|_| unreadable())?;
-    let at: Timestamp = instant.parse().map_err(|_| unreadable())?;
-    let at = at.to_jiff().ok_or_else(unreadable)?;
+    let pieces = jiff::fmt::temporal::Pieces::parse(instant).map_err(|_| parse_error())?;
+    let at: Timestamp = instant.parse().map_err(|_| parse_error())?;
+    let at = at.to_jiff().ok_or_else(parse_error)?;
     let offset = pieces.to_numeric_offset().unwrap_or(jiff::tz::Offset::UTC);
     let zone = match name {
         None if offset == jiff::tz::Offset::UTC => TimeZone::UTC,
@@ -127,9 +127,9 @@ fn parse_start(text: &str) -> Result<Zoned, Rejection> {
 
 /// An ISO 8601 duration, and about how long it is.
 fn parse_period(text: &str) -> Result<(Span, i64), Rejection> {
-    let unreadable = || invalid(format!("{text:?} is not an ISO 8601 duration such as P1M, P1W or PT15M"));
+    let parse_error = || invalid(format!("{text:?} is not an ISO 8601 duration such as P1M, P1W or PT15M"));
     // jiff reads other notations too.
-    let period: Span = text.starts_with('P').then(|| text.parse().ok()).flatten().ok_or_else(unreadable)?;
+    let period: Span = text.starts_with('P').then(|| text.parse().ok()).flatten().ok_or_else(parse_error)?;
     if period.is_zero() || period.is_negative() {
         return Err(invalid(format!("a period of {text} does not go forward")));
     }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::peer::{self, free_address};
+use super::external::{self, free_address};
 use crate::report::Row;
 
 pub const NAME: &str = "queue_throughput_single_beanstalkd";
@@ -23,22 +23,22 @@ pub async fn measure(scratch: &Path, jobs: u64, workers: usize, payload: &str) -
     let address = free_address()?;
     let mut command = Command::new("beanstalkd");
     command.args(["-l", "127.0.0.1", "-p", &address.port().to_string(), "-f", "0", "-b"]).arg(directory.path());
-    let Some(_beanstalkd) = peer::start(command, address).await? else { return Ok(None) };
-    let mut porter = Connection::open(address).await?;
+    let Some(_beanstalkd) = external::start(command, address).await? else { return Ok(None) };
+    let mut producer = Connection::open(address).await?;
     for _ in 0..jobs {
-        porter.put(payload).await?;
+        producer.put(payload).await?;
     }
-    let mut hands = Vec::new();
+    let mut consumers = Vec::new();
     for _ in 0..workers {
-        hands.push(Connection::open(address).await?);
+        consumers.push(Connection::open(address).await?);
     }
     let started = Instant::now();
     let mut work = JoinSet::new();
-    for mut hand in hands {
+    for mut consumer in consumers {
         work.spawn(async move {
             let mut done = 0;
-            while let Some(job) = hand.reserve().await? {
-                hand.delete(&job).await?;
+            while let Some(job) = consumer.reserve().await? {
+                consumer.delete(&job).await?;
                 done += 1;
             }
             Ok::<u64, anyhow::Error>(done)
@@ -66,7 +66,7 @@ impl Connection {
     }
 
     /// Answers the first line of what is answered.
-    async fn ask(&mut self, request: &str) -> Result<String> {
+    async fn request(&mut self, request: &str) -> Result<String> {
         self.0.write_all(request.as_bytes()).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
@@ -75,15 +75,15 @@ impl Connection {
 
     async fn put(&mut self, payload: &str) -> Result<()> {
         // Without a priority or a delay, and with ten minutes for who reserves it.
-        let answer = self.ask(&format!("put 0 0 600 {}\r\n{payload}\r\n", payload.len())).await?;
-        ensure!(answer.starts_with("INSERTED "), "beanstalkd refused a job: {answer:?}");
+        let response = self.request(&format!("put 0 0 600 {}\r\n{payload}\r\n", payload.len())).await?;
+        ensure!(response.starts_with("INSERTED "), "beanstalkd refused a job: {response:?}");
         Ok(())
     }
 
     /// The id of a job that waits, if any does.
     async fn reserve(&mut self) -> Result<Option<String>> {
-        let answer = self.ask("reserve-with-timeout 0\r\n").await?;
-        match answer.split(' ').collect::<Vec<_>>()[..] {
+        let response = self.request("reserve-with-timeout 0\r\n").await?;
+        match response.split(' ').collect::<Vec<_>>()[..] {
             ["TIMED_OUT"] => Ok(None),
             ["RESERVED", job, bytes] => {
                 let length: usize = bytes.parse().context("the length of a job")?;
@@ -91,13 +91,13 @@ impl Connection {
                 self.0.read_exact(&mut vec![0_u8; length + 2]).await?;
                 Ok(Some(job.to_owned()))
             }
-            _ => bail!("beanstalkd gave no job: {answer:?}"),
+            _ => bail!("beanstalkd gave no job: {response:?}"),
         }
     }
 
     async fn delete(&mut self, job: &str) -> Result<()> {
-        let answer = self.ask(&format!("delete {job}\r\n")).await?;
-        ensure!(answer == "DELETED", "beanstalkd did not delete job {job}: {answer:?}");
+        let response = self.request(&format!("delete {job}\r\n")).await?;
+        ensure!(response == "DELETED", "beanstalkd did not delete job {job}: {response:?}");
         Ok(())
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_jobs_are_done_where_it_is_installed() {
+    async fn processes_every_job_if_beanstalkd_is_installed() {
         let scratch = tempfile::tempdir().unwrap();
         // A job that was lost, or done twice, is an error.
         let row = measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap();

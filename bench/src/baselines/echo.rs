@@ -51,17 +51,17 @@ async fn exchange(within: Duration) -> Result<f64> {
     let mut clients: JoinSet<Result<u64>> = JoinSet::new();
     for mut connection in connections {
         clients.spawn(async move {
-            let mut answered = 0;
+            let mut responses = 0;
             while started.elapsed() < within {
                 connection.post(Bytes::from_static(&BODY)).await?;
-                answered += 1;
+                responses += 1;
             }
-            Ok(answered)
+            Ok(responses)
         });
     }
     let mut total = 0;
-    while let Some(answered) = clients.join_next().await {
-        total += answered??;
+    while let Some(responses) = clients.join_next().await {
+        total += responses??;
     }
     Ok(total as f64 / started.elapsed().as_secs_f64())
 }

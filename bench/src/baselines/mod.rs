@@ -7,7 +7,7 @@
 pub mod beanstalkd;
 mod disk;
 mod echo;
-mod peer;
+mod external;
 mod redis;
 mod rocksdb;
 
@@ -23,16 +23,16 @@ pub use echo::NAME as ECHO;
 pub use rocksdb::NAME as PUTS;
 
 /// Measures them all, each for this long, on the disk that `scratch` is on.
-pub async fn measure(scratch: &Path, within: Duration, mut note: impl FnMut(&str)) -> Result<Vec<Row>> {
-    note("calibrating: the disk's synced appends");
+pub async fn measure(scratch: &Path, within: Duration, mut report_progress: impl FnMut(&str)) -> Result<Vec<Row>> {
+    report_progress("calibrating: the disk's synced appends");
     let mut rows = vec![disk::measure(scratch, within).await?];
-    note("calibrating: RocksDB without a cluster");
+    report_progress("calibrating: RocksDB without a cluster");
     rows.push(rocksdb::measure(scratch, within).await?);
-    note("calibrating: HTTP over loopback");
+    report_progress("calibrating: HTTP over loopback");
     rows.push(echo::measure(within).await?);
     match redis::measure(scratch, within).await? {
         Some(row) => rows.push(row),
-        None => note("redis-server is not installed: not compared with it"),
+        None => report_progress("redis-server is not installed: not compared with it"),
     }
     Ok(rows)
 }

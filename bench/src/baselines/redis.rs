@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::peer::{self, free_address};
+use super::external::{self, free_address};
 use crate::latency::Latencies;
 use crate::report::Row;
 
@@ -25,7 +25,7 @@ pub async fn measure(scratch: &Path, within: Duration) -> Result<Option<Row>> {
     let mut command = Command::new("redis-server");
     command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""]);
     command.args(["--appendonly", "yes", "--appendfsync", "always", "--dir"]).arg(directory.path());
-    let Some(_redis) = peer::start(command, address).await? else { return Ok(None) };
+    let Some(_redis) = external::start(command, address).await? else { return Ok(None) };
     let started = Instant::now();
     let mut clients = JoinSet::new();
     for client in 0..CONNECTIONS {
@@ -46,7 +46,7 @@ async fn write(mut stream: TcpStream, client: usize, started: Instant, within: D
     const OK: &[u8; 5] = b"+OK\r\n";
     stream.set_nodelay(true)?;
     let mut latencies = Latencies::default();
-    let mut answer = *OK;
+    let mut response = *OK;
     let mut number = 0;
     while started.elapsed() < within {
         let key = format!("task:{client}:{number}");
@@ -55,9 +55,9 @@ async fn write(mut stream: TcpStream, client: usize, started: Instant, within: D
         request.extend_from_slice(b"\r\n");
         let sent = Instant::now();
         stream.write_all(&request).await?;
-        stream.read_exact(&mut answer).await?;
-        if &answer != OK {
-            bail!("redis refused a write: {}", String::from_utf8_lossy(&answer));
+        stream.read_exact(&mut response).await?;
+        if &response != OK {
+            bail!("redis refused a write: {}", String::from_utf8_lossy(&response));
         }
         latencies.record(sent.elapsed());
         number += 1;

@@ -10,26 +10,26 @@ use std::sync::mpsc;
 
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 
-type Answer = mpsc::Sender<io::Result<Child>>;
+type ReplySender = mpsc::Sender<io::Result<Child>>;
 
 #[derive(Debug)]
 pub struct Launcher {
-    orders: mpsc::Sender<(Command, Answer)>,
+    requests: mpsc::Sender<(Command, ReplySender)>,
 }
 
 impl Launcher {
     pub fn start() -> io::Result<Self> {
-        let (orders, queue) = mpsc::channel::<(Command, Answer)>();
+        let (requests, queue) = mpsc::channel::<(Command, ReplySender)>();
         std::thread::Builder::new().name("launcher".into()).spawn(move || {
-            for (mut command, answer) in queue {
+            for (mut command, reply) in queue {
                 // The caller has given up when nobody takes the answer; the child goes with it.
-                if let Err(mpsc::SendError(Ok(mut child))) = answer.send(command.spawn()) {
+                if let Err(mpsc::SendError(Ok(mut child))) = reply.send(command.spawn()) {
                     let _ = child.kill();
                     let _ = child.wait();
                 }
             }
         })?;
-        Ok(Self { orders })
+        Ok(Self { requests })
     }
 
     /// Starts a process in a process group of its own, so that a Ctrl-C in the terminal reaches only this program.
@@ -44,9 +44,9 @@ impl Launcher {
                 if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
             });
         }
-        let (answer, outcome) = mpsc::channel();
+        let (reply, outcome) = mpsc::channel();
         let gone = || io::Error::other("the launcher's thread is gone");
-        self.orders.send((command, answer)).map_err(|_| gone())?;
+        self.requests.send((command, reply)).map_err(|_| gone())?;
         outcome.recv().map_err(|_| gone())?
     }
 }
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_not_there_is_an_error() {
+    fn a_missing_program_is_an_error() {
         let launcher = Launcher::start().unwrap();
         assert_eq!(launcher.spawn(Command::new("/no/such/program")).unwrap_err().kind(), io::ErrorKind::NotFound);
     }

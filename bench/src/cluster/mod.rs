@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::load::Key;
+use crate::load::Credentials;
 pub use launcher::Launcher;
 use ports::Ports;
 pub use process::{NodeProcess, describe_exit, disk_bytes};
@@ -29,7 +29,7 @@ pub use process::{NodeProcess, describe_exit, disk_bytes};
 /// How often a condition of a process is looked at.
 const POLL: Duration = Duration::from_millis(10);
 /// How long one node is waited for when it is only asked how it is.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Of nodes that have an address of their own.
 const API_PORT: u16 = 7701;
 const PEER_PORT: u16 = 7801;
@@ -38,10 +38,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a node lives that is not to be found at this machine's loopback address.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct NodeNetwork {
     pub address: IpAddr,
     /// A command that starts the command after it in that place, as `ip netns exec NAME` does, by becoming it.
-    pub enter: Vec<String>,
+    pub exec_prefix: Vec<String>,
 }
 
 /// How to start a cluster.
@@ -58,7 +58,7 @@ pub struct ClusterOptions {
     pub base_port: Option<u16>,
     /// Places of the nodes, in the order of their ids, each with addresses of its own; all at the loopback address when
     /// empty.
-    pub places: Vec<Place>,
+    pub networks: Vec<NodeNetwork>,
     /// More arguments for every `campanile serve`.
     pub serve_args: Vec<String>,
     /// With tokens and TLS, whose keys `campanile init` makes.
@@ -75,7 +75,7 @@ impl ClusterOptions {
             data: None,
             scratch,
             base_port: None,
-            places: Vec::new(),
+            networks: Vec::new(),
             serve_args: Vec::new(),
             secure: false,
         }
@@ -129,20 +129,20 @@ impl ProcessCluster {
             _temporary: temporary,
         };
         for _ in 0..count {
-            cluster.place_node(false)?;
+            cluster.allocate_node(false)?;
         }
-        cluster.make_keys()?;
+        cluster.init_keys()?;
         Ok(cluster)
     }
 
     /// Where the keys of a secure cluster lie.
-    pub fn keys(&self) -> Option<PathBuf> {
+    pub fn keys_dir(&self) -> Option<PathBuf> {
         self.options.secure.then(|| self.directory.join("keys"))
     }
 
     /// Has `campanile init` make the keys that are missing, and takes the nodes' clients for callers who have them.
-    fn make_keys(&mut self) -> Result<()> {
-        let Some(keys) = self.keys() else { return Ok(()) };
+    fn init_keys(&mut self) -> Result<()> {
+        let Some(keys) = self.keys_dir() else { return Ok(()) };
         let all = |address: fn(&NodeProcess) -> &String| {
             self.nodes.iter().map(|node| format!("{}={}", node.id, address(node))).collect::<Vec<_>>().join(",")
         };
@@ -150,11 +150,14 @@ impl ProcessCluster {
         init.arg("init").arg(&keys).args(["--cluster", &all(|node| &node.peer), "--listen", &all(|node| &node.api)]);
         let output = init.output().context("running campanile init")?;
         ensure!(output.status.success(), "campanile init: {}", String::from_utf8_lossy(&output.stderr).trim_end());
-        for at in 0..self.nodes.len() {
-            let client =
-                self.client_of([self.url(&self.nodes[at])])?.retries(0).attempt_timeout(ASK_TIMEOUT).build()?;
-            self.nodes[at].client = client;
-            self.nodes[at].config = Some(keys.join(format!("node-{}/campanile.toml", self.nodes[at].id)));
+        for index in 0..self.nodes.len() {
+            let client = self
+                .client_builder([self.url(&self.nodes[index])])?
+                .retries(0)
+                .attempt_timeout(STATUS_TIMEOUT)
+                .build()?;
+            self.nodes[index].client = client;
+            self.nodes[index].config = Some(keys.join(format!("node-{}/campanile.toml", self.nodes[index].id)));
         }
         Ok(())
     }
@@ -164,35 +167,35 @@ impl ProcessCluster {
     }
 
     /// A client that the cluster knows.
-    fn client_of(&self, urls: impl IntoIterator<Item = String>) -> Result<ClientBuilder> {
+    fn client_builder(&self, urls: impl IntoIterator<Item = String>) -> Result<ClientBuilder> {
         let builder = Client::builder(urls);
         let Some((ca, token)) = self.ca_and_token()? else { return Ok(builder) };
         Ok(builder.ca(ca).token(&token)?)
     }
 
     /// A client of a secured cluster that nobody knows. It does not try twice.
-    pub fn stranger(&self) -> Result<Client> {
+    pub fn unauthenticated_client(&self) -> Result<Client> {
         let (ca, _) = self.ca_and_token()?.context("the cluster asks nobody who he is")?;
         let token = "cmp_admin_guessed-as-often-as-somebody-likes-to-guess";
         Ok(Client::builder(self.urls()).ca(ca).token(token)?.retries(0).build()?)
     }
 
     /// For load on a secured cluster.
-    pub fn key(&self) -> Result<Option<Key>> {
-        self.ca_and_token()?.map(|(ca, token)| Key::new(&ca, &token)).transpose()
+    pub fn credentials(&self) -> Result<Option<Credentials>> {
+        self.ca_and_token()?.map(|(ca, token)| Credentials::new(&ca, &token)).transpose()
     }
 
     fn ca_and_token(&self) -> Result<Option<(String, String)>> {
-        let Some(keys) = self.keys() else { return Ok(None) };
+        let Some(keys) = self.keys_dir() else { return Ok(None) };
         let read = |file: &str| std::fs::read_to_string(keys.join(file)).with_context(|| format!("reading {file}"));
         Ok(Some((read("ca.pem")?, read("admin.token")?)))
     }
 
-    fn place_node(&mut self, joins: bool) -> Result<NodeId> {
+    fn allocate_node(&mut self, joins: bool) -> Result<NodeId> {
         let id = self.last_id + 1;
-        let place = self.options.places.get(usize::try_from(id - 1)?).cloned();
+        let network = self.options.networks.get(usize::try_from(id - 1)?).cloned();
         let (api, peer) = match self.options.base_port {
-            None if place.is_some() => (API_PORT, PEER_PORT),
+            None if network.is_some() => (API_PORT, PEER_PORT),
             None => (self.ports.take()?, self.ports.take()?),
             Some(base) => {
                 let offset = u16::try_from(id - 1).ok().filter(|offset| *offset < 100);
@@ -201,7 +204,7 @@ impl ProcessCluster {
                 (api, api.checked_add(100).with_context(|| format!("no peer port for node {id} above {api}"))?)
             }
         };
-        let address = place.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), |place| place.address);
+        let address = network.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), |network| network.address);
         if self.options.base_port.is_some() {
             for port in [api, peer] {
                 // A program that listens there would be taken for the node.
@@ -210,11 +213,11 @@ impl ProcessCluster {
             }
         }
         let api = SocketAddr::new(address, api).to_string();
-        let client = Client::builder([api.as_str()]).retries(0).attempt_timeout(ASK_TIMEOUT).build()?;
+        let client = Client::builder([api.as_str()]).retries(0).attempt_timeout(STATUS_TIMEOUT).build()?;
         self.nodes.push(NodeProcess {
             id: NodeId(id),
             peer: SocketAddr::new(address, peer).to_string(),
-            enter: place.map_or_else(Vec::new, |place| place.enter),
+            exec_prefix: network.map_or_else(Vec::new, |network| network.exec_prefix),
             data: self.directory.join(format!("node-{id}")),
             log: self.directory.join(format!("node-{id}.log")),
             joins,
@@ -268,7 +271,7 @@ impl ProcessCluster {
 
     /// A client of all members.
     pub fn client(&self) -> Result<Client> {
-        Ok(self.client_of(self.urls())?.build()?)
+        Ok(self.client_builder(self.urls())?.build()?)
     }
 
     /// Starts a node that is down, on the data it has.
@@ -280,7 +283,7 @@ impl ProcessCluster {
     }
 
     /// Nodes that are started from now on get these arguments in the place of [`ClusterOptions::serve_args`].
-    pub fn serve_with(&mut self, serve_args: Vec<String>) {
+    pub fn set_serve_args(&mut self, serve_args: Vec<String>) {
         self.options.serve_args = serve_args;
     }
 
@@ -337,8 +340,8 @@ impl ProcessCluster {
 
     /// Starts one more node with `--join`, under an id never used before. It waits until [`add`](Self::add).
     pub fn spawn_joining(&mut self) -> Result<NodeId> {
-        let id = self.place_node(true)?;
-        self.make_keys()?;
+        let id = self.allocate_node(true)?;
+        self.init_keys()?;
         self.spawn(id)?;
         Ok(id)
     }
@@ -358,12 +361,12 @@ impl ProcessCluster {
     }
 
     /// The nodes whose processes have ended by themselves since this was last asked, and how.
-    pub fn ended(&mut self) -> Result<Vec<(NodeId, ExitStatus)>> {
-        let mut ended = Vec::new();
+    pub fn exited(&mut self) -> Result<Vec<(NodeId, ExitStatus)>> {
+        let mut exited = Vec::new();
         for node in self.nodes.iter_mut().filter(|node| node.child.is_some()) {
-            ended.extend(node.try_wait()?.map(|status| (node.id, status)));
+            exited.extend(node.try_wait()?.map(|status| (node.id, status)));
         }
-        Ok(ended)
+        Ok(exited)
     }
 
     /// Waits for a process to end by itself.

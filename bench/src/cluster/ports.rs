@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_passed_over() {
+    fn a_port_in_use_is_skipped() {
         let mut ports = Ports::default();
         ports.reserve().unwrap();
         let next = *ports.free.last().unwrap();

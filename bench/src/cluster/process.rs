@@ -28,7 +28,7 @@ pub struct NodeProcess {
     pub data: PathBuf,
     pub log: PathBuf,
     /// What starts the program where the node lives; empty for here.
-    pub(super) enter: Vec<String>,
+    pub(super) exec_prefix: Vec<String>,
     /// Started with `--join`.
     pub joins: bool,
     /// What `campanile init` has made for it.
@@ -46,9 +46,9 @@ impl NodeProcess {
         fs::create_dir_all(&self.data).with_context(|| format!("making {}", self.data.display()))?;
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("opening {}", self.log.display()))?;
-        let mut command = match self.enter.split_first() {
-            Some((enter, arguments)) => {
-                let mut command = Command::new(enter);
+        let mut command = match self.exec_prefix.split_first() {
+            Some((program, arguments)) => {
+                let mut command = Command::new(program);
                 command.args(arguments).arg(binary);
                 command
             }
@@ -66,7 +66,7 @@ impl NodeProcess {
         match &self.config {
             Some(config) => drop(command.arg("--config").arg(config)),
             // Nodes in places of their own are in no network but this machine's.
-            None if !self.enter.is_empty() => drop(command.arg("--insecure")),
+            None if !self.exec_prefix.is_empty() => drop(command.arg("--insecure")),
             None => {}
         }
         command.args(extra).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_space_is_what_is_allocated_and_links_count_once() {
+    fn disk_bytes_counts_allocated_space_and_hard_links_once() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("inner")).unwrap();
         let file = directory.path().join("inner/file");

@@ -4,10 +4,10 @@
 //! one-shots; show how it goes; kill the leader with -9 and bring it back; stop the work, let it settle, and judge what
 //! fired and arrived against what was due.
 
-mod plan;
+mod monitor;
+mod oracle;
 mod screen;
-mod watch;
-mod work;
+mod workload;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,22 +18,22 @@ use campanile_model::{Millis, NodeId};
 use tokio::sync::watch as tokio_watch;
 use tokio::time::{Instant, interval, sleep_until};
 
-use crate::account::{self, Runs};
-use crate::check::{Verdict, judge};
+use crate::check::{Verdict, check_history};
 use crate::clock::{self, Micros};
 use crate::cluster::{ClusterOptions, ProcessCluster};
+use crate::committed::{self, RunDetail};
 use crate::latency::Latencies;
 use crate::receiver::Receiver;
+use monitor::Monitor;
 use screen::{Screen, print};
-use watch::Watch;
-use work::SharedLedger;
+use workload::SharedSubmissions;
 
 /// Where the example crontab's webhooks go.
 const RECEIVER: &str = "127.0.0.1:9000";
 /// When the leader is killed if the demo has no end of its own.
 const KILL_AFTER: Duration = Duration::from_secs(15);
 /// How long the killed leader stays away.
-const AWAY: Duration = Duration::from_secs(4);
+const DOWNTIME: Duration = Duration::from_secs(4);
 /// Long enough for creating the repeating tasks.
 const HEAD_START: Millis = Millis(2000);
 /// How long what is overdue at the end may take to arrive.
@@ -41,9 +41,9 @@ const SETTLE: Duration = Duration::from_secs(30);
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 const SHUTDOWN: Duration = Duration::from_secs(40);
 /// The shortest demo: the one-shots need time to come due on both sides of the kill.
-const SHORTEST: Duration = Duration::from_secs(10);
+const MIN_DURATION: Duration = Duration::from_secs(10);
 /// Repeating tasks of a demo without an end are given this one.
-const FAR: Millis = Millis::from_hours(1);
+const OPEN_ENDED_DURATION: Millis = Millis::from_hours(1);
 
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
@@ -62,13 +62,13 @@ pub struct DemoOptions {
 /// Runs the demo; whether all held. Ctrl-C ends a demo without a duration with its verdict, any other at once.
 pub async fn run(options: DemoOptions) -> Result<bool> {
     if let Some(duration) = options.duration {
-        ensure!(duration >= SHORTEST, "a demo takes at least {} s", SHORTEST.as_secs());
+        ensure!(duration >= MIN_DURATION, "a demo takes at least {} s", MIN_DURATION.as_secs());
     }
     let screen = Screen::new();
     let interrupted = async { tokio::signal::ctrl_c().await.context("waiting for Ctrl-C") };
-    let Some(duration) = options.duration else { return perform(options, &screen, interrupted).await };
+    let Some(duration) = options.duration else { return run_until(options, &screen, interrupted).await };
     tokio::select! {
-        outcome = perform(options, &screen, async { tokio::time::sleep(duration).await; Ok(()) }) => outcome,
+        outcome = run_until(options, &screen, async { tokio::time::sleep(duration).await; Ok(()) }) => outcome,
         signal = interrupted => {
             screen.finish();
             signal?;
@@ -78,44 +78,47 @@ pub async fn run(options: DemoOptions) -> Result<bool> {
     }
 }
 
-async fn perform(options: DemoOptions, screen: &Screen, end: impl Future<Output = Result<()>>) -> Result<bool> {
+async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Output = Result<()>>) -> Result<bool> {
     let (data, secure) = (options.data, options.secure);
     let nodes = ClusterOptions { data, secure, ..ClusterOptions::new(options.binary) };
     let mut cluster = ProcessCluster::start(nodes).await?;
     let receiver = start_receiver()?;
-    introduce(&cluster, &receiver, screen);
+    show_addresses(&cluster, &receiver, screen);
 
     let client = cluster.client()?;
-    let ledger = SharedLedger::default();
-    let imported = work::import_crontab(&cluster, &options.crontab, &receiver.address().to_string()).await?;
+    let submissions = SharedSubmissions::default();
+    let imported = workload::import_crontab(&cluster, &options.crontab, &receiver.address().to_string()).await?;
     screen.event(format!("imported {} tasks of the crontab", imported.len()));
     let now = clock::now();
-    let (start, stop) =
-        (now.saturating_add(HEAD_START), now.saturating_add(options.duration.map_or(FAR, Millis::from)));
-    let repeating = work::create_repeating(&client, &receiver.url(), start, stop, &ledger).await?;
+    let (start, stop) = (
+        now.saturating_add(HEAD_START),
+        now.saturating_add(options.duration.map_or(OPEN_ENDED_DURATION, Millis::from)),
+    );
+    let repeating = workload::create_repeating(&client, &receiver.url(), start, stop, &submissions).await?;
     screen.event(format!("created {repeating} repeating tasks; submitting one-shots"));
     let (stop_submits, stopped) = tokio_watch::channel(false);
-    let submits = tokio::spawn(work::submit_one_shots(client.clone(), receiver.url(), ledger.clone(), stopped));
+    let submits =
+        tokio::spawn(workload::submit_one_shots(client.clone(), receiver.url(), submissions.clone(), stopped));
 
-    let mut watch = Watch::new(&cluster, &receiver, &ledger);
+    let mut monitor = Monitor::new(&cluster, &receiver, &submissions);
     let kill_after = options.duration.map_or(KILL_AFTER, |duration| duration / 2);
-    show_with_a_kill(&mut cluster, &mut watch, screen, kill_after, end).await?;
+    monitor_and_kill_leader(&mut cluster, &mut monitor, screen, kill_after, end).await?;
 
     screen.event("stopping the work");
     stop_submits.send_replace(true);
     submits.await.context("the submitter")?;
-    imported.stop(&client, &ledger).await?;
+    imported.stop(&client, &submissions).await?;
     if options.duration.is_none() {
-        work::stop_repeating(&client, &ledger).await?;
+        workload::stop_repeating(&client, &submissions).await?;
     }
-    work::resolve_unanswered(&client, &ledger, SETTLE).await?;
-    let verdict = settle_and_judge(&cluster, &receiver, &ledger, screen).await?;
+    workload::resolve_unanswered(&client, &submissions, SETTLE).await?;
+    let verdict = settle_and_check(&cluster, &receiver, &submissions, screen).await?;
     screen.finish();
-    let refused = work::with(&ledger, |ledger| std::mem::take(&mut ledger.refused));
-    summarise(&verdict, &watch, &refused);
+    let refused = workload::with(&submissions, |submissions| std::mem::take(&mut submissions.refused));
+    summarise(&verdict, &monitor, &refused);
     cluster.shutdown(SHUTDOWN).await.context("stopping the nodes")?;
-    let took_over = watch.takeover_ms().is_some() || !watch.was_killed();
-    Ok(verdict.holds() && refused.is_empty() && took_over)
+    let took_over = monitor.takeover_ms().is_some() || !monitor.was_killed();
+    Ok(verdict.passed() && refused.is_empty() && took_over)
 }
 
 /// At the port the example crontab names, or at a free one.
@@ -124,7 +127,7 @@ fn start_receiver() -> Result<Receiver> {
     Receiver::start_at(address).or_else(|_| Receiver::start())
 }
 
-fn introduce(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen) {
+fn show_addresses(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen) {
     for id in cluster.ids() {
         let node = cluster.node(id);
         let pid = node.pid().unwrap_or_default();
@@ -134,9 +137,9 @@ fn introduce(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen) {
 }
 
 /// Shows progress until the end, and meanwhile kills the leader and brings it back.
-async fn show_with_a_kill(
+async fn monitor_and_kill_leader(
     cluster: &mut ProcessCluster,
-    watch: &mut Watch<'_>,
+    monitor: &mut Monitor<'_>,
     screen: &Screen,
     kill_after: Duration,
     end: impl Future<Output = Result<()>>,
@@ -151,30 +154,30 @@ async fn show_with_a_kill(
             outcome = &mut end => {
                 outcome?;
                 if let Some((id, _)) = restart {
-                    bring_back(cluster, watch, screen, id)?;
+                    restart_node(cluster, monitor, screen, id)?;
                 }
                 return Ok(());
             }
-            () = at(kill_at) => {
+            () = sleep_until_some(kill_at) => {
                 kill_at = None;
                 let view = cluster.leader_view(LEADER_WAIT).await?;
                 let pid = cluster.node(view.node).pid().unwrap_or_default();
                 cluster.kill9(view.node)?;
-                watch.killed(view.node, Micros::now());
+                monitor.killed(view.node, Micros::now());
                 screen.event(format!("killed the leader: kill -9 {pid} (node {}, term {})", view.node, view.term));
-                restart = Some((view.node, Instant::now() + AWAY));
+                restart = Some((view.node, Instant::now() + DOWNTIME));
             }
-            () = at(restart.map(|(_, when)| when)) => {
+            () = sleep_until_some(restart.map(|(_, when)| when)) => {
                 if let Some((id, _)) = restart.take() {
-                    bring_back(cluster, watch, screen, id)?;
+                    restart_node(cluster, monitor, screen, id)?;
                 }
             }
             _ = ticks.tick() => {
-                if let Some(event) = watch.look().await {
+                if let Some(event) = monitor.poll().await {
                     screen.event(event);
                 }
                 if tick.is_multiple_of(10) {
-                    screen.status(watch.line());
+                    screen.status(monitor.status_line());
                 }
                 tick += 1;
             }
@@ -182,14 +185,14 @@ async fn show_with_a_kill(
     }
 }
 
-fn bring_back(cluster: &mut ProcessCluster, watch: &mut Watch<'_>, screen: &Screen, id: NodeId) -> Result<()> {
+fn restart_node(cluster: &mut ProcessCluster, monitor: &mut Monitor<'_>, screen: &Screen, id: NodeId) -> Result<()> {
     cluster.spawn(id)?;
-    watch.restarted(id);
+    monitor.restarted(id);
     screen.event(format!("started node {id} again"));
     Ok(())
 }
 
-async fn at(instant: Option<Instant>) {
+async fn sleep_until_some(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
         None => std::future::pending().await,
@@ -197,23 +200,24 @@ async fn at(instant: Option<Instant>) {
 }
 
 /// Waits until all that is due has arrived and every run has ended, then judges.
-async fn settle_and_judge(
+async fn settle_and_check(
     cluster: &ProcessCluster,
     receiver: &Receiver,
-    ledger: &SharedLedger,
+    submissions: &SharedSubmissions,
     screen: &Screen,
 ) -> Result<Verdict> {
-    let (tasks, expected) = work::with(ledger, |ledger| (ledger.tasks.clone(), ledger.expected.clone()));
+    let (tasks, expected) =
+        workload::with(submissions, |submissions| (submissions.tasks.clone(), submissions.expected.clone()));
     // What is missing then, the verdict names.
     receiver.wait_occurrences(expected.must_fire(), SETTLE).await;
     crate::settle::runs_ended(cluster, SETTLE).await?;
     screen.event(format!("reading the runs and ledgers of {} tasks", tasks.len()));
-    let committed = account::read(&cluster.client()?, &tasks, &Runs::All).await?;
-    Ok(judge(&expected, &committed, &receiver.received()))
+    let committed = committed::read(&cluster.client()?, &tasks, &RunDetail::All).await?;
+    Ok(check_history(&expected, &committed, &receiver.received()))
 }
 
-fn summarise(verdict: &Verdict, watch: &Watch<'_>, refused: &[String]) {
-    let takeover = match (watch.was_killed(), watch.takeover_ms()) {
+fn summarise(verdict: &Verdict, monitor: &Monitor<'_>, refused: &[String]) {
+    let takeover = match (monitor.was_killed(), monitor.takeover_ms()) {
         (false, _) => "not killed".into(),
         (true, Some(millis)) => format!("killed; the next fire on time {millis:.0} ms later"),
         (true, None) => "killed; no fire after that".into(),
@@ -223,18 +227,18 @@ fn summarise(verdict: &Verdict, watch: &Watch<'_>, refused: &[String]) {
     print(&format!("expected      {:>8} occurrences", verdict.expected));
     print(&format!("fired         {:>8} (committed)", verdict.committed));
     print(&format!("received      {:>8} different occurrences", verdict.received));
-    print(&format!("early         {:>8}", verdict.count(crate::check::Fault::Early)));
+    print(&format!("early         {:>8}", verdict.count(crate::check::Violation::Early)));
     print(&format!(
         "repeats       {:>8} (a higher attempt; the outcome of the one before was not committed)",
         verdict.repeats
     ));
-    print(&format!("lateness      {}", lateness(watch.steady())));
-    print(&format!("  in takeover {}", lateness(watch.in_takeover())));
+    print(&format!("lateness      {}", lateness(monitor.steady())));
+    print(&format!("  in takeover {}", lateness(monitor.in_takeover())));
     print(&format!("leader        {takeover}"));
-    for refusal in refused.iter().take(3) {
-        print(&format!("submit refused: {refusal}"));
+    for error in refused.iter().take(3) {
+        print(&format!("submit refused: {error}"));
     }
-    if verdict.holds() {
+    if verdict.passed() {
         print("every occurrence fired exactly once");
     } else {
         print(&format!("NOT as promised:\n{verdict}"));

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::BenchOptions;
-use super::tasks::{Placed, submit_due};
-use crate::account::{self, Runs};
-use crate::check::{judge, runs_to_read_closely};
+use super::tasks::{CreatedTasks, submit_due};
+use crate::check::{check_history, redelivered_runs};
 use crate::clock;
 use crate::cluster::ProcessCluster;
+use crate::committed::{self, RunDetail};
 use crate::latency::Latencies;
 use crate::receiver::{Delivery, Receiver};
 use crate::report::{Floor, Row};
@@ -27,7 +27,7 @@ pub const PACED: &str = "paced_lateness";
 pub const SECURED: &str = "secured_lateness";
 pub const GUESSED: &str = "guessed_lateness";
 /// For putting tasks in place before the first is due, at a tenth of the rate that batches have to reach.
-const PLACING_PER_SECOND: u64 = 3000;
+const SETUP_PER_SECOND: u64 = 3000;
 const SETTLE: Duration = Duration::from_secs(60);
 
 pub async fn burst(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -63,12 +63,12 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     let row = row.detail(detail).floor(Floor::AtMost(1.3));
 
     let cluster = options.secured_cluster().await?;
-    let guessing = guess(&cluster)?;
-    let guessed = fire_on(&cluster, count, even).await?.lateness;
-    let guesses = guessing.answered.load(Ordering::Relaxed);
-    let detail = format!("beside {guesses} wrong tokens, at {} a second", GUESSERS * GUESSES_PER_SECOND);
-    let beside = Row::new(GUESSED, guessed.p99_ms(), "ms (p99)").latencies(&guessed).detail(detail);
-    Ok(vec![row, beside.floor(Floor::AtMost(100.0))])
+    let flood = start_invalid_token_flood(&cluster)?;
+    let flood_lateness = fire_on(&cluster, count, even).await?.lateness;
+    let rejected = flood.rejected.load(Ordering::Relaxed);
+    let detail = format!("beside {rejected} wrong tokens, at {} a second", GUESSERS * GUESSES_PER_SECOND);
+    let flood_row = Row::new(GUESSED, flood_lateness.p99_ms(), "ms (p99)").latencies(&flood_lateness).detail(detail);
+    Ok(vec![row, flood_row.floor(Floor::AtMost(100.0))])
 }
 
 /// Those who try wrong tokens, and how often each does: 100,000 in a minute.
@@ -76,25 +76,25 @@ const GUESSERS: u64 = 17;
 const GUESSES_PER_SECOND: u64 = 100;
 
 /// They stop when it is dropped.
-struct Guessing {
-    answered: Arc<AtomicU64>,
+struct InvalidTokenFlood {
+    rejected: Arc<AtomicU64>,
     _tasks: JoinSet<()>,
 }
 
-fn guess(cluster: &ProcessCluster) -> Result<Guessing> {
-    let (answered, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
+fn start_invalid_token_flood(cluster: &ProcessCluster) -> Result<InvalidTokenFlood> {
+    let (rejected, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
     for _ in 0..GUESSERS {
-        let (stranger, answered) = (cluster.stranger()?, answered.clone());
+        let (client, rejected) = (cluster.unauthenticated_client()?, rejected.clone());
         tasks.spawn(async move {
-            let mut pace = tokio::time::interval(Duration::from_secs(1) / GUESSES_PER_SECOND as u32);
+            let mut ticks = tokio::time::interval(Duration::from_secs(1) / GUESSES_PER_SECOND as u32);
             loop {
-                pace.tick().await;
-                let is_refused = stranger.whoami().await.is_err_and(|error| error.problem().is_some());
-                answered.fetch_add(u64::from(is_refused), Ordering::Relaxed);
+                ticks.tick().await;
+                let is_refused = client.whoami().await.is_err_and(|error| error.problem().is_some());
+                rejected.fetch_add(u64::from(is_refused), Ordering::Relaxed);
             }
         });
     }
-    Ok(Guessing { answered, _tasks: tasks })
+    Ok(InvalidTokenFlood { rejected, _tasks: tasks })
 }
 
 pub async fn paced(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -120,12 +120,12 @@ async fn fire(options: &BenchOptions, count: u64, offset: impl Fn(u64) -> Millis
 /// Puts tasks in place, due at `offset(n)` after an instant ahead, and waits until all have fired and ended.
 pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) -> Millis) -> Result<Outcome> {
     let receiver = Receiver::start()?;
-    let placing = Duration::from_secs(2 + count / PLACING_PER_SECOND);
-    let start = clock::now().saturating_add(placing.into());
+    let setup_time = Duration::from_secs(2 + count / SETUP_PER_SECOND);
+    let start = clock::now().saturating_add(setup_time.into());
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(offset(n))).collect();
     let last = times.iter().max().copied().unwrap_or(start);
-    let placed = submit_due(cluster, &receiver.url(), times, placing).await?;
-    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", placing.as_secs());
+    let placed = submit_due(cluster, &receiver.url(), times, setup_time).await?;
+    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", setup_time.as_secs());
 
     sleep(start.since(clock::now()).to_std()).await;
     let cpu_before = cluster.cpu()?;
@@ -144,12 +144,12 @@ pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) 
 }
 
 /// No figure without the promise: every occurrence once, and no repeat where nothing had failed.
-async fn verify(cluster: &ProcessCluster, receiver: &Receiver, placed: &Placed) -> Result<()> {
+async fn verify(cluster: &ProcessCluster, receiver: &Receiver, placed: &CreatedTasks) -> Result<()> {
     let received = receiver.received();
-    let close = Runs::Only(runs_to_read_closely(&received));
-    let committed = account::read(&cluster.client()?, &placed.tasks, &close).await?;
-    let verdict = judge(&placed.expected, &committed, &received);
-    ensure!(verdict.holds(), "not as promised:\n{verdict}");
+    let detail = RunDetail::Only(redelivered_runs(&received));
+    let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
+    let verdict = check_history(&placed.expected, &committed, &received);
+    ensure!(verdict.passed(), "not as promised:\n{verdict}");
     ensure!(verdict.repeats == 0, "{} deliveries were repeated without a fault", verdict.repeats);
     Ok(())
 }

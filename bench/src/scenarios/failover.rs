@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::BenchOptions;
 use super::tasks::submit_due;
-use crate::account::{self, Runs};
-use crate::check::{judge, runs_to_read_closely};
+use crate::check::{check_history, redelivered_runs};
 use crate::clock::{self, Micros};
 use crate::cluster::ProcessCluster;
+use crate::committed::{self, RunDetail};
 use crate::latency::Latencies;
 use crate::receiver::Receiver;
 use crate::report::{Floor, Row};
@@ -34,9 +34,9 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let mut takeovers = Latencies::default();
     let mut repeats = 0;
     for n in 1..=kills {
-        let (takeover_us, again) = kill_once(&mut cluster).await.with_context(|| format!("kill {n}"))?;
+        let (takeover_us, new_repeats) = kill_once(&mut cluster).await.with_context(|| format!("kill {n}"))?;
         takeovers.record_us(takeover_us);
-        repeats += again;
+        repeats += new_repeats;
     }
     let row = Row::new(NAME, takeovers.p99_ms() / 1000.0, "s (p99)").latencies(&takeovers).floor(Floor::AtMost(1.5));
     Ok(vec![row.detail(format!("{kills} kills under {PER_SECOND}/s, none lost, none doubled, {repeats} repeats"))])
@@ -62,10 +62,10 @@ pub async fn kill_once(cluster: &mut ProcessCluster) -> Result<(i64, usize)> {
     cluster.restart(leader, READY).await?;
 
     let received = receiver.received();
-    let close = Runs::Only(runs_to_read_closely(&received));
-    let committed = account::read(&cluster.client()?, &placed.tasks, &close).await?;
-    let verdict = judge(&placed.expected, &committed, &received);
-    ensure!(verdict.holds(), "not as promised:\n{verdict}");
+    let detail = RunDetail::Only(redelivered_runs(&received));
+    let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
+    let verdict = check_history(&placed.expected, &committed, &received);
+    ensure!(verdict.passed(), "not as promised:\n{verdict}");
     // Only the next leader can have fired what came due after the kill.
     let after = received.deliveries.iter().filter(|delivery| killed.after(delivery.scheduled_at) < 0);
     let first = after.map(|delivery| delivery.received_at).min().context("nothing was due after the kill")?;

@@ -24,11 +24,11 @@ pub const BURST: &str = "fire_commit_burst";
 pub const SCATTERED: &str = "fire_commit_scattered";
 const CONNECTIONS: usize = 6;
 /// For putting tasks in place before the first is due: a third of the rate that batches have to reach.
-const PLACING_PER_SECOND: u64 = 20_000;
+const SETUP_PER_SECOND: u64 = 20_000;
 const SETTLE: Duration = Duration::from_secs(60);
 /// How long fires may be late before they no longer count: then they are the backlog's.
-const LATEST: Duration = Duration::from_secs(10);
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_LATENESS: Duration = Duration::from_secs(10);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver's answers take longer than the measurement.
 const NEVER: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_millis(20);
@@ -62,7 +62,7 @@ struct Load {
     within: Millis,
 }
 
-struct Fired {
+struct FireResult {
     applied: u64,
     /// From the first due instant until so many had been applied on all nodes.
     took: Duration,
@@ -71,7 +71,7 @@ struct Fired {
     max_ms: f64,
 }
 
-impl Fired {
+impl FireResult {
     fn row(&self, name: &str, load: Load, what: &str) -> Row {
         let (p50_ms, p99_ms, max_ms) = (Some(self.p50_ms), Some(self.p99_ms), Some(self.max_ms));
         let took = self.took.as_secs_f64();
@@ -85,34 +85,35 @@ impl Fired {
     }
 }
 
-async fn fire<F>(options: &BenchOptions, load: Load, batch: F) -> Result<Fired>
+async fn fire<F>(options: &BenchOptions, load: Load, batch: F) -> Result<FireResult>
 where
     F: Fn(&str, Timestamp, u64) -> Bytes + Send + Sync + 'static,
 {
     let cluster = options.cluster_with(&["--http-connections-per-host", "1"]).await?;
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: NEVER, ..Behaviour::default() });
-    let placing = Duration::from_secs(2 + load.count / PLACING_PER_SECOND);
-    let start = clock::now().saturating_add(placing.into());
+    let setup_time = Duration::from_secs(2 + load.count / SETUP_PER_SECOND);
+    let start = clock::now().saturating_add(setup_time.into());
     let (url, requests) = (receiver.url(), load.count / BATCH as u64);
-    let submit = Submit::closed(Endpoint::Batch, CONNECTIONS, requests, placing);
+    let submit = Submit::closed(Endpoint::Batch, CONNECTIONS, requests, setup_time);
     let body = move |n: u64| batch(&url, start, n * BATCH as u64);
     let submitted = submit.run(&cluster.endpoints(), body).await?;
-    let in_place = submitted.requests == requests && clock::now() < start;
-    ensure!(in_place, "putting {} tasks in place took longer than {} s", load.count, placing.as_secs());
+    let submitted_in_time = submitted.requests == requests && clock::now() < start;
+    ensure!(submitted_in_time, "putting {} tasks in place took longer than {} s", load.count, setup_time.as_secs());
 
     let leader = cluster.leader(SETTLE).await?;
-    let ask = |id: NodeId| Client::builder([cluster.node(id).api.as_str()]).attempt_timeout(ASK_TIMEOUT).build();
-    let nodes = cluster.ids().into_iter().map(ask).collect::<Result<Vec<Client>, _>>()?;
+    let client_for =
+        |id: NodeId| Client::builder([cluster.node(id).api.as_str()]).attempt_timeout(METRICS_TIMEOUT).build();
+    let nodes = cluster.ids().into_iter().map(client_for).collect::<Result<Vec<Client>, _>>()?;
     sleep(load.within.to_std() + start.since(clock::now()).to_std()).await;
-    let deadline = Instant::now() + LATEST;
+    let deadline = Instant::now() + MAX_LATENESS;
     let mut applied = applied_everywhere(&nodes).await?;
     while applied < load.count && Instant::now() < deadline {
         sleep(POLL).await;
         applied = applied_everywhere(&nodes).await?;
     }
     let took = clock::now().since(start).to_std();
-    figures(&ask(leader)?, applied, load.count, took).await
+    read_result(&client_for(leader)?, applied, load.count, took).await
 }
 
 /// How many fires stand as live runs on every node.
@@ -124,13 +125,13 @@ async fn applied_everywhere(nodes: &[Client]) -> Result<u64> {
     Ok(least)
 }
 
-async fn figures(leader: &Client, applied: u64, count: u64, took: Duration) -> Result<Fired> {
+async fn read_result(leader: &Client, applied: u64, count: u64, took: Duration) -> Result<FireResult> {
     let metrics = exposition(leader).await?;
     let decisions = metrics.value("campanile_decisions_total")? as u64;
     ensure!(decisions <= count, "the leader committed {decisions} decisions of {count}: something fired twice");
     let lateness = metrics.histogram("campanile_commit_lateness_seconds")?;
     let at = |quantile: f64| lateness.quantile(quantile).map(|seconds| seconds * 1000.0).context("an empty histogram");
-    Ok(Fired { applied, took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
+    Ok(FireResult { applied, took, p50_ms: at(0.5)?, p99_ms: at(0.99)?, max_ms: at(1.0)? })
 }
 
 async fn exposition(node: &Client) -> Result<Exposition> {

@@ -15,8 +15,8 @@ use campanile_model::Millis;
 use tokio::time::sleep;
 
 use super::BenchOptions;
-use super::pending::{FLAT, fill, largest_rss_mib, restart, settle};
-use super::tasks::{far, task_json};
+use super::pending::{MAX_GROWTH, fill, largest_rss_mib, restart, settle};
+use super::tasks::{far_future, task_json};
 use super::{deliver, failover};
 use crate::clock;
 use crate::cluster::ProcessCluster;
@@ -78,7 +78,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         let largest = sizes[sizes.len() - 1];
         let row = Row::new(name(operation), of(largest) / of(reference), "times");
         let row = row.detail(format!("{largest} pending over {reference}, {unit}"));
-        rows.push(options.floor(row, Floor::AtMost(FLAT)));
+        rows.push(options.floor(row, Floor::AtMost(MAX_GROWTH)));
     }
     Ok(rows)
 }
@@ -128,7 +128,8 @@ async fn submit(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost
     let now = clock::now();
     let load = Load::closed(Endpoint::Single, 64, count, WITHIN);
     let before = cluster.cpu()?;
-    let submitted = load.run(&cluster.endpoints(), move |n| -> Bytes { task_json(URL, far(now, n)).into() }).await?;
+    let submitted =
+        load.run(&cluster.endpoints(), move |n| -> Bytes { task_json(URL, far_future(now, n)).into() }).await?;
     ensure!(submitted.requests == count, "{count} submits took longer than {} s", WITHIN.as_secs());
     let cpu = cluster.cpu()?.saturating_sub(before);
     Ok(Cost { value: cpu_us(cpu, count), latencies: submitted.latencies })
@@ -180,9 +181,9 @@ async fn list(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
     let mut took = Latencies::default();
     let mut query = TaskQuery::default();
     for _ in 0..options.size(100, 10) {
-        let asked = Instant::now();
+        let started = Instant::now();
         let page = client.list_tasks(&query).await?;
-        took.record(asked.elapsed());
+        took.record(started.elapsed());
         query.page_token = page.next_page_token;
         if query.page_token.is_none() {
             break;
@@ -205,11 +206,11 @@ async fn read(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
     let now = clock::now();
     let mut took = Latencies::default();
     for n in 0..options.size(30, 3) {
-        let query = TaskQuery { due_after: Some(far(now, n)), ..TaskQuery::default() };
+        let query = TaskQuery { due_after: Some(far_future(now, n)), ..TaskQuery::default() };
         for task in finder.list_tasks(&query).await?.items {
-            let asked = Instant::now();
+            let started = Instant::now();
             reader.get_task(&task.id.to_string()).await?;
-            took.record(asked.elapsed());
+            took.record(started.elapsed());
         }
     }
     ensure!(!took.is_empty(), "no task was found to read");

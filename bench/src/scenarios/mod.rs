@@ -11,11 +11,11 @@ mod neighbours;
 mod overdue;
 mod overload;
 mod pending;
-mod places;
+mod placement;
+mod queues;
 mod soak;
 mod submit;
 mod tasks;
-mod work;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -78,9 +78,9 @@ impl BenchOptions {
 }
 
 /// Lets this process, and nodes that are started from now on, have as many connections as the system allows.
-fn allow_connections() -> Result<()> {
-    let most = getrlimit(Resource::Nofile);
-    Ok(setrlimit(Resource::Nofile, Rlimit { current: most.maximum, ..most })?)
+fn raise_file_limit() -> Result<()> {
+    let limit = getrlimit(Resource::Nofile);
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,16 +175,16 @@ impl Scenario {
             Self::Reads => {
                 vec![neighbours::READS.into(), neighbours::READS_LATENESS.into(), neighbours::READS_HEARTBEATS.into()]
             }
-            Self::QueueBatches => vec![work::BATCHES.into()],
-            Self::QueueSingle => vec![work::SINGLE.into(), beanstalkd::NAME.into()],
-            Self::FireToWorker => vec![work::WAITING.into()],
-            Self::IdleWorkers => vec![work::IDLE.into(), work::IDLE_RSS.into()],
-            Self::RateLimited => vec![work::RATE.into(), work::RATE_CPU.into()],
-            Self::Fairness => vec![work::FAIRNESS.into()],
-            Self::Commands => vec![places::COMMANDS.into(), places::COMMANDS_BESIDE.into()],
-            Self::ShardMove => vec![places::MOVE.into()],
-            Self::Rebalance => vec![places::REBALANCE.into()],
-            Self::RebalanceNodes => vec![places::REBALANCE_NODES.into()],
+            Self::QueueBatches => vec![queues::BATCHES.into()],
+            Self::QueueSingle => vec![queues::SINGLE.into(), beanstalkd::NAME.into()],
+            Self::FireToWorker => vec![queues::WAITING.into()],
+            Self::IdleWorkers => vec![queues::IDLE.into(), queues::IDLE_RSS.into()],
+            Self::RateLimited => vec![queues::RATE.into(), queues::RATE_CPU.into()],
+            Self::Fairness => vec![queues::FAIRNESS.into()],
+            Self::Commands => vec![placement::COMMANDS.into(), placement::COMMANDS_BESIDE.into()],
+            Self::ShardMove => vec![placement::MOVE.into()],
+            Self::Rebalance => vec![placement::REBALANCE.into()],
+            Self::RebalanceNodes => vec![placement::REBALANCE_NODES.into()],
             Self::Overdue => vec![overdue::OVERDUE.into(), overdue::RSS.into(), overdue::LATENESS.into()],
             Self::Growth => growth::names(),
             Self::Soak => {
@@ -194,8 +194,8 @@ impl Scenario {
     }
 
     /// Whether it is named, or nothing is and it belongs to every run, or to a full one.
-    fn is_wanted(self, only: &[String], full: bool) -> bool {
-        let wanted = |name: &String| only.iter().any(|wanted| stands_for(wanted, name));
+    fn is_selected(self, only: &[String], full: bool) -> bool {
+        let wanted = |name: &String| only.iter().any(|wanted| matches_row(wanted, name));
         if only.is_empty() {
             return full || !matches!(self, Self::Overdue | Self::Growth | Self::Soak);
         }
@@ -243,16 +243,16 @@ impl Scenario {
             Self::Failover => failover::measure(options).await,
             Self::DeadReceiver => neighbours::dead_receiver(options).await,
             Self::Reads => neighbours::reads(options).await,
-            Self::QueueBatches => work::batches(options).await,
-            Self::QueueSingle => work::single(options).await,
-            Self::FireToWorker => work::waiting(options).await,
-            Self::IdleWorkers => work::idle(options).await,
-            Self::RateLimited => work::rate(options).await,
-            Self::Fairness => work::fairness(options).await,
-            Self::Commands => places::commands(options).await,
-            Self::ShardMove => places::shard_move(options).await,
-            Self::Rebalance => places::rebalance(options).await,
-            Self::RebalanceNodes => places::rebalance_nodes(options).await,
+            Self::QueueBatches => queues::batches(options).await,
+            Self::QueueSingle => queues::single(options).await,
+            Self::FireToWorker => queues::waiting(options).await,
+            Self::IdleWorkers => queues::idle(options).await,
+            Self::RateLimited => queues::rate(options).await,
+            Self::Fairness => queues::fairness(options).await,
+            Self::Commands => placement::commands(options).await,
+            Self::ShardMove => placement::shard_move(options).await,
+            Self::Rebalance => placement::rebalance(options).await,
+            Self::RebalanceNodes => placement::rebalance_nodes(options).await,
             Self::Overdue => overdue::measure(options).await,
             Self::Growth => growth::measure(options).await,
             Self::Soak => soak::measure(options).await,
@@ -261,32 +261,32 @@ impl Scenario {
 }
 
 /// A name stands for itself and for all that begin with it and an underscore.
-fn stands_for(wanted: &str, name: &str) -> bool {
-    name.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+fn matches_row(pattern: &str, name: &str) -> bool {
+    name.strip_prefix(pattern).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
 
 /// A name that stands for some rows; the refusal of another one lists all.
-pub fn row_name(wanted: &str) -> Result<String, String> {
+pub fn row_name(pattern: &str) -> Result<String, String> {
     let all: Vec<String> = SCENARIOS.iter().flat_map(|scenario| scenario.names()).collect();
-    if all.iter().any(|name| stands_for(wanted, name)) {
-        return Ok(wanted.to_owned());
+    if all.iter().any(|name| matches_row(pattern, name)) {
+        return Ok(pattern.to_owned());
     }
     Err(format!("there is no such row; there are {}", all.join(", ")))
 }
 
 /// Measures what is asked for; `note` is told what is being done.
-pub async fn run(options: &BenchOptions, mut note: impl FnMut(&str)) -> Result<Report> {
+pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) -> Result<Report> {
     std::fs::create_dir_all(&options.scratch).with_context(|| format!("making {}", options.scratch.display()))?;
     let load = load_average();
     let within = options.size(Duration::from_secs(3), Duration::from_secs(1));
-    let mut results = baselines::measure(&options.scratch, within, &mut note).await?;
+    let mut results = baselines::measure(&options.scratch, within, &mut report_progress).await?;
     let baselines = results.clone();
-    for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.is_wanted(&options.only, options.full)) {
+    for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.is_selected(&options.only, options.full)) {
         let names = scenario.names().join(", ");
         let count = if scenario.is_long() { 1 } else { options.runs };
         let mut repetitions = Vec::new();
         for n in 1..=count {
-            note(&format!("measuring {names} ({n} of {count})"));
+            report_progress(&format!("measuring {names} ({n} of {count})"));
             repetitions.push(scenario.measure(options).await.with_context(|| format!("measuring {names}"))?);
         }
         let baseline = baselines.iter().find(|row| row.name == scenario.baseline());
@@ -310,28 +310,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_for_a_whole_family() {
-        let wanted = |only: &str| {
+    fn a_prefix_selects_a_family_of_rows() {
+        let selected = |only: &str| {
             let only: Vec<String> = vec![only.into()];
             SCENARIOS
                 .iter()
-                .filter(|scenario| scenario.is_wanted(&only, false))
-                .flat_map(|one| one.names())
+                .filter(|scenario| scenario.is_selected(&only, false))
+                .flat_map(|scenario| scenario.names())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(wanted("submit_single"), ["submit_single_1", "submit_single_64", "submit_single_256"]);
-        assert_eq!(wanted("submit_single_6"), [""; 0]);
-        assert_eq!(wanted("submit_batch_1"), ["submit_batch_1"]);
-        assert_eq!(wanted("pending_disk"), ["pending_rss", "pending_disk", "restart"]);
+        assert_eq!(selected("submit_single"), ["submit_single_1", "submit_single_64", "submit_single_256"]);
+        assert_eq!(selected("submit_single_6"), [""; 0]);
+        assert_eq!(selected("submit_batch_1"), ["submit_batch_1"]);
+        assert_eq!(selected("pending_disk"), ["pending_rss", "pending_disk", "restart"]);
         assert_eq!(row_name("growth"), Ok("growth".into()));
         for unknown in ["", "submit_single_6", "nothing"] {
-            assert!(row_name(unknown).is_err_and(|refusal| refusal.ends_with("soak_submit")), "{unknown:?}");
+            assert!(row_name(unknown).is_err_and(|error| error.ends_with("soak_submit")), "{unknown:?}");
         }
     }
 
     #[test]
-    fn what_takes_hours_is_measured_when_it_is_asked_for() {
-        let count = |only: &[String], full| SCENARIOS.iter().filter(|one| one.is_wanted(only, full)).count();
+    fn long_scenarios_run_only_on_request() {
+        let count =
+            |only: &[String], full| SCENARIOS.iter().filter(|scenario| scenario.is_selected(only, full)).count();
         assert_eq!([count(&[], false), count(&[], true)], [SCENARIOS.len() - 3, SCENARIOS.len()]);
         assert_eq!(count(&["growth".into()], false), 1);
     }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::BenchOptions;
 use super::pending::{URL, fill, largest_rss_mib};
-use super::tasks::{batch_json, far, submit_due};
+use super::tasks::{batch_json, far_future, submit_due};
 use crate::clock;
 use crate::cluster::ProcessCluster;
 use crate::exposition::{Exposition, Histogram};
@@ -33,7 +33,7 @@ const PER_SECOND: u64 = 20;
 const SETTLE: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(30);
 /// For putting tasks in place before the first is due.
-const PLACING_PER_SECOND: u64 = 3000;
+const SETUP_PER_SECOND: u64 = 3000;
 
 /// Many attempts that wait for an answer which never comes, and hold up nobody else.
 pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -41,29 +41,29 @@ pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
     let cluster = options.cluster().await?;
     let alone = steady(&cluster, Duration::from_secs(3), seconds).await?;
     // Takes connections, keeps them, and never answers.
-    let tar = TcpListener::bind("127.0.0.1:0").await.context("binding the dead receiver")?;
-    let url = format!("http://{}/", tar.local_addr()?);
+    let listener = TcpListener::bind("127.0.0.1:0").await.context("binding the dead receiver")?;
+    let url = format!("http://{}/", listener.local_addr()?);
     let mut stuck = JoinSet::new();
     stuck.spawn(async move {
-        let mut kept = Vec::new();
-        while let Ok((stream, _)) = tar.accept().await {
-            kept.push(stream);
+        let mut connections = Vec::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            connections.push(stream);
         }
     });
-    let placing = Duration::from_secs(3 + dead / PLACING_PER_SECOND);
-    let due = clock::now().saturating_add(placing.into());
-    submit_due(&cluster, &url, vec![due; dead as usize], placing).await?;
+    let setup_time = Duration::from_secs(3 + dead / SETUP_PER_SECOND);
+    let due = clock::now().saturating_add(setup_time.into());
+    submit_due(&cluster, &url, vec![due; dead as usize], setup_time).await?;
     let left = due.since(clock::now()).to_std();
-    let beside = steady_deliveries(&cluster, left + Duration::from_secs(1), seconds).await?;
-    let (latest, beside) = (due_of_latest(&beside, due), lateness(&beside));
+    let loaded = steady_deliveries(&cluster, left + Duration::from_secs(1), seconds).await?;
+    let (most_delayed, loaded) = (due_times_of_most_delayed(&loaded, due), lateness(&loaded));
     let rss = largest_rss_mib(&cluster)?;
-    let times = beside.p99_ms() / alone.p99_ms();
+    let times = loaded.p99_ms() / alone.p99_ms();
     let detail = format!(
         "{dead} due at once to an address that never answers; alone {:.1} ms (p99); the latest were due \
-         {latest} s after",
+         {most_delayed} s after",
         alone.p99_ms()
     );
-    let late = Row::new(DEAD_RECEIVER, times, "times alone (p99)").latencies(&beside).detail(detail);
+    let late = Row::new(DEAD_RECEIVER, times, "times alone (p99)").latencies(&loaded).detail(detail);
     let rss = Row::new(DEAD_RECEIVER_RSS, rss, "MiB").detail("largest node meanwhile");
     Ok(vec![options.floor(late, Floor::AtMost(2.0)), options.floor(rss, Floor::AtMost(300.0))])
 }
@@ -74,32 +74,32 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     const CONNECTIONS: usize = 256;
     const WRITERS: usize = 4;
     const BATCHES: Flood = Flood { per_second: 10.0 };
-    const LINES: u64 = 100;
+    const BATCH_TASKS: u64 = 100;
     let (tasks, seconds) = options.size((1_000_000, 60), (50_000, 5));
     let cluster = options.cluster().await?;
     fill(&cluster, 0, tasks).await?;
     let alone = steady(&cluster, Duration::from_secs(3), seconds).await?;
     let before = cluster.leader_view(READY).await?.term;
     let idle = heartbeats(&cluster).await?;
-    let answered = Arc::new(AtomicU64::new(0));
+    let responses = Arc::new(AtomicU64::new(0));
     let nodes = cluster.endpoints();
     let mut readers = JoinSet::new();
     for n in 0..CONNECTIONS {
         let mut connection = Connection::open(&nodes[n % nodes.len()], Endpoint::Single).await?;
-        let answered = answered.clone();
+        let responses = responses.clone();
         readers.spawn(async move {
-            const ASKED: [&str; 4] = [
+            const PATHS: [&str; 4] = [
                 "/v1/namespaces/default/tasks?limit=1000",
                 "/v1/namespaces/default/tasks?label=team%3Dnone",
                 "/v1/namespaces/default/tasks?state=paused&limit=100",
                 "/v1/cluster/digest",
             ];
-            for asked in ASKED.into_iter().cycle().skip(n) {
+            for path in PATHS.into_iter().cycle().skip(n) {
                 // Refusals are answers too: there are more readers than are let in at one time.
-                if connection.get(asked).await.is_err() {
+                if connection.get(path).await.is_err() {
                     return;
                 }
-                answered.fetch_add(1, Ordering::Relaxed);
+                responses.fetch_add(1, Ordering::Relaxed);
             }
         });
     }
@@ -107,25 +107,28 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     let batches = Load::closed(Endpoint::Batch, WRITERS, u64::MAX, ahead + Duration::from_secs(seconds));
     // Refusals are answers here, too.
     let batches = Load { flood: Some(BATCHES), ..batches };
-    let batch = move |n: u64| batch_json(URL, (n * LINES..(n + 1) * LINES).map(|task| far(now, tasks + task)));
-    let (beside, written) = tokio::try_join!(steady(&cluster, ahead, seconds), batches.run(&nodes, batch))?;
+    let batch = move |n: u64| {
+        batch_json(URL, (n * BATCH_TASKS..(n + 1) * BATCH_TASKS).map(|task| far_future(now, tasks + task)))
+    };
+    let (loaded, written) = tokio::try_join!(steady(&cluster, ahead, seconds), batches.run(&nodes, batch))?;
     readers.shutdown().await;
     let elections = cluster.leader_view(READY).await?.term - before;
-    let answered = answered.load(Ordering::Relaxed);
+    let responses = responses.load(Ordering::Relaxed);
     let detail = format!(
-        "{CONNECTIONS} connections read {tasks} tasks, {answered} answers in {seconds} s; {} more were written meanwhile",
+        "{CONNECTIONS} connections read {tasks} tasks, {responses} answers in {seconds} s; {} more were written meanwhile",
         written.tasks
     );
-    let held = Row::new(READS, elections as f64, "elections").floor(Floor::AtMost(0.0)).detail(detail);
-    let times = beside.p99_ms() / alone.p99_ms();
-    let late = Row::new(READS_LATENESS, times, "times idle (p99)").latencies(&beside);
+    let election_row = Row::new(READS, elections as f64, "elections").floor(Floor::AtMost(0.0)).detail(detail);
+    let times = loaded.p99_ms() / alone.p99_ms();
+    let late = Row::new(READS_LATENESS, times, "times idle (p99)").latencies(&loaded);
     let late = late.detail(format!("idle {:.1} ms (p99)", alone.p99_ms()));
     // Another leader has counted none before it was elected.
     let busy = heartbeats(&cluster).await?;
     let busy = if elections == 0 { busy.since(&idle) } else { busy };
-    let beats_ms = busy.quantile(0.99).context("the leader has sent no heartbeat")? * 1000.0;
-    let beats = Row::new(READS_HEARTBEATS, beats_ms, "ms (p99)").detail("answers of followers, from a histogram");
-    Ok(vec![held, options.floor(late, Floor::AtMost(3.0)), options.floor(beats, Floor::AtMost(20.0))])
+    let heartbeat_ms = busy.quantile(0.99).context("the leader has sent no heartbeat")? * 1000.0;
+    let heartbeat_row =
+        Row::new(READS_HEARTBEATS, heartbeat_ms, "ms (p99)").detail("answers of followers, from a histogram");
+    Ok(vec![election_row, options.floor(late, Floor::AtMost(3.0)), options.floor(heartbeat_row, Floor::AtMost(20.0))])
 }
 
 /// How long followers have taken to answer their leader.
@@ -161,14 +164,14 @@ fn lateness(deliveries: &[Delivery]) -> Latencies {
 
 /// How many seconds after `start` the latest deliveries were due, the first one first: where they are neighbours, one
 /// thing has held them up.
-fn due_of_latest(deliveries: &[Delivery], start: Timestamp) -> String {
-    const LATEST: usize = 10;
-    let mut latest: Vec<&Delivery> = deliveries.iter().collect();
-    latest.sort_by_key(|delivery| Reverse(delivery.lateness_us()));
-    latest.truncate(LATEST);
-    latest.sort_by_key(|delivery| delivery.scheduled_at);
+fn due_times_of_most_delayed(deliveries: &[Delivery], start: Timestamp) -> String {
+    const COUNT: usize = 10;
+    let mut most_delayed: Vec<&Delivery> = deliveries.iter().collect();
+    most_delayed.sort_by_key(|delivery| Reverse(delivery.lateness_us()));
+    most_delayed.truncate(COUNT);
+    most_delayed.sort_by_key(|delivery| delivery.scheduled_at);
     let seconds = |delivery: &&Delivery| format!("{:.1}", delivery.scheduled_at.since(start).to_std().as_secs_f64());
-    latest.iter().map(seconds).collect::<Vec<_>>().join(" ")
+    most_delayed.iter().map(seconds).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -179,7 +182,7 @@ mod tests {
     use crate::clock::Micros;
 
     #[test]
-    fn the_latest_are_told_by_when_they_were_due() {
+    fn the_most_delayed_deliveries_are_listed_by_due_time() {
         let start = Timestamp::from_millis(5000);
         let delivery = |(due_ms, late_ms): (u64, i64)| {
             let scheduled_at = start.saturating_add(Millis(due_ms));
@@ -190,15 +193,15 @@ mod tests {
                 token: Token(1),
                 scheduled_at,
                 received_at: Micros((scheduled_at.as_millis() + late_ms) * 1000),
-                answered: 200,
+                status: 200,
                 task: String::new(),
             }
         };
         let on_time = (0..20).map(|n| (n * 100, 5));
         let late = [(30_060, 40), (30_000, 41), (7449, 6)];
         let deliveries: Vec<Delivery> = late.into_iter().chain(on_time).map(delivery).collect();
-        let told = due_of_latest(&deliveries, start);
-        assert!(told.ends_with(" 7.4 30.0 30.1"), "{told}");
-        assert_eq!(told.split(' ').count(), 10);
+        let listed = due_times_of_most_delayed(&deliveries, start);
+        assert!(listed.ends_with(" 7.4 30.0 30.1"), "{listed}");
+        assert_eq!(listed.split(' ').count(), 10);
     }
 }

@@ -28,7 +28,7 @@ const CATCH_UP_RATE: &str = "20000";
 const SLOWEST_PER_SECOND: u64 = 1000;
 const CONNECTIONS: usize = 6;
 /// For putting tasks in place before the first is due: a third of the rate that batches have to reach.
-const PLACING_PER_SECOND: u64 = 20_000;
+const SETUP_PER_SECOND: u64 = 20_000;
 /// When the nodes start again, the last of them has been due for longer than what still counts as on time.
 const OVERDUE_BY: Duration = Duration::from_secs(11);
 /// Tasks with a name, spread evenly among the others: by them it is seen in which order all fire.
@@ -47,11 +47,11 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         options.cluster_with(&["--http-connections-per-host", "1", "--catch-up-rate", CATCH_UP_RATE]).await?;
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: NEVER, ..Behaviour::default() });
-    let placing = Duration::from_secs(5 + count / PLACING_PER_SECOND);
-    let start = clock::now().saturating_add(placing.into());
+    let setup_time = Duration::from_secs(5 + count / SETUP_PER_SECOND);
+    let start = clock::now().saturating_add(setup_time.into());
     let due = move |n: u64| start.saturating_add(Millis(n * within.0 / count));
-    place(&cluster, &receiver.url(), count, placing, due).await?;
-    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", placing.as_secs());
+    submit_tasks(&cluster, &receiver.url(), count, setup_time, due).await?;
+    ensure!(clock::now() < start, "putting {count} tasks in place took longer than {} s", setup_time.as_secs());
 
     for id in cluster.ids() {
         cluster.kill9(id)?;
@@ -63,8 +63,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     cluster.wait_all_ready(READY).await?;
     let all = count + MARKERS;
-    let (caught_up, beside) = tokio::join!(catch_up(&cluster, all, began), steady(&cluster, AHEAD, seconds));
-    let ((took, rss_mib), beside) = (caught_up?, beside?);
+    let (caught_up, on_time) = tokio::join!(catch_up(&cluster, all, began), steady(&cluster, AHEAD, seconds));
+    let ((took, rss_mib), on_time) = (caught_up?, on_time?);
     let fired = cluster.leader_view(READY).await?.live_runs;
     ensure!(fired >= all, "{fired} of {all} tasks have fired");
     check_order(&cluster).await?;
@@ -75,7 +75,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         within.to_std().as_secs()
     );
     let rss = Row::new(RSS, rss_mib, "MiB").detail("largest node meanwhile");
-    let late = Row::new(LATENESS, beside.p99_ms(), "ms (p99)").latencies(&beside);
+    let late = Row::new(LATENESS, on_time.p99_ms(), "ms (p99)").latencies(&on_time);
     Ok(vec![
         Row::new(OVERDUE, took.as_secs_f64(), "s").detail(detail),
         options.floor(rss, Floor::AtMost(if options.full { 512.0 } else { 300.0 })),
@@ -84,7 +84,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
 }
 
 /// Puts so many tasks in place, and the markers.
-async fn place(
+async fn submit_tasks(
     cluster: &ProcessCluster,
     url: &str,
     count: u64,

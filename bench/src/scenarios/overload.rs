@@ -11,7 +11,7 @@ use bytes::Bytes;
 use campanile_model::{Millis, Timestamp};
 
 use super::BenchOptions;
-use super::tasks::{BATCH, batch_json, far, submit_due, task_json};
+use super::tasks::{BATCH, batch_json, far_future, submit_due, task_json};
 use crate::clock;
 use crate::latency::Latencies;
 use crate::load::{Connection, Endpoint, Flood, Load};
@@ -27,20 +27,20 @@ const URL: &str = "http://127.0.0.1:9000/hook";
 const BODIES: u64 = 16;
 /// Of the flood: enough that it is not held up by waiting for answers.
 const CONNECTIONS: usize = 384;
-const TIMES: f64 = 3.0;
+const OVERLOAD_FACTOR: f64 = 3.0;
 /// Tasks that come due meanwhile.
 const DUE_PER_SECOND: u64 = 200;
 const AHEAD: Duration = Duration::from_secs(3);
 const SETTLE: Duration = Duration::from_secs(30);
 /// A submit that is answered within this is answered as if there were no flood.
-const CALM: Duration = Duration::from_millis(50);
+const RECOVERED_LATENCY: Duration = Duration::from_millis(50);
 
 pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let within = options.size(Duration::from_secs(10), Duration::from_secs(4));
     let cluster = options.cluster().await?;
     let nodes = cluster.endpoints();
     let now = clock::now();
-    let batch = |n| batch_json(URL, (0..BATCH as u64).map(|task| far(now, n * BATCH as u64 + task)));
+    let batch = |n| batch_json(URL, (0..BATCH as u64).map(|task| far_future(now, n * BATCH as u64 + task)));
     let bodies: Vec<Bytes> = (0..BODIES).map(batch).collect();
     let body = move |n: u64| bodies[(n % BODIES) as usize].clone();
     let closed_loop = Load::closed(Endpoint::Batch, 64, u64::MAX, within);
@@ -51,7 +51,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let count = within.as_secs() * DUE_PER_SECOND;
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / DUE_PER_SECOND))).collect();
     let placed = submit_due(&cluster, &receiver.url(), times, AHEAD).await?;
-    let flood = Flood { per_second: TIMES * before / BATCH as f64 };
+    let flood = Flood { per_second: OVERLOAD_FACTOR * before / BATCH as f64 };
     let load = Load { flood: Some(flood), ..Load::closed(Endpoint::Batch, CONNECTIONS, u64::MAX, AHEAD + within) };
     let flooded = load.run(&nodes, body.clone()).await?;
     // Counted from the end of the flood, while its last requests still wait for their answers.
@@ -66,19 +66,21 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     let flooded_rate = flooded.per_second();
     let share = Row::new(THROUGHPUT, 2.0 * flooded_rate / (before + after), "of the peak");
-    let refused = Row::new(REFUSAL, flooded.refusals.p99_ms(), "ms (p99)").latencies(&flooded.refusals);
+    let refused = Row::new(REFUSAL, flooded.rejections.p99_ms(), "ms (p99)").latencies(&flooded.rejections);
     let late = Row::new(LATENESS, lateness.p99_ms(), "ms (p99)").latencies(&lateness);
-    let over = Row::new(RECOVERY, recovery.as_secs_f64(), "s");
-    let (accepted, refusals) = (flooded.requests, flooded.refusals.len());
+    let recovery_row = Row::new(RECOVERY, recovery.as_secs_f64(), "s");
+    let (accepted, rejections) = (flooded.requests, flooded.rejections.len());
     let detail = format!(
-        "{CONNECTIONS} connections offer {TIMES:.0} times as many: {flooded_rate:.0} tasks/s accepted; a closed loop \
-         made {before:.0} before and {after:.0} after; {accepted} batches accepted, {refusals} refused"
+        "{CONNECTIONS} connections offer {OVERLOAD_FACTOR:.0} times as many: {flooded_rate:.0} tasks/s accepted; a closed loop \
+         made {before:.0} before and {after:.0} after; {accepted} batches accepted, {rejections} refused"
     );
     Ok(vec![
         options.floor(share, Floor::AtLeast(0.8)).detail(detail),
         options.floor(refused, Floor::AtMost(50.0)).detail("answers of 429 or 503"),
         late.detail(format!("{DUE_PER_SECOND}/s due during the flood, received minus due")),
-        options.floor(over, Floor::AtMost(5.0)).detail("until a submit takes less than 50 ms again, on every node"),
+        options
+            .floor(recovery_row, Floor::AtMost(5.0))
+            .detail("until a submit takes less than 50 ms again, on every node"),
     ])
 }
 
@@ -90,8 +92,8 @@ async fn recovery(nodes: &[String]) -> Result<Duration> {
         let mut connection = Connection::open(node, Endpoint::Single).await?;
         loop {
             let sent = Instant::now();
-            let (status, _) = connection.post(task_json(URL, far(clock::now(), 0)).into()).await?;
-            if status.is_success() && sent.elapsed() < CALM {
+            let (status, _) = connection.post(task_json(URL, far_future(clock::now(), 0)).into()).await?;
+            if status.is_success() && sent.elapsed() < RECOVERED_LATENCY {
                 recovered = recovered.max(sent.duration_since(ended));
                 break;
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::BenchOptions;
-use super::tasks::{BATCH, batch_json, far};
+use super::tasks::{BATCH, batch_json, far_future};
 use crate::clock;
 use crate::cluster::{NodeProcess, ProcessCluster, disk_bytes};
 use crate::load::{Endpoint, Load};
@@ -17,7 +17,7 @@ pub const RSS: &str = "pending_rss";
 pub const DISK: &str = "pending_disk";
 pub const RESTART: &str = "restart";
 /// The cost at the largest size, as a multiple of that at the reference size, that still counts as flat.
-pub const FLAT: f64 = 1.3;
+pub const MAX_GROWTH: f64 = 1.3;
 /// Of tasks that are never due.
 pub const URL: &str = "http://127.0.0.1:9000/hook";
 const CONNECTIONS: usize = 6;
@@ -39,18 +39,18 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let mut cluster = options.cluster().await?;
     let (mut rows, mut rss) = (Vec::new(), Vec::new());
     let mut placed = 0;
-    for (at, size) in sizes.iter().enumerate() {
+    for (index, size) in sizes.iter().enumerate() {
         fill(&cluster, placed, *size).await?;
         placed = *size;
         settle(&cluster).await?;
         // The largest size has the plain name; the smaller ones say theirs.
-        let is_last = at + 1 == sizes.len();
+        let is_last = index + 1 == sizes.len();
         let name = |name: &str| if is_last { name.to_owned() } else { format!("{name}_{}k", size / 1000) };
         let rss_mib = largest_rss_mib(&cluster)?;
         let disk_mib = largest_disk_mib(&cluster)?;
         let rss_row = Row::new(name(RSS), rss_mib, "MiB").detail(format!("largest node, {size} tasks pending"));
-        let most = if options.full { 512.0 } else { 300.0 };
-        rows.push(if is_last { options.floor(rss_row, Floor::AtMost(most)) } else { rss_row });
+        let limit = if options.full { 512.0 } else { 300.0 };
+        rows.push(if is_last { options.floor(rss_row, Floor::AtMost(limit)) } else { rss_row });
         let disk_row = Row::new(name(DISK), disk_mib * MIB / *size as f64, "B/task");
         let disk_row = disk_row.detail(format!("{disk_mib:.0} MiB, Raft log included, {size} tasks pending"));
         // With fewer tasks most of it is the log, which is as large whatever is pending.
@@ -60,7 +60,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     if let (true, [smallest, .., largest]) = (options.full, &rss[..]) {
         let row = Row::new(format!("{RSS}_growth"), largest / smallest, "times");
         let row = row.detail(format!("{placed} tasks pending over {}", sizes[0]));
-        rows.push(options.floor(row, Floor::AtMost(FLAT)));
+        rows.push(options.floor(row, Floor::AtMost(MAX_GROWTH)));
     }
     let seconds = restart(&mut cluster).await?;
     let row = Row::new(RESTART, seconds, "s");
@@ -105,7 +105,7 @@ pub async fn fill(cluster: &ProcessCluster, placed: u64, size: u64) -> Result<()
     let load = Load::closed(Endpoint::Batch, CONNECTIONS, requests, within);
     let body = move |n: u64| -> Bytes {
         let start = (first + n) * BATCH as u64;
-        batch_json(URL, (start..start + BATCH as u64).map(|task| far(now, task)))
+        batch_json(URL, (start..start + BATCH as u64).map(|task| far_future(now, task)))
     };
     let submitted = load.run(&cluster.endpoints(), body).await?;
     ensure!(submitted.requests == requests, "{size} tasks were not in place after {} s", within.as_secs());

@@ -41,7 +41,7 @@ const PARALLEL: usize = 16;
 const SAMPLES: u32 = 120;
 /// What is on its way when the soak ends has this long to arrive, and may be this late.
 const SETTLE: Duration = Duration::from_secs(15);
-const LATEST: Millis = Millis(10_000);
+const MAX_LATENESS: Millis = Millis(10_000);
 /// A shorter one has too few samples for a slope.
 pub const SHORTEST: Duration = Duration::from_secs(60);
 
@@ -52,7 +52,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         client: cluster.client()?,
         url: receiver.url(),
         tasks: VecDeque::new(),
-        due: Due::default(),
+        due: NextDue::default(),
         submits: Latencies::default(),
     };
     let tasks = options.size(TASKS, TASKS / 10);
@@ -72,7 +72,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     while started.elapsed() < options.soak {
         second.tick().await;
         soak.insert(TURNOVER).await?;
-        late.add(&soak.take(&receiver)?);
+        late.add(&soak.check_deliveries(&receiver)?);
         soak.delete(TURNOVER).await?;
         if started.elapsed() >= options.soak * (samples.len() as u32 + 1) / SAMPLES {
             let late = std::mem::take(&mut late);
@@ -93,8 +93,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let took = started.elapsed();
     let cores = cluster.cpu()?.saturating_sub(cpu_before).as_secs_f64() / took.as_secs_f64();
     sleep(SETTLE).await;
-    soak.take(&receiver)?;
-    soak.due.check_none_before(clock::now(), LATEST)?;
+    soak.check_deliveries(&receiver)?;
+    soak.due.check_none_missing(clock::now(), MAX_LATENESS)?;
 
     let load = format!(
         "{fires} fires in {:.0} s, {TURNOVER} tasks put in and {TURNOVER} deleted a second, nodes on {cores:.2} cores",
@@ -139,11 +139,11 @@ fn slope(points: &[(f64, f64)]) -> f64 {
 
 /// What each task is to fire next.
 #[derive(Default)]
-struct Due(HashMap<TaskId, Timestamp>);
+struct NextDue(HashMap<TaskId, Timestamp>);
 
-impl Due {
+impl NextDue {
     /// What arrives of a task is what it is to fire next; of others it says nothing.
-    fn arrived(&mut self, task: TaskId, at: Timestamp) -> Result<()> {
+    fn on_delivery(&mut self, task: TaskId, at: Timestamp) -> Result<()> {
         let Some(next) = self.0.get_mut(&task) else { return Ok(()) };
         ensure!(at == *next, "{task} fired for {at}, and not for {next}");
         *next = next.saturating_add(PERIOD);
@@ -151,8 +151,8 @@ impl Due {
     }
 
     /// Nothing that has been due for so long is missing.
-    fn check_none_before(&self, now: Timestamp, latest: Millis) -> Result<()> {
-        match self.0.iter().find(|(_, next)| next.saturating_add(latest) < now) {
+    fn check_none_missing(&self, now: Timestamp, max_lateness: Millis) -> Result<()> {
+        match self.0.iter().find(|(_, next)| next.saturating_add(max_lateness) < now) {
             Some((task, next)) => bail!("{task} has not fired for {next}"),
             None => Ok(()),
         }
@@ -164,7 +164,7 @@ struct Soak {
     url: String,
     /// Those that fire, oldest first.
     tasks: VecDeque<TaskId>,
-    due: Due,
+    due: NextDue,
     /// Of batches.
     submits: Latencies,
 }
@@ -197,13 +197,13 @@ impl Soak {
     }
 
     /// Looks at what has arrived since the last time.
-    fn take(&mut self, receiver: &Receiver) -> Result<Latencies> {
+    fn check_deliveries(&mut self, receiver: &Receiver) -> Result<Latencies> {
         let received = receiver.drain();
         ensure!(received.malformed.is_empty(), "no proper webhook: {}", received.malformed[0]);
         let mut lateness = Latencies::default();
         for delivery in received.deliveries {
             lateness.record_us(delivery.lateness_us());
-            self.due.arrived(delivery.occurrence.task, delivery.scheduled_at)?;
+            self.due.on_delivery(delivery.occurrence.task, delivery.scheduled_at)?;
         }
         Ok(lateness)
     }
@@ -214,11 +214,11 @@ impl Soak {
 async fn delete(client: &Client, task: TaskId, next: Option<Timestamp>) -> Result<()> {
     match client.delete_task(&task.to_string(), DeleteTask::default()).await {
         Err(error) if error.code() == Some("task_not_found") => {
-            let is_fresh = next.is_some_and(|next| next.saturating_add(LATEST) >= clock::now());
+            let is_fresh = next.is_some_and(|next| next.saturating_add(MAX_LATENESS) >= clock::now());
             ensure!(is_fresh, "{task} is not there, and has not fired for {next:?}");
             Ok(())
         }
-        answer => Ok(answer.map(drop)?),
+        result => Ok(result.map(drop)?),
     }
 }
 
@@ -243,27 +243,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_its_slope() {
+    fn slope_is_the_least_squares_slope() {
         assert_eq!(slope(&[(0.0, 5.0), (1.0, 7.0), (2.0, 9.0)]), 2.0);
         assert_eq!(slope(&[(0.0, 4.0), (1.0, 4.0)]), 0.0);
         assert_eq!([slope(&[]), slope(&[(1.0, 3.0)])], [0.0, 0.0]);
     }
 
     #[test]
-    fn gaps_and_repeats_and_what_never_came_are_found() {
+    fn gaps_repeats_and_missing_deliveries_are_detected() {
         let at = |periods: u64| Timestamp::from_millis(0).saturating_add(Millis(periods * PERIOD.0));
-        let mut due = Due(HashMap::from([(TaskId(1), at(1))]));
-        assert!(due.arrived(TaskId(1), at(2)).is_err(), "the first is missing");
-        due.arrived(TaskId(1), at(1)).unwrap();
-        assert!(due.arrived(TaskId(1), at(1)).is_err(), "a repeat");
-        assert!(due.arrived(TaskId(1), at(3)).is_err(), "a gap");
-        due.arrived(TaskId(2), at(7)).unwrap();
-        due.check_none_before(at(3), PERIOD).unwrap();
-        assert!(due.check_none_before(at(4), PERIOD).is_err(), "what was due at 2 never came");
+        let mut due = NextDue(HashMap::from([(TaskId(1), at(1))]));
+        assert!(due.on_delivery(TaskId(1), at(2)).is_err(), "the first is missing");
+        due.on_delivery(TaskId(1), at(1)).unwrap();
+        assert!(due.on_delivery(TaskId(1), at(1)).is_err(), "a repeat");
+        assert!(due.on_delivery(TaskId(1), at(3)).is_err(), "a gap");
+        due.on_delivery(TaskId(2), at(7)).unwrap();
+        due.check_none_missing(at(3), PERIOD).unwrap();
+        assert!(due.check_none_missing(at(4), PERIOD).is_err(), "what was due at 2 never came");
     }
 
     #[test]
-    fn the_tasks_are_definitions() {
+    fn the_batch_contains_valid_definitions() {
         let lines = batch("http://127.0.0.1:9000/hook", 2, |n| Timestamp::from_millis(n as i64));
         let specs: Vec<TaskSpec> =
             serde_json::Deserializer::from_slice(&lines).into_iter().collect::<Result<_, _>>().unwrap();

@@ -7,7 +7,7 @@ use anyhow::Result;
 use bytes::Bytes;
 
 use super::BenchOptions;
-use super::tasks::{BATCH, batch_json, far, task_json};
+use super::tasks::{BATCH, batch_json, far_future, task_json};
 use crate::clock;
 use crate::cluster::ProcessCluster;
 use crate::latency::Latencies;
@@ -54,7 +54,7 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
         for (cluster, rate) in clusters.iter().zip(&mut rates) {
             let submitted = submit(cluster, 64, options.size(FULL_TIME, QUICK_TIME) / TURNS).await?;
             *rate += submitted.per_second() / f64::from(TURNS);
-            if cluster.keys().is_some() {
+            if cluster.keys_dir().is_some() {
                 latencies.add(&submitted.latencies);
             }
         }
@@ -67,14 +67,15 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
 
 async fn submit(cluster: &ProcessCluster, connections: usize, within: Duration) -> Result<Submitted> {
     let now = clock::now();
-    let bodies: Vec<Bytes> = (0..SINGLE_BODIES).map(|n| task_json(URL, far(now, n)).into()).collect();
-    let load = Load { key: cluster.key()?, ..Load::closed(Endpoint::Single, connections, u64::MAX, within) };
+    let bodies: Vec<Bytes> = (0..SINGLE_BODIES).map(|n| task_json(URL, far_future(now, n)).into()).collect();
+    let load =
+        Load { credentials: cluster.credentials()?, ..Load::closed(Endpoint::Single, connections, u64::MAX, within) };
     load.run(&cluster.endpoints(), move |n| bodies[(n % SINGLE_BODIES) as usize].clone()).await
 }
 
 pub async fn batch(options: &BenchOptions, connections: usize) -> Result<Vec<Row>> {
     let now = clock::now();
-    let batch = |n| batch_json(URL, (0..BATCH as u64).map(|task| far(now, n * BATCH as u64 + task)));
+    let batch = |n| batch_json(URL, (0..BATCH as u64).map(|task| far_future(now, n * BATCH as u64 + task)));
     let bodies: Vec<Bytes> = (0..BATCH_BODIES).map(batch).collect();
     let requests = options.size(BATCH_TASKS, BATCH_TASKS / 4) / BATCH as u64;
     let within = options.size(FULL_TIME, QUICK_TIME);

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use campanile_model::api::BatchLine;
 use campanile_model::{Millis, TaskId, Timestamp};
 
-use crate::check::{Duty, Expected};
+use crate::check::{Expectation, Expected};
 use crate::cluster::ProcessCluster;
 use crate::load::{Endpoint, Load};
 
 /// Tasks of one batch request.
 pub const BATCH: usize = 1000;
 /// Connections over which tasks are put in place when that is not what is measured.
-const LOADERS: usize = 6;
+const SETUP_CONNECTIONS: usize = 6;
 /// A string of 62 characters is 64 bytes of JSON.
 pub const PAYLOAD: &str = "0123456789012345678901234567890123456789012345678901234567 end";
 
@@ -49,7 +49,7 @@ pub fn batch_json(url: &str, times: impl IntoIterator<Item = Timestamp>) -> Byte
 }
 
 /// The n-th of instants far ahead, spread over a month in an order that has nothing to do with that of submission.
-pub fn far(now: Timestamp, n: u64) -> Timestamp {
+pub fn far_future(now: Timestamp, n: u64) -> Timestamp {
     const DAY_MS: u64 = 86_400_000;
     let spread = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (30 * DAY_MS);
     now.saturating_add(Millis(DAY_MS + spread))
@@ -61,36 +61,36 @@ pub async fn submit_due(
     url: &str,
     times: Vec<Timestamp>,
     within: Duration,
-) -> Result<Placed> {
+) -> Result<CreatedTasks> {
     let bodies: Vec<Bytes> = times.chunks(BATCH).map(|times| batch_json(url, times.iter().copied())).collect();
     let requests = bodies.len() as u64;
-    let load = Load::closed(Endpoint::Batch, LOADERS, requests, within);
-    let load = Load { keep_answers: true, key: cluster.key()?, ..load };
+    let load = Load::closed(Endpoint::Batch, SETUP_CONNECTIONS, requests, within);
+    let load = Load { keep_responses: true, credentials: cluster.credentials()?, ..load };
     let submitted = load.run(&cluster.endpoints(), move |n| bodies[n as usize].clone()).await?;
     ensure!(submitted.requests == requests, "only {} of {requests} batches were accepted in time", submitted.requests);
-    let mut placed = Placed::default();
-    for answer in &submitted.answers {
-        placed.take(answer)?;
+    let mut created = CreatedTasks::default();
+    for response in &submitted.responses {
+        created.add_response(response)?;
     }
-    ensure!(placed.tasks.len() == times.len(), "{} tasks were made of {}", placed.tasks.len(), times.len());
-    Ok(placed)
+    ensure!(created.tasks.len() == times.len(), "{} tasks were made of {}", created.tasks.len(), times.len());
+    Ok(created)
 }
 
 /// Tasks that were acknowledged, and what they have to fire.
 #[derive(Debug, Default)]
-pub struct Placed {
+pub struct CreatedTasks {
     pub tasks: Vec<TaskId>,
     pub expected: Expected,
 }
 
-impl Placed {
-    fn take(&mut self, answer: &Bytes) -> Result<()> {
-        for line in serde_json::Deserializer::from_slice(answer).into_iter::<BatchLine>() {
+impl CreatedTasks {
+    fn add_response(&mut self, response: &Bytes) -> Result<()> {
+        for line in serde_json::Deserializer::from_slice(response).into_iter::<BatchLine>() {
             match line.context("a line of a batch's answer")? {
                 BatchLine::Written { task, .. } => {
                     let next = task.next.with_context(|| format!("{} was due before it was acknowledged", task.id))?;
                     self.tasks.push(task.id);
-                    self.expected.scheduled(task.id, next.scheduled_at, Duty::Fire);
+                    self.expected.scheduled(task.id, next.scheduled_at, Expectation::Fire);
                 }
                 BatchLine::Refused { error, .. } => bail!("a task was refused: {}: {}", error.code, error.detail),
             }
@@ -115,16 +115,16 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_one_task_a_line() {
+    fn a_batch_has_one_task_per_line() {
         let lines = batch_json("http://x", [Timestamp::from_millis(0), Timestamp::from_millis(1)]);
         assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2);
     }
 
     #[test]
-    fn far_is_between_one_day_and_a_month_ahead() {
+    fn far_future_is_between_a_day_and_a_month_ahead() {
         let now = Timestamp::from_millis(0);
         for n in 0..1000 {
-            let days = far(now, n).as_millis() / 86_400_000;
+            let days = far_future(now, n).as_millis() / 86_400_000;
             assert!((1..=31).contains(&days));
         }
     }

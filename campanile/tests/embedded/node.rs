@@ -25,37 +25,37 @@ use tower::ServiceExt;
 
 const DRAIN: Duration = Duration::from_secs(10);
 
-async fn within<T>(future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), future).await.expect("it takes too long")
 }
 
-async fn ask(router: &Router, method: &str, path: &str) -> (StatusCode, String) {
+async fn send(router: &Router, method: &str, path: &str) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
-    let answer = router.clone().oneshot(request).await.unwrap();
-    let status = answer.status();
-    let body = to_bytes(answer.into_body(), 1 << 20).await.unwrap();
+    let response = router.clone().oneshot(request).await.unwrap();
+    let status = response.status();
+    let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_committed_is_scheduled_once() {
+async fn outbox_schedules_each_committed_row_once() {
     let data = tempfile::tempdir().unwrap();
-    let (reminded, mut reminders) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut reminders) = tokio::sync::mpsc::unbounded_channel();
     let remind = move |_, customer: String| {
-        let reminded = reminded.clone();
-        async move { reminded.send(customer).map_err(|_| "nobody listens".into()) }
+        let sender = sender.clone();
+        async move { sender.send(customer).map_err(|_| "nobody listens".into()) }
     };
     let node = Node::builder().data(data.path().join("schedule")).handler("remind", remind).start().await.unwrap();
-    within(node.ready()).await.unwrap();
-    let schedule = node.client();
+    with_timeout(node.ready()).await.unwrap();
+    let client = node.client();
     let open = || outbox::open(data.path().join("shop.db").to_str().unwrap()).unwrap();
     let mut database = open();
     // Before, such a payload is refused by another name.
-    while schedule.cluster().await.unwrap().level < Level::NEWEST {
+    while client.cluster().await.unwrap().level < Level::NEWEST {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let quota = Some(Quota { payload_bytes: Some(1000), ..Quota::default() });
-    schedule.put_namespace("default", &PutNamespace { quota, ..PutNamespace::default() }).await.unwrap();
+    client.put_namespace("default", &PutNamespace { quota, ..PutNamespace::default() }).await.unwrap();
 
     let order = outbox::place_order(&mut database, "Ann", Millis(1)).unwrap();
     let row: (i64, String, String) =
@@ -64,36 +64,36 @@ async fn what_is_committed_is_scheduled_once() {
     assert!(matches!(reminder.schedules[..], [Schedule::At(_)]), "it is late by as much as the relay: {}", row.2);
     // Those that are refused hold up nobody.
     let [too_large, too_long] = [2 << 20, 5000].map(|length| row.2.replace("Ann", &"A".repeat(length)));
-    let refused = [
+    let rejected = [
         ("no name", row.2.as_str(), "no name"),
         ("large", too_large.as_str(), "too_large"),
         ("long", too_long.as_str(), "quota_exceeded"),
         ("odd", "{", "EOF"),
     ];
-    for (id, (name, task, _)) in (-3..).zip(refused) {
+    for (id, (name, task, _)) in (-3..).zip(rejected) {
         database.execute("INSERT INTO outbox (id, name, task) VALUES (?1, ?2, ?3)", (id, name, task)).unwrap();
     }
     // As services have it: beside all else, with a connection of its own.
-    let (mut relayed, client) = (open(), schedule.clone());
-    let relay = tokio::spawn(async move { outbox::relay(&mut relayed, &client).await });
+    let (mut relay_database, relay_client) = (open(), client.clone());
+    let relay = tokio::spawn(async move { outbox::relay(&mut relay_database, &relay_client).await });
     assert_eq!(relay.await.unwrap().unwrap(), 1);
-    assert_eq!(within(reminders.recv()).await.as_deref(), Some("Ann"));
-    for (name, _, expected) in refused {
-        let why = database.query_row("SELECT refused FROM outbox WHERE name = ?1", [name], |row| row.get(0));
-        let why: String = why.unwrap();
-        assert!(why.contains(expected), "{why}");
+    assert_eq!(with_timeout(reminders.recv()).await.as_deref(), Some("Ann"));
+    for (name, _, expected) in rejected {
+        let reason = database.query_row("SELECT refused FROM outbox WHERE name = ?1", [name], |row| row.get(0));
+        let reason: String = reason.unwrap();
+        assert!(reason.contains(expected), "{reason}");
     }
     // The outbox is as empty as it was for the first one.
     let next = outbox::place_order(&mut database, "Bob", Millis(1)).unwrap();
-    assert_eq!(outbox::relay(&mut database, &schedule).await.unwrap(), 1);
-    assert_eq!(within(reminders.recv()).await.as_deref(), Some("Bob"));
+    assert_eq!(outbox::relay(&mut database, &client).await.unwrap(), 1);
+    assert_eq!(with_timeout(reminders.recv()).await.as_deref(), Some("Bob"));
     // A relay that died before it had noted that it was done; and one that comes when the key is forgotten.
     for id in [row.0, row.0 + 100] {
         database.execute("INSERT INTO outbox (id, name, task) VALUES (?1, ?2, ?3)", (id, &row.1, &row.2)).unwrap();
-        assert_eq!(outbox::relay(&mut database, &schedule).await.unwrap(), 1);
+        assert_eq!(outbox::relay(&mut database, &client).await.unwrap(), 1);
     }
-    assert_eq!(outbox::relay(&mut database, &schedule).await.unwrap(), 0);
-    let tasks = schedule.list_tasks(&TaskQuery::default()).await.unwrap().items;
+    assert_eq!(outbox::relay(&mut database, &client).await.unwrap(), 0);
+    let tasks = client.list_tasks(&TaskQuery::default()).await.unwrap().items;
     let names: Vec<_> = tasks.iter().map(|task| task.name.clone()).collect();
     assert_eq!(names, [order, next].map(|order| format!("remind-of-order-{order}")));
     node.shutdown(DRAIN).await.unwrap();
@@ -101,133 +101,133 @@ async fn what_is_committed_is_scheduled_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_serves_the_schedule_under_a_prefix() {
+async fn service_serves_the_api_under_a_prefix() {
     let data = tempfile::tempdir().unwrap();
     let node = service::start_node(data.path()).await.unwrap();
-    within(node.ready()).await.unwrap();
+    with_timeout(node.ready()).await.unwrap();
     let routes = service::routes(&node);
 
-    let (status, task) = ask(&routes, "POST", "/remind/ann?in=1h").await;
+    let (status, task) = send(&routes, "POST", "/remind/ann?in=1h").await;
     assert_eq!(status, StatusCode::OK, "{task}");
-    let (status, tasks) = ask(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
+    let (status, tasks) = send(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
     assert_eq!(status, StatusCode::OK);
     assert!(tasks.contains(task.trim()), "{tasks}");
-    let (status, problem) = ask(&routes, "GET", "/schedule/v1/nothing").await;
+    let (status, problem) = send(&routes, "GET", "/schedule/v1/nothing").await;
     assert_eq!(status, StatusCode::NOT_FOUND, "{problem}");
-    assert!(ask(&routes, "GET", "/schedule/v1/cluster").await.1.contains("127.0.0.1:8080"));
+    assert!(send(&routes, "GET", "/schedule/v1/cluster").await.1.contains("127.0.0.1:8080"));
 
     // The service serves on, and the directory is free.
-    within(node.shutdown(DRAIN)).await.unwrap();
-    let (status, problem) = ask(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
+    with_timeout(node.shutdown(DRAIN)).await.unwrap();
+    let (status, problem) = send(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
     assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("shutting_down"), "{problem}");
     let node = service::start_node(data.path()).await.unwrap();
-    within(node.ready()).await.unwrap();
+    with_timeout(node.ready()).await.unwrap();
     assert_eq!(node.client().list_tasks(&TaskQuery::default()).await.unwrap().items.len(), 1);
     node.shutdown(DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn however_a_service_mounts_the_routes_they_take_the_same() {
-    let holder = |role: &str| {
+async fn permissions_are_the_same_however_routes_are_mounted() {
+    let token_for = |role: &str| {
         let (token, hash) = new_token(role);
         let grants = vec![Grant { role: role.into(), ..Grant::default() }];
         (token, (role.to_owned(), FileToken { hash: Some(hash), grants, ..FileToken::default() }))
     };
-    let [(admin, an_admin), (viewer, a_viewer)] = ["admin", "viewer"].map(holder);
-    let tokens = FileTokens::new([an_admin, a_viewer].into());
+    let [(admin, admin_entry), (viewer, viewer_entry)] = ["admin", "viewer"].map(token_for);
+    let tokens = FileTokens::new([admin_entry, viewer_entry].into());
     let task = serde_json::to_string(&TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("flush")))).unwrap();
     for (access, expected) in [(None, [201, 200, 200, 200, 200]), (Some(tokens), [201, 403, 200, 403, 401])] {
         let data = tempfile::tempdir().unwrap();
         let node = Node::builder().data(data.path()).configure(|config| config.access = access).start().await.unwrap();
-        within(node.ready()).await.unwrap();
+        with_timeout(node.ready()).await.unwrap();
         let mounted = [
             ("/schedule", Router::new().nest("/schedule", node.router())),
             ("/schedule", Router::new().nest_service("/schedule", node.router())),
             ("/of/ann", Router::new().nest("/of/{who}", node.router())),
             ("/of/ann", Router::new().nest_service("/of/{ns}", node.router())),
         ];
-        for (place, (prefix, routes)) in mounted.iter().enumerate() {
-            let ask = async |token: &str, method: &str, path: &str| {
+        for (index, (prefix, routes)) in mounted.iter().enumerate() {
+            let status_of = async |token: &str, method: &str, path: &str| {
                 let body = if method == "PUT" { task.clone() } else { String::new() };
                 let request = Request::builder().method(method).uri(format!("{prefix}/v1/{path}"));
                 let request =
                     request.header("authorization", format!("Bearer {token}")).body(Body::from(body)).unwrap();
                 routes.clone().oneshot(request).await.unwrap().status().as_u16()
             };
-            let path = format!("namespaces/default/tasks/{place}-flushes");
-            let answers = [
-                ask(&admin, "PUT", &path).await,
-                ask(&viewer, "PUT", &path).await,
-                ask(&viewer, "GET", "namespaces/default/tasks").await,
-                ask(&viewer, "GET", "audit").await,
-                ask("nobody's", "GET", &path).await,
+            let path = format!("namespaces/default/tasks/{index}-flushes");
+            let statuses = [
+                status_of(&admin, "PUT", &path).await,
+                status_of(&viewer, "PUT", &path).await,
+                status_of(&viewer, "GET", "namespaces/default/tasks").await,
+                status_of(&viewer, "GET", "audit").await,
+                status_of("nobody's", "GET", &path).await,
             ];
-            assert_eq!(answers, expected, "mount {place}");
+            assert_eq!(statuses, expected, "mount {index}");
         }
         node.shutdown(DRAIN).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_says_where_its_api_is_by_now() {
+async fn node_advertises_its_current_api_address() {
     let data = tempfile::tempdir().unwrap();
     for listen in [Listen::None, Listen::Tcp("127.0.0.1:0".into())] {
         let node = Node::builder().data(data.path()).listen(listen).start().await.unwrap();
-        within(node.ready()).await.unwrap();
-        let at = node.api_address().map(|address| address.to_string());
-        assert_eq!(node.client().cluster().await.unwrap().nodes[0].api, at.unwrap_or_default());
+        with_timeout(node.ready()).await.unwrap();
+        let address = node.api_address().map(|address| address.to_string());
+        assert_eq!(node.client().cluster().await.unwrap().nodes[0].api, address.unwrap_or_default());
         node.shutdown(DRAIN).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_one_grows() {
+async fn single_node_cluster_adds_and_removes_a_node() {
     let free = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second] = free.map(|listener| listener.local_addr().unwrap().to_string());
     let data = tempfile::tempdir().unwrap();
     let one = Node::builder().data(data.path().join("1")).peers([(1, first.clone())]).start().await.unwrap();
-    within(one.ready()).await.unwrap();
+    with_timeout(one.ready()).await.unwrap();
     let peers = [(1, first), (2, second.clone())];
     let two = Node::builder().data(data.path().join("2")).id(2).peers(peers).join().start().await.unwrap();
-    let joins = AddNode { id: NodeId(2), peer: second, votes: true };
-    assert_eq!(within(one.client().add_node(&joins)).await.unwrap().nodes.len(), 2);
-    within(two.ready()).await.unwrap();
+    let voter = AddNode { id: NodeId(2), peer: second, votes: true };
+    assert_eq!(with_timeout(one.client().add_node(&voter)).await.unwrap().nodes.len(), 2);
+    with_timeout(two.ready()).await.unwrap();
     assert_eq!(format!("{two:?}"), "Node { id: NodeId(2), .. }");
 
     // Taken out again, it says so, and counts itself in no more.
-    within(one.client().remove_node(NodeId(2))).await.unwrap();
+    with_timeout(one.client().remove_node(NodeId(2))).await.unwrap();
     let router = two.router();
     let removed = async {
         loop {
-            let (status, answer) = ask(&router, "GET", "/readyz").await;
-            if answer.contains("node 2 was removed from the cluster") {
+            let (status, body) = send(&router, "GET", "/readyz").await;
+            if body.contains("node 2 was removed from the cluster") {
                 return status;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert_eq!(within(removed).await, StatusCode::SERVICE_UNAVAILABLE);
-    let (status, problem) = ask(&router, "POST", "/v1/namespaces/default/workers/ann/pause").await;
+    assert_eq!(with_timeout(removed).await, StatusCode::SERVICE_UNAVAILABLE);
+    let (status, problem) = send(&router, "POST", "/v1/namespaces/default/workers/ann/pause").await;
     assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("ask another one"), "{problem}");
     let view = two.client().cluster().await.unwrap();
     assert!(view.removed && view.nodes.iter().all(|node| node.id != NodeId(2)), "{view:?}");
-    assert!(within(two.ready()).await.is_err(), "it never will be");
+    assert!(with_timeout(two.ready()).await.is_err(), "it never will be");
     assert!(!one.client().cluster().await.unwrap().removed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_vote_delivers_its_share() {
+async fn learner_gets_its_share_of_shards() {
     let free = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second] = free.map(|listener| listener.local_addr().unwrap().to_string());
     let data = tempfile::tempdir().unwrap();
     let one = Node::builder().data(data.path().join("1")).peers([(1, first.clone())]).start().await.unwrap();
-    within(one.ready()).await.unwrap();
+    with_timeout(one.ready()).await.unwrap();
     let peers = [(1, first), (2, second.clone())];
     let _two = Node::builder().data(data.path().join("2")).id(2).peers(peers).join().start().await.unwrap();
-    let learns = AddNode { id: NodeId(2), peer: second, votes: false };
-    let shares = async {
+    let learner = AddNode { id: NodeId(2), peer: second, votes: false };
+    let balanced = async {
         // A new cluster learns within its first second that there are such nodes.
-        while one.client().add_node(&learns).await.is_err() {
+        while one.client().add_node(&learner).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         loop {
@@ -238,30 +238,30 @@ async fn a_node_without_a_vote_delivers_its_share() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let nodes = within(shares).await;
+    let nodes = with_timeout(balanced).await;
     assert_eq!(nodes.iter().map(|node| node.role).collect::<Vec<_>>(), [Role::Leader, Role::Learner]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_for_all_nodes_with_a_label_is_for_no_others() {
+async fn broadcast_runs_only_on_nodes_with_the_label() {
     let data = tempfile::tempdir().unwrap();
     let free = [1, 2].map(|id| (id, std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
     let peers = free.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string()));
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     let mut nodes = Vec::new();
     for (id, zone) in [(1, "eu"), (2, "us")] {
-        let tell = tell.clone();
+        let sender = sender.clone();
         let flush = move |_, ()| {
-            let tell = tell.clone();
-            async move { tell.send(zone).map_err(|_| "nobody listens".into()) }
+            let sender = sender.clone();
+            async move { sender.send(zone).map_err(|_| "nobody listens".into()) }
         };
         let node = Node::builder().data(data.path().join(zone)).id(id).peers(peers.iter().cloned());
         nodes.push(node.labels([("zone", zone)]).handler("flush", flush).start().await.unwrap());
     }
     let client = nodes[0].client();
-    within(nodes[0].ready()).await.unwrap();
-    let wanted = [(Some(("zone", "us")), vec!["us"]), (Some(("node", "1")), vec!["eu"]), (None, vec!["eu", "us"])];
-    for (label, zones) in wanted {
+    with_timeout(nodes[0].ready()).await.unwrap();
+    let cases = [(Some(("zone", "us")), vec!["us"]), (Some(("node", "1")), vec!["eu"]), (None, vec!["eu", "us"])];
+    for (label, zones) in cases {
         let labels: Labels = label.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let target = Target::Handler(HandlerTarget::new("flush"));
         let spec = TaskSpec { broadcast: Some(Broadcast { labels }), ..TaskSpec::new(Vec::new(), target) };
@@ -271,24 +271,24 @@ async fn what_is_for_all_nodes_with_a_label_is_for_no_others() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        within(put).await;
+        with_timeout(put).await;
         let run = client.trigger_task("flush", None).await.unwrap().run;
-        assert_eq!(ended(&client, run).await, RunState::Succeeded);
-        let mut flushed: Vec<&str> = std::iter::from_fn(|| told.try_recv().ok()).collect();
+        assert_eq!(final_state(&client, run).await, RunState::Succeeded);
+        let mut flushed: Vec<&str> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
         flushed.sort_unstable();
         assert_eq!(flushed, zones, "{label:?}");
     }
 }
 
 /// Nodes with a handler that says when it begins, and takes longer than an idle node to stop.
-async fn start_all(data: &Path, peers: &[(u64, String)], begun: &UnboundedSender<u32>) -> Vec<Node> {
+async fn start_all(data: &Path, peers: &[(u64, String)], started: &UnboundedSender<u32>) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (id, _) in peers {
-        let begun = begun.clone();
+        let started = started.clone();
         let slow = move |context: HandlerContext, ()| {
-            let begun = begun.clone();
+            let started = started.clone();
             async move {
-                let _ = begun.send(context.attempt);
+                let _ = started.send(context.attempt);
                 tokio::time::sleep(Duration::from_secs(4)).await;
                 Ok(context.attempt)
             }
@@ -297,36 +297,36 @@ async fn start_all(data: &Path, peers: &[(u64, String)], begun: &UnboundedSender
         nodes.push(node.handler("slow", slow).start().await.unwrap());
     }
     for node in &nodes {
-        within(node.ready()).await.unwrap();
+        with_timeout(node.ready()).await.unwrap();
     }
     nodes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_stop_together_wait_for_what_one_of_them_does() {
+async fn cluster_shutdown_waits_for_a_running_handler() {
     let data = tempfile::tempdir().unwrap();
     let free = [1, 2, 3].map(|id| (id, std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
     let peers = free.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string()));
-    let (begun, mut begins) = mpsc::unbounded_channel();
-    let nodes = start_all(data.path(), &peers, &begun).await;
+    let (started, mut starts) = mpsc::unbounded_channel();
+    let nodes = start_all(data.path(), &peers, &started).await;
     let client = nodes[0].client();
     let spec = TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("slow")));
     client.put_task("slow", &spec, Condition::None).await.unwrap();
     let run = client.trigger_task("slow", None).await.unwrap().run;
-    assert_eq!(within(begins.recv()).await, Some(1));
+    assert_eq!(with_timeout(starts.recv()).await, Some(1));
     let stopping: Vec<_> = nodes.into_iter().map(|node| tokio::spawn(node.shutdown(DRAIN))).collect();
     for stopped in stopping {
-        within(stopped).await.unwrap().unwrap();
+        with_timeout(stopped).await.unwrap().unwrap();
     }
 
-    let nodes = start_all(data.path(), &peers, &begun).await;
+    let nodes = start_all(data.path(), &peers, &started).await;
     let run = nodes[0].client().get_run(run).await.unwrap();
     assert_eq!((run.state, run.attempt), (RunState::Succeeded, 1), "{run:?}");
-    assert!(begins.try_recv().is_err(), "it was done again");
+    assert!(starts.try_recv().is_err(), "it was done again");
 }
 
 /// Starts a run that calls a handler.
-async fn call(client: &Client, handler: &str, start_by: Option<Millis>) -> RunId {
+async fn trigger_handler(client: &Client, handler: &str, start_by: Option<Millis>) -> RunId {
     let target = Target::Handler(HandlerTarget::new(handler));
     let spec = TaskSpec { start_by, ..TaskSpec::new(Vec::new(), target) };
     let task = if start_by.is_some() { "hasty" } else { handler };
@@ -335,8 +335,8 @@ async fn call(client: &Client, handler: &str, start_by: Option<Millis>) -> RunId
 }
 
 /// How a run ends.
-async fn ended(client: &Client, run: RunId) -> RunState {
-    let ends = async {
+async fn final_state(client: &Client, run: RunId) -> RunState {
+    let finished = async {
         loop {
             let state = client.get_run(run).await.unwrap().state;
             if state.is_finished() {
@@ -345,41 +345,42 @@ async fn ended(client: &Client, run: RunId) -> RunState {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    within(ends).await
+    with_timeout(finished).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_waits_for_a_handler_that_nobody_has() {
+async fn run_waits_until_its_handler_is_registered() {
     let data = tempfile::tempdir().unwrap();
     let node = Node::builder().data(data.path()).start().await.unwrap();
-    within(node.ready()).await.unwrap();
+    with_timeout(node.ready()).await.unwrap();
     let client = node.client();
-    let (patient, hasty) = (call(&client, "late", None).await, call(&client, "late", Some(Millis(300))).await);
-    assert_eq!(ended(&client, hasty).await, RunState::Missed);
-    let why = client.why(patient).await.unwrap();
+    let (no_deadline, with_deadline) =
+        (trigger_handler(&client, "late", None).await, trigger_handler(&client, "late", Some(Millis(300))).await);
+    assert_eq!(final_state(&client, with_deadline).await, RunState::Missed);
+    let why = client.why(no_deadline).await.unwrap();
     assert!(why.detail.starts_with("no node has a handler \"late\""), "{why:?}");
     node.handler("late", |_, ()| async { Ok(()) });
-    assert_eq!(ended(&client, patient).await, RunState::Succeeded);
+    assert_eq!(final_state(&client, no_deadline).await, RunState::Succeeded);
     node.shutdown(DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_handler_that_blocks_or_does_not_end_holds_up_no_other() {
+async fn blocked_or_endless_handler_does_not_delay_others() {
     /// Says when it is dropped.
-    struct Witness(UnboundedSender<&'static str>);
-    impl Drop for Witness {
+    struct DropSignal(UnboundedSender<&'static str>);
+    impl Drop for DropSignal {
         fn drop(&mut self) {
             let _ = self.0.send("dropped");
         }
     }
     let data = tempfile::tempdir().unwrap();
     let node = Node::builder().data(data.path()).start().await.unwrap();
-    within(node.ready()).await.unwrap();
-    let (tell, mut told) = mpsc::unbounded_channel();
+    with_timeout(node.ready()).await.unwrap();
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     node.handler("stubborn", move |_, ()| {
-        let witness = Witness(tell.clone());
+        let signal = DropSignal(sender.clone());
         async move {
-            let _ = witness.0.send("begun");
+            let _ = signal.0.send("begun");
             std::future::pending::<()>().await;
             Ok(())
         }
@@ -396,97 +397,97 @@ async fn a_handler_that_blocks_or_does_not_end_holds_up_no_other() {
     node.handler("quick", |_, ()| async { Ok(()) });
 
     let client = node.client();
-    let blocks = call(&client, "blocks", None).await;
-    let stubborn = call(&client, "stubborn", None).await;
-    assert_eq!(within(told.recv()).await, Some("begun"));
-    let quick = call(&client, "quick", None).await;
-    assert_eq!(ended(&client, quick).await, RunState::Succeeded);
+    let blocks = trigger_handler(&client, "blocks", None).await;
+    let stubborn = trigger_handler(&client, "stubborn", None).await;
+    assert_eq!(with_timeout(receiver.recv()).await, Some("begun"));
+    let quick = trigger_handler(&client, "quick", None).await;
+    assert_eq!(final_state(&client, quick).await, RunState::Succeeded);
     client.cancel_run_within(stubborn, Millis(500)).await.unwrap();
-    assert_eq!(within(told.recv()).await, Some("dropped"));
-    assert_eq!(ended(&client, stubborn).await, RunState::Cancelled);
+    assert_eq!(with_timeout(receiver.recv()).await, Some("dropped"));
+    assert_eq!(final_state(&client, stubborn).await, RunState::Cancelled);
     open.send(()).unwrap();
-    assert_eq!(ended(&client, blocks).await, RunState::Succeeded);
+    assert_eq!(final_state(&client, blocks).await, RunState::Succeeded);
     node.shutdown(DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_goes_on_is_asked_to_end_before_its_node_does() {
+async fn shutdown_cancels_running_handlers() {
     let data = tempfile::tempdir().unwrap();
     let start = async || {
         let node = Node::builder().data(data.path()).start().await.unwrap();
-        within(node.ready()).await.unwrap();
+        with_timeout(node.ready()).await.unwrap();
         node
     };
     let node = start().await;
-    let (tell, mut told) = mpsc::unbounded_channel();
-    let patient = move |mut context: HandlerContext, ()| {
-        let _ = tell.send(());
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    let wait_for_cancel = move |mut context: HandlerContext, ()| {
+        let _ = sender.send(());
         async move {
             context.cancelled().await;
             Ok(())
         }
     };
-    node.handler("patient", patient);
-    let run = call(&node.client(), "patient", None).await;
-    within(told.recv()).await.unwrap();
+    node.handler("patient", wait_for_cancel);
+    let run = trigger_handler(&node.client(), "patient", None).await;
+    with_timeout(receiver.recv()).await.unwrap();
     node.shutdown(Duration::from_secs(6)).await.unwrap();
 
     // It has no such handler.
     let node = start().await;
-    assert_eq!(ended(&node.client(), run).await, RunState::Succeeded);
+    assert_eq!(final_state(&node.client(), run).await, RunState::Succeeded);
     node.shutdown(DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_nodes_that_stop_together_wait_for_nobody() {
+async fn idle_cluster_shuts_down_without_waiting() {
     let data = tempfile::tempdir().unwrap();
     let free = [1, 2, 3].map(|id| (id, std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
     let peers = free.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string()));
-    let (begun, _begins) = mpsc::unbounded_channel();
-    let nodes = start_all(data.path(), &peers, &begun).await;
+    let (started, _starts) = mpsc::unbounded_channel();
+    let nodes = start_all(data.path(), &peers, &started).await;
     let client = nodes[0].client();
-    within(async {
+    with_timeout(async {
         while !client.cluster().await.unwrap().nodes.iter().all(|node| node.shards > 0) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
-    let told = std::time::Instant::now();
+    let shutdown_started = std::time::Instant::now();
     let stopping: Vec<_> = nodes.into_iter().map(|node| tokio::spawn(node.shutdown(DRAIN))).collect();
     for stopped in stopping {
-        within(stopped).await.unwrap().unwrap();
+        with_timeout(stopped).await.unwrap().unwrap();
     }
     // Each would wait for two seconds until others had taken its shards.
-    assert!(told.elapsed() < Duration::from_secs(2), "{:?}", told.elapsed());
+    assert!(shutdown_started.elapsed() < Duration::from_secs(2), "{:?}", shutdown_started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_is_told_wrong_is_an_error_with_a_name() {
+async fn invalid_settings_fail_with_specific_errors() {
     let data = tempfile::tempdir().unwrap();
     let error = async |builder: campanile::NodeBuilder| builder.start().await.map(drop).unwrap_err();
     assert!(matches!(error(Node::builder()).await, StartError::NoData));
-    let stranger = Node::builder().data(data.path()).id(4).peers([(1, "127.0.0.1:1"), (2, "127.0.0.1:2")]);
-    assert!(matches!(error(stranger).await, StartError::NotAmongPeers(id) if id.0 == 4));
-    let posing = error(Node::builder().data(data.path()).labels([("node", "2")])).await;
-    assert!(posing.to_string().starts_with("the node's labels cannot be used"), "{posing}");
-    let lax = |config: &mut NodeConfig| config.replica.max_clock_skew = Duration::from_millis(1001);
-    assert!(matches!(error(Node::builder().data(data.path()).configure(lax)).await, StartError::ClockSkew));
+    let not_a_peer = Node::builder().data(data.path()).id(4).peers([(1, "127.0.0.1:1"), (2, "127.0.0.1:2")]);
+    assert!(matches!(error(not_a_peer).await, StartError::NotAmongPeers(id) if id.0 == 4));
+    let reserved_label = error(Node::builder().data(data.path()).labels([("node", "2")])).await;
+    assert!(reserved_label.to_string().starts_with("the node's labels cannot be used"), "{reserved_label}");
+    let large_skew = |config: &mut NodeConfig| config.replica.max_clock_skew = Duration::from_millis(1001);
+    assert!(matches!(error(Node::builder().data(data.path()).configure(large_skew)).await, StartError::ClockSkew));
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let deaf = error(Node::builder().data(data.path()).listen(Listen::Tcp(address.clone()))).await;
-    assert!(deaf.to_string().contains(&address), "{deaf}");
+    let port_in_use = error(Node::builder().data(data.path()).listen(Listen::Tcp(address.clone()))).await;
+    assert!(port_in_use.to_string().contains(&address), "{port_in_use}");
 
     let open = || Node::builder().data(data.path()).listen(Listen::Tcp("0.0.0.0:0".into()));
-    let refused = error(open()).await.to_string();
-    assert!(refused.starts_with("0.0.0.0:0 can be reached") && refused.contains("NodeBuilder::insecure"), "{refused}");
+    let message = error(open()).await.to_string();
+    assert!(message.starts_with("0.0.0.0:0 can be reached") && message.contains("NodeBuilder::insecure"), "{message}");
     let peers = Node::builder().data(data.path()).peers([(1, "10.0.0.1:7801")]);
     assert!(matches!(error(peers).await, StartError::Exposed(_)));
     let open = open().insecure().start().await.unwrap();
-    within(open.ready()).await.unwrap();
+    with_timeout(open.ready()).await.unwrap();
     open.shutdown(DRAIN).await.unwrap();
 
     let first = Node::builder().data(data.path()).start().await.unwrap();
-    within(first.ready()).await.unwrap();
+    with_timeout(first.ready()).await.unwrap();
     let second = error(Node::builder().data(data.path())).await;
     assert!(second.to_string().contains("another node uses it"), "{second}");
     assert!(first.client().list_tasks(&TaskQuery::default()).await.is_ok(), "the first one minds");

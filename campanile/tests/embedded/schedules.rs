@@ -14,7 +14,7 @@ use campanile::{HandlerContext, HandlerError};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn calls(handler: &str, schedule: Schedule) -> TaskSpec {
+fn handler_task(handler: &str, schedule: Schedule) -> TaskSpec {
     TaskSpec::new(vec![schedule], Target::Handler(HandlerTarget::new(handler)))
 }
 
@@ -23,10 +23,10 @@ fn at(text: &str) -> Timestamp {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_day_has_24_hours_and_each_rings_once() {
+async fn hourly_task_fires_24_times_a_day() {
     let mut cluster = testing::cluster(3).await;
     cluster.handler("tick", |context, ()| async move { Ok(context.scheduled_at) });
-    let hourly = calls("tick", Schedule::Every(Millis::from_secs(3600)));
+    let hourly = handler_task("tick", Schedule::Every(Millis::from_secs(3600)));
     cluster.client().put_task("hourly", &hourly, Condition::None).await.unwrap();
 
     let fired = cluster.advance(24 * HOUR).await;
@@ -40,13 +40,13 @@ async fn a_day_has_24_hours_and_each_rings_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_fires_is_told_whatever_its_namespace() {
+async fn advance_returns_runs_of_all_namespaces() {
     let mut cluster = testing::cluster(1).await;
     cluster.handler("tick", |_, ()| async { Ok(()) });
     let client = cluster.client();
     client.create_namespace("other").await.unwrap();
     for client in [client.with_namespace("other"), client] {
-        let hourly = calls("tick", Schedule::Every(Millis::from_secs(3600)));
+        let hourly = handler_task("tick", Schedule::Every(Millis::from_secs(3600)));
         client.put_task(client.namespace(), &hourly, Condition::None).await.unwrap();
     }
     let fired = cluster.advance(HOUR).await;
@@ -58,54 +58,54 @@ async fn what_fires_is_told_whatever_its_namespace() {
 
 #[tokio::test]
 async fn a_handler_is_called_without_a_cluster() {
-    async fn waits(mut context: HandlerContext, (): ()) -> Result<String, HandlerError> {
+    async fn wait_for_cancel(mut context: HandlerContext, (): ()) -> Result<String, HandlerError> {
         context.cancelled().await;
         Ok(context.task)
     }
     let attempt = testing::attempt("patient");
     assert!(!attempt.context.is_cancelled());
-    let (ended, ()) = tokio::join!(waits(attempt.context.clone(), ()), async { attempt.cancel() });
+    let (ended, ()) = tokio::join!(wait_for_cancel(attempt.context.clone(), ()), async { attempt.cancel() });
     assert_eq!((ended.as_deref(), attempt.context.is_cancelled()), (Ok("patient"), true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_does_what_is_for_all() {
+async fn broadcast_runs_on_every_node() {
     let mut cluster = testing::cluster(3).await;
-    let calls_of_it = Arc::new(AtomicU32::new(0));
-    let counted = calls_of_it.clone();
+    let calls = Arc::new(AtomicU32::new(0));
+    let counter = calls.clone();
     cluster.handler("flush", move |_, ()| {
-        counted.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
         async { Ok(()) }
     });
-    let hourly = calls("flush", Schedule::Every(Millis::from_secs(3600)));
+    let hourly = handler_task("flush", Schedule::Every(Millis::from_secs(3600)));
     let flush = TaskSpec { broadcast: Some(Broadcast::default()), ..hourly };
     cluster.client().put_task("flush", &flush, Condition::None).await.unwrap();
     for expected in [3, 6] {
         let fired = cluster.advance(HOUR).await;
-        let whole: Vec<RunState> = fired.iter().filter(|run| run.parts.is_some()).map(|run| run.state).collect();
-        assert_eq!((whole, calls_of_it.load(Ordering::Relaxed)), (vec![RunState::Succeeded], expected), "{fired:?}");
+        let parents: Vec<RunState> = fired.iter().filter(|run| run.parts.is_some()).map(|run| run.state).collect();
+        assert_eq!((parents, calls.load(Ordering::Relaxed)), (vec![RunState::Succeeded], expected), "{fired:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_night_in_which_clocks_are_set_forward() {
+async fn cron_time_in_a_dst_gap_fires_at_the_end_of_the_gap() {
     let mut cluster = testing::cluster(1).await;
     cluster.handler("nightly", |_, ()| async { Ok(()) });
     let nightly =
         Schedule::Cron { expression: "30 2 * * *".into(), time_zone: "Europe/Berlin".into(), dst: Default::default() };
     assert!(cluster.set(at("2026-03-28T12:00:00Z")).await.is_empty());
-    cluster.client().put_task("nightly", &calls("nightly", nightly), Condition::None).await.unwrap();
+    cluster.client().put_task("nightly", &handler_task("nightly", nightly), Condition::None).await.unwrap();
     let fired = cluster.set(at("2026-03-30T12:00:00Z")).await;
     let due: Vec<_> = fired.iter().map(|run| run.scheduled_at).collect();
     assert_eq!(due, [at("2026-03-29T03:00:00+02:00"), at("2026-03-30T02:30:00+02:00")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_fails_and_one_that_panics_come_again_when_it_is_time() {
+async fn handler_errors_and_panics_are_retried_with_backoff() {
     let mut cluster = testing::cluster(3).await;
-    let calls_of_it = AtomicU32::new(0);
+    let calls = AtomicU32::new(0);
     cluster.handler("moody", move |context, ()| {
-        let call = calls_of_it.fetch_add(1, Ordering::Relaxed);
+        let call = calls.fetch_add(1, Ordering::Relaxed);
         async move {
             match call {
                 0 => Err(HandlerError::Failed("not yet".into())),
@@ -114,7 +114,7 @@ async fn one_that_fails_and_one_that_panics_come_again_when_it_is_time() {
             }
         }
     });
-    let mut once = calls("moody", Schedule::Delay(Millis::from_secs(60)));
+    let mut once = handler_task("moody", Schedule::Delay(Millis::from_secs(60)));
     once.retry.jitter = Default::default();
     cluster.client().put_task("once", &once, Condition::None).await.unwrap();
 
@@ -129,7 +129,7 @@ async fn one_that_fails_and_one_that_panics_come_again_when_it_is_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_node_has_acknowledged_the_others_go_by_at_once() {
+async fn acknowledged_write_is_visible_on_every_node() {
     let cluster = testing::cluster(3).await;
     let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")));
     let task = NamedTask { name: Some("letter".into()), state: None, decided_until: None, spec };
@@ -139,8 +139,8 @@ async fn what_one_node_has_acknowledged_the_others_go_by_at_once() {
         let node = |number: usize| cluster.nodes()[(round + number) % 3].client().with_namespace(&name);
         node(0).create_namespace(&name).await.unwrap();
         node(1).create_batch(std::slice::from_ref(&task), None).await.unwrap();
-        let of_task = EventQuery { task: Some("letter".into()), ..EventQuery::default() };
-        node(2).run_events(&of_task, Millis(0)).await.unwrap();
+        let query = EventQuery { task: Some("letter".into()), ..EventQuery::default() };
+        node(2).run_events(&query, Millis(0)).await.unwrap();
         let run = node(0).trigger_task("letter", None).await.unwrap().run;
         let claimed = node(2).claim(&ClaimRequest::new("w", vec!["mail".into()])).await.unwrap().runs;
         assert_eq!(claimed.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), [run], "round {round}");

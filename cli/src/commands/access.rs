@@ -10,7 +10,7 @@ use campanile_model::{Grant, Millis, Right, Timestamp};
 use clap::{Args, Subcommand};
 
 use super::failure::Failure;
-use super::output::{Output, or_dash, sheet, table};
+use super::output::{Output, key_values, or_dash, table};
 use super::{definition, init};
 
 #[derive(Debug, Subcommand)]
@@ -63,9 +63,9 @@ pub enum Token {
 impl Token {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::List => output.print(&client.list_tokens().await?, |all| tokens(all)),
+            Self::List => output.print(&client.list_tokens().await?, |all| format_tokens(all)),
             Self::Show { name } => {
-                output.print(&client.get_token(&name).await?, |one| tokens(std::slice::from_ref(one)))
+                output.print(&client.get_token(&name).await?, |token| format_tokens(std::slice::from_ref(token)))
             }
             Self::Create { name, role, namespace, queue, expires_in } => {
                 let namespaces: Vec<Option<String>> =
@@ -79,17 +79,17 @@ impl Token {
                     namespaces.iter().map(grant).collect::<Vec<_>>()
                 });
                 let create = CreateToken { name, grants: grants.collect(), expires_in };
-                output.print(&client.create_token(&create).await?, created)
+                output.print(&client.create_token(&create).await?, format_secret)
             }
-            Self::Replace { name, keys: None } => output.print(&client.replace_file_token(&name).await?, created),
+            Self::Replace { name, keys: None } => output.print(&client.replace_file_token(&name).await?, format_secret),
             Self::Replace { name, keys: Some(directory) } => {
                 if name != init::ADMIN || !directory.join("tokens.toml").exists() {
                     return Err(Failure::usage("--keys is for the token admin, and a directory that `init` made"));
                 }
-                let new = client.replace_file_token(&name).await?;
-                if let Err(failure) = init::store_first_token(&directory, &new.secret) {
+                let replaced = client.replace_file_token(&name).await?;
+                if let Err(failure) = init::store_admin_token(&directory, &replaced.secret) {
                     // The old secret is retired already.
-                    output.print(&new, created)?;
+                    output.print(&replaced, format_secret)?;
                     return Err(failure);
                 }
                 output.note(&format!(
@@ -101,7 +101,7 @@ impl Token {
             Self::Revoke { name: None, made_by } => {
                 let revoked = client.revoke_tokens_made_by(&made_by.unwrap_or_default()).await?;
                 output.note(&format!("tokens revoked: {}", revoked.len()));
-                output.print(&revoked, |all| tokens(all))
+                output.print(&revoked, |all| format_tokens(all))
             }
             Self::Revoke { name: Some(name), .. } => {
                 client.revoke_token(&name).await?;
@@ -113,15 +113,15 @@ impl Token {
 }
 
 /// Just the secret, so that it can go where it belongs: `> file`, `| vault …`.
-fn created(created: &TokenCreated) -> String {
+fn format_secret(created: &TokenCreated) -> String {
     format!("{}\n", created.secret)
 }
 
-fn tokens(tokens: &[TokenView]) -> String {
+fn format_tokens(tokens: &[TokenView]) -> String {
     let rows = tokens.iter().map(|token| {
         vec![
             token.name.clone(),
-            grants(&token.grants),
+            format_grants(&token.grants),
             token.created_by.clone(),
             or_dash(token.expires_at),
             or_dash(token.used_at),
@@ -130,13 +130,13 @@ fn tokens(tokens: &[TokenView]) -> String {
     table(&["NAME", "MAY", "MADE BY", "EXPIRES", "LAST USED"], rows)
 }
 
-fn grants(grants: &[Grant]) -> String {
-    let one = |grant: &Grant| {
-        let of = if grant.queues.is_empty() { String::new() } else { format!(" of {}", grant.queues.join(", ")) };
-        let within = grant.namespace.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
-        format!("{}{of}{within}", grant.role)
+fn format_grants(grants: &[Grant]) -> String {
+    let format_grant = |grant: &Grant| {
+        let queues = if grant.queues.is_empty() { String::new() } else { format!(" of {}", grant.queues.join(", ")) };
+        let namespace = grant.namespace.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+        format!("{}{queues}{namespace}", grant.role)
     };
-    grants.iter().map(one).collect::<Vec<_>>().join("; ")
+    grants.iter().map(format_grant).collect::<Vec<_>>().join("; ")
 }
 
 #[derive(Debug, Subcommand)]
@@ -148,7 +148,7 @@ pub enum Role {
         #[arg(value_name = "NAME")]
         name: String,
         /// read, write, run, exec, reach, work, operate, observe, namespaces, cluster, access or audit
-        #[arg(value_name = "RIGHT", required = true, value_parser = right)]
+        #[arg(value_name = "RIGHT", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
         /// Whether a token made by a caller with this role must expire no later than the caller. Unchanged by default
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -161,23 +161,23 @@ pub enum Role {
     },
 }
 
-fn right(text: &str) -> Result<Right, String> {
-    let known = Right::ALL.iter().find(|right| right.as_str() == text);
+fn parse_permission(text: &str) -> Result<Right, String> {
+    let permission = Right::ALL.iter().find(|right| right.as_str() == text);
     let all = || Right::ALL.iter().map(|right| right.as_str()).collect::<Vec<_>>().join(", ");
-    known.copied().ok_or_else(|| format!("there is no such right; there are {}", all()))
+    permission.copied().ok_or_else(|| format!("there is no such right; there are {}", all()))
 }
 
 impl Role {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::List => output.print(&client.list_roles().await?, |all| roles(all)),
+            Self::List => output.print(&client.list_roles().await?, |all| format_roles(all)),
             Self::Set { name, rights, tokens_expire_with_maker } => {
                 let mut put = RoleBody::from(PutRole { rights });
                 put.tokens_expire_with_maker = tokens_expire_with_maker;
-                let known = client.list_roles().await?.into_iter().find(|role| role.name == name);
+                let previous = client.list_roles().await?.into_iter().find(|role| role.name == name);
                 let role = client.put_role_with(&name, &put).await?;
-                output.notes(&known.map(|known| definition::changes(&known, &role)).unwrap_or_default());
-                output.print(&role, |one| roles(std::slice::from_ref(one)))
+                output.notes(&previous.map(|previous| definition::diff_settings(&previous, &role)).unwrap_or_default());
+                output.print(&role, |role| format_roles(std::slice::from_ref(role)))
             }
             Self::Delete { name } => {
                 client.delete_role(&name).await?;
@@ -188,7 +188,7 @@ impl Role {
     }
 }
 
-fn roles(roles: &[RoleView]) -> String {
+fn format_roles(roles: &[RoleView]) -> String {
     let rows = roles.iter().map(|role| {
         let rights: Vec<&str> = role.rights.iter().map(|right| right.as_str()).collect();
         let limit = if role.tokens_expire_with_maker { " (tokens expire with their maker)" } else { "" };
@@ -198,7 +198,7 @@ fn roles(roles: &[RoleView]) -> String {
 }
 
 /// Rows that are asked for together.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// Show who has done what, and what was refused to whom, the newest first
 #[derive(Debug, Args)]
@@ -235,9 +235,9 @@ impl Audit {
         let query = AuditQuery { by, namespace, to, after, before, refused_only, ..AuditQuery::default() };
         let (mut all, mut page_token) = (Vec::new(), None);
         while export || all.len() < limit {
-            let wanted = Some(if export { PAGE } else { (limit - all.len()).min(PAGE) });
+            let page_size = Some(if export { PAGE_SIZE } else { (limit - all.len()).min(PAGE_SIZE) });
             let AuditPage { items, next_page_token, note } =
-                client.list_audit(&AuditQuery { limit: wanted, page_token, ..query.clone() }).await?;
+                client.list_audit(&AuditQuery { limit: page_size, page_token, ..query.clone() }).await?;
             if let Some(note) = note.filter(|_| next_page_token.is_none()) {
                 output.note(&format!("warning: {note}"));
             }
@@ -251,13 +251,13 @@ impl Audit {
                 break;
             }
         }
-        if export { Ok(()) } else { output.print(&all, |all| audit(all)) }
+        if export { Ok(()) } else { output.print(&all, |all| format_audit(all)) }
     }
 }
 
-fn audit(rows: &[AuditView]) -> String {
+fn format_audit(rows: &[AuditView]) -> String {
     let rows = rows.iter().map(|row| {
-        let place = row.namespace.clone().into_iter().chain(Some(row.to.clone()).filter(|to| !to.is_empty()));
+        let resource = row.namespace.clone().into_iter().chain(Some(row.to.clone()).filter(|to| !to.is_empty()));
         let version = row.version.map(|version| format!(" v{version}")).unwrap_or_default();
         let times = if row.count > 1 { format!(" ({} times)", row.count) } else { String::new() };
         vec![
@@ -265,7 +265,7 @@ fn audit(rows: &[AuditView]) -> String {
             row.by.clone(),
             or_dash(row.from.as_ref()),
             format!("{}{times}", row.did),
-            place.collect::<Vec<_>>().join("/") + &version,
+            resource.collect::<Vec<_>>().join("/") + &version,
             or_dash(row.refused.as_ref()),
             row.reason.clone().unwrap_or_default(),
         ]
@@ -275,9 +275,9 @@ fn audit(rows: &[AuditView]) -> String {
 
 /// Shows who the cluster takes the caller for.
 pub async fn whoami(client: &Client, output: &mut Output) -> Result<(), Failure> {
-    output.print(&client.whoami().await?, |who: &Whoami| {
-        let expires = who.expires_at.map(|at| at.to_string()).unwrap_or_default();
-        sheet(vec![("name", who.name.clone()), ("may", grants(&who.grants)), ("expires", expires)])
+    output.print(&client.whoami().await?, |caller: &Whoami| {
+        let expires = caller.expires_at.map(|at| at.to_string()).unwrap_or_default();
+        key_values(vec![("name", caller.name.clone()), ("may", format_grants(&caller.grants)), ("expires", expires)])
     })
 }
 
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_help_names_every_right_that_a_role_may_have() {
+    fn help_lists_every_permission() {
         let mut role = Role::augment_subcommands(clap::Command::new("role"));
         let help = role.find_subcommand_mut("set").unwrap().render_long_help().to_string();
         for right in Right::ALL {

@@ -7,7 +7,7 @@ use campanile_bench::scenarios::{self, BenchOptions};
 use campanile_model::Millis;
 use clap::Args;
 
-use super::dev::{drive, failed, this_program};
+use super::dev::{block_on, current_exe, to_failure};
 use super::failure::Failure;
 use super::output::Output;
 
@@ -47,7 +47,7 @@ fn soak(text: &str) -> Result<Millis, String> {
 impl Bench {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let options = BenchOptions {
-            binary: this_program()?,
+            binary: current_exe()?,
             only: self.only,
             quick: self.quick,
             full: self.full,
@@ -55,7 +55,7 @@ impl Bench {
             runs: if self.quick { 1 } else { self.runs },
             scratch: self.scratch,
         };
-        let report = drive(async { scenarios::run(&options, |note| output.note(note)).await.map_err(failed) })?;
+        let report = block_on(async { scenarios::run(&options, |note| output.note(note)).await.map_err(to_failure) })?;
         if let Some(path) = &self.out {
             let text = serde_json::to_string_pretty(&report).map_err(|error| Failure::failed(error.to_string()))?;
             std::fs::write(path, text).map_err(|error| Failure::unreadable(&path.display().to_string(), &error))?;

@@ -8,11 +8,11 @@ use campanile_model::api::{AddNode, ClusterView, NodeView};
 use clap::Subcommand;
 
 use super::failure::Failure;
-use super::output::{Output, or_dash, sheet, table, word};
+use super::output::{Output, json_name, key_values, or_dash, table};
 
 /// A node that was started a moment ago may have yet to listen: for so long it is tried again, after such pauses.
-const LISTENS_WITHIN: Duration = Duration::from_secs(15);
-const AGAIN: Duration = Duration::from_millis(500);
+const ADD_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const ADD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const MEMBERSHIP_PENDING: &str =
     "a membership change is pending: it needs a majority of the old voters and a majority of the new ones";
@@ -62,16 +62,16 @@ impl Cluster {
 }
 
 async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_client::Result<ClusterView> {
-    let (began, mut is_said) = (Instant::now(), false);
+    let (started, mut is_reported) = (Instant::now(), false);
     loop {
         match client.add_node(node).await {
-            Err(error) if is_unreachable(&error) && began.elapsed() < LISTENS_WITHIN => {
-                if !std::mem::replace(&mut is_said, true) {
+            Err(error) if is_unreachable(&error) && started.elapsed() < ADD_RETRY_TIMEOUT => {
+                if !std::mem::replace(&mut is_reported, true) {
                     output.note(&format!("nobody listens at {} yet: trying again for some seconds", node.peer));
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(ADD_RETRY_INTERVAL).await;
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -82,29 +82,30 @@ fn is_unreachable(error: &campanile_client::Error) -> bool {
 }
 
 /// Without a leader nobody knows who is up. The node that was asked knows who answers it.
-fn state(node: &NodeView, is_led: bool) -> &'static str {
+fn state(node: &NodeView, has_leader: bool) -> &'static str {
     match (node.answers, node.up) {
         _ if node.stalled => "stalled",
         (_, true) => "up",
         (Some(true), _) => "answers",
         (Some(false), _) => "silent",
-        (None, false) if is_led => "down",
+        (None, false) if has_leader => "down",
         (None, false) => "unknown",
     }
 }
 
 /// Nodes that ask nobody who he is, while others do.
-pub fn open_nodes(cluster: &ClusterView) -> Vec<NodeId> {
-    let asking = |asks| cluster.nodes.iter().filter(move |node| node.asks_callers == Some(asks)).map(|node| node.id);
-    if asking(true).next().is_some() { asking(false).collect() } else { Vec::new() }
+pub fn nodes_without_auth(cluster: &ClusterView) -> Vec<NodeId> {
+    let with_auth =
+        |is_on| cluster.nodes.iter().filter(move |node| node.asks_callers == Some(is_on)).map(|node| node.id);
+    if with_auth(true).next().is_some() { with_auth(false).collect() } else { Vec::new() }
 }
 
 fn describe(cluster: &ClusterView) -> String {
-    let stands =
+    let frozen =
         cluster.stands_until.map(|until| ("time", format!("clocks were set back: nothing fires until {until}")));
     let removed = cluster.removed.then(|| {
-        let what = format!("node {}, for good; this is as it was then. Stop it, and delete its data", cluster.node);
-        ("removed", what)
+        let message = format!("node {}, for good; this is as it was then. Stop it, and delete its data", cluster.node);
+        ("removed", message)
     });
     let leader = match (cluster.leader, cluster.leaderless_since) {
         (Some(node), _) => format!("node {node}"),
@@ -120,13 +121,13 @@ fn describe(cluster: &ClusterView) -> String {
         ("live runs", cluster.live_runs.to_string()),
         ("version", format!("{} (level {}, tzdb {})", cluster.version, cluster.level, cluster.tzdb)),
     ];
-    let open = cluster.insecure.then(|| ("insecure", "anyone who reaches this node may do everything".to_owned()));
+    let insecure = cluster.insecure.then(|| ("insecure", "anyone who reaches this node may do everything".to_owned()));
     let pending = cluster.membership_pending.then(|| ("members", MEMBERSHIP_PENDING.to_owned()));
-    let mut text = sheet(removed.into_iter().chain(rows).chain(pending).chain(stands).chain(open).collect());
+    let mut text = key_values(removed.into_iter().chain(rows).chain(pending).chain(frozen).chain(insecure).collect());
     let rows = cluster.nodes.iter().map(|node| {
         vec![
             node.id.to_string(),
-            word(node.role),
+            json_name(node.role),
             state(node, cluster.leader.is_some()).into(),
             node.api.clone(),
             node.peer.clone(),
@@ -140,7 +141,7 @@ fn describe(cluster: &ClusterView) -> String {
     for (node, why) in cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?))) {
         text.push_str(&format!("\nnodes {} and {node} do not believe each other: {why}\n", cluster.node));
     }
-    for node in open_nodes(cluster) {
+    for node in nodes_without_auth(cluster) {
         text.push_str(&format!("\nnode {node} runs without --tokens, and others do not: it asks nobody who he is\n"));
     }
     text

@@ -13,9 +13,9 @@ use rand::Rng;
 use super::failure::Failure;
 
 /// A new leader is there within seconds. A person at a terminal is told after this that there is none.
-const PATIENCE: Duration = Duration::from_secs(12);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(12);
 /// One node answers what only it knows at once, or it is silent.
-const PATIENCE_WITH_ONE: Duration = Duration::from_secs(4);
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
@@ -60,17 +60,17 @@ impl Connection {
     }
 
     /// A client of one node, at `host:port`, which speaks as the others do.
-    pub fn client_of(&self, address: &str) -> Result<Client, Failure> {
+    pub fn node_client(&self, address: &str) -> Result<Client, Failure> {
         let scheme = self.endpoint.split_once("://").map_or("http", |(scheme, _)| scheme);
-        self.client_at(vec![format!("{scheme}://{address}")], PATIENCE_WITH_ONE)
+        self.build_client(vec![format!("{scheme}://{address}")], NODE_TIMEOUT)
     }
 
     fn client(&self) -> Result<Client, Failure> {
-        self.client_at(endpoints(&self.endpoint)?, PATIENCE)
+        self.build_client(endpoints(&self.endpoint)?, CLUSTER_TIMEOUT)
     }
 
-    fn client_at(&self, endpoints: Vec<String>, patience: Duration) -> Result<Client, Failure> {
-        let mut builder = Client::builder(endpoints).namespace(&self.namespace).deadline(patience);
+    fn build_client(&self, endpoints: Vec<String>, timeout: Duration) -> Result<Client, Failure> {
+        let mut builder = Client::builder(endpoints).namespace(&self.namespace).deadline(timeout);
         // A variable that is set to nothing says nothing.
         if let Some(token) = self.token.as_deref().filter(|token| !token.is_empty()) {
             builder = builder.token(token)?;
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_port_is_on_the_host_before_it() {
+    fn bare_port_reuses_the_preceding_host() {
         let list = endpoints("http://127.0.0.1:7701,7702, node-9:7701,7702").unwrap();
         assert_eq!(list, ["http://127.0.0.1:7701", "http://127.0.0.1:7702", "node-9:7701", "node-9:7702"]);
         assert!(endpoints("7701").is_err());

@@ -5,8 +5,8 @@ use std::io::Read;
 
 use campanile_client::NamedTask;
 use campanile_model::api::READ_ONLY_FIELDS;
-use campanile_model::json::{self, Text, Unfit};
-use campanile_model::secrets::names_secrets;
+use campanile_model::json::{self, InvalidJson, Text};
+use campanile_model::secrets::has_only_references;
 use campanile_model::{
     CatchUpPolicy, Code, Delivery, Dst, Json, Level, Millis, OnFinish, Overlap, Rejection, Schedule, Target, TaskId,
     TaskSpec, Timestamp,
@@ -24,7 +24,7 @@ mod target;
 
 use flow::FlowFlags;
 use target::TargetFlags;
-pub use target::{http_target, turn_to};
+pub use target::{http_target, switch_target_kind};
 
 /// Where a definition comes from.
 #[derive(Clone, Debug, Default, Args)]
@@ -123,22 +123,22 @@ struct Flags {
 
 impl Definition {
     /// A definition of its own: the file's, else an empty one, with the flags laid over it.
-    pub fn complete(self) -> Result<TaskSpec, Failure> {
-        let base = match (&self.file, self.flags.target.named()) {
-            (Some(file), _) => read(file)?.spec,
+    pub fn into_spec(self) -> Result<TaskSpec, Failure> {
+        let base = match (&self.file, self.flags.target.selected_target()) {
+            (Some(file), _) => read_one(file)?.spec,
             (None, Some(target)) => TaskSpec::new(Vec::new(), target),
             (None, None) => {
-                let refused = "a task needs a target: give --url, --queue, --exec, --shell or --handler, or a definition with --file";
-                return Err(Failure::usage(refused));
+                let message = "a task needs a target: give --url, --queue, --exec, --shell or --handler, or a definition with --file";
+                return Err(Failure::usage(message));
             }
         };
-        self.flags.over(base)
+        self.flags.apply_to(base)
     }
 
     /// The same with its name, else the file's, and the state that the file says; or all that the file lists.
-    pub fn named(self, name: Option<String>) -> Result<Vec<NamedTask>, Failure> {
+    pub fn into_tasks(self, name: Option<String>) -> Result<Vec<NamedTask>, Failure> {
         let Some(file) = self.file.clone() else {
-            return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.complete()? }]);
+            return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.into_spec()? }]);
         };
         let mut tasks = read_all(&file)?;
         match &mut tasks[..] {
@@ -149,27 +149,27 @@ impl Definition {
             _ => {}
         }
         for task in &mut tasks {
-            task.spec = self.flags.clone().over(task.spec.clone())?;
+            task.spec = self.flags.clone().apply_to(task.spec.clone())?;
         }
         Ok(tasks)
     }
 
     /// A change of the task with this name: the file replaces the current definition, flags change parts of it.
-    pub fn change(self, name: &str, mut current: TaskSpec) -> Result<TaskSpec, Failure> {
+    pub fn update(self, name: &str, mut current: TaskSpec) -> Result<TaskSpec, Failure> {
         // Earlier builds kept zones as they came.
         current.schedules.iter_mut().for_each(unify_zone);
-        let Some(file) = &self.file else { return self.flags.over(current) };
-        let read = read(file)?;
-        if let Some(other) = read.name.filter(|other| other != name) {
+        let Some(file) = &self.file else { return self.flags.apply_to(current) };
+        let task = read_one(file)?;
+        if let Some(other) = task.name.filter(|other| other != name) {
             let why = format!("{file} defines {other:?}, not {name:?}: without its name it can define any task");
             return Err(Failure::usage(why));
         }
-        self.flags.over(read.spec)
+        self.flags.apply_to(task.spec)
     }
 }
 
 impl Flags {
-    fn over(self, mut spec: TaskSpec) -> Result<TaskSpec, Failure> {
+    fn apply_to(self, mut spec: TaskSpec) -> Result<TaskSpec, Failure> {
         for part in &self.remove {
             remove(part, &mut spec)?;
         }
@@ -182,14 +182,14 @@ impl Flags {
         replace(&mut spec.schedules, "delay", self.delay.into_iter().map(Schedule::Delay).collect());
         replace(&mut spec.schedules, "every", self.every.into_iter().map(Schedule::Every).collect());
         replace(&mut spec.schedules, "repeat", self.repeat.into_iter().map(Schedule::Repeat).collect());
-        set_cron_parts(&mut spec.schedules, self.tz, self.dst)?;
+        set_cron_options(&mut spec.schedules, self.tz, self.dst)?;
 
-        self.target.over(&mut spec)?;
+        self.target.apply_to(&mut spec)?;
         if let Some(text) = self.payload {
             // Null is none.
-            spec.payload = Some(payload(&text)?).filter(|payload| payload.as_str() != "null");
+            spec.payload = Some(parse_payload(&text)?).filter(|payload| payload.as_str() != "null");
         }
-        once("--label", self.label.iter().map(|(key, _)| key.clone()))?;
+        ensure_unique("--label", self.label.iter().map(|(key, _)| key.clone()))?;
         spec.labels.extend(self.label);
         set(&mut spec.priority, self.priority);
         set(&mut spec.timeout, self.timeout);
@@ -205,13 +205,13 @@ impl Flags {
         set_optional(&mut spec.remaining, self.remaining);
         set_optional(&mut spec.pause_on_failure, self.pause_on_failure);
         set(&mut spec.on_finish, self.on_finish);
-        self.flow.over(&mut spec)?;
+        self.flow.apply_to(&mut spec)?;
         Ok(spec)
     }
 }
 
 /// Refuses a name that a flag gives twice: one of its values would be lost.
-fn once(flag: &str, mut names: impl Iterator<Item = String>) -> Result<(), Failure> {
+fn ensure_unique(flag: &str, mut names: impl Iterator<Item = String>) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     match names.find(|name| !seen.insert(name.clone())) {
         Some(name) => Err(Failure::usage(format!("{flag}: {name:?} is there twice"))),
@@ -219,15 +219,15 @@ fn once(flag: &str, mut names: impl Iterator<Item = String>) -> Result<(), Failu
     }
 }
 
-fn set<T>(place: &mut T, value: Option<T>) {
+fn set<T>(field: &mut T, value: Option<T>) {
     if let Some(value) = value {
-        *place = value;
+        *field = value;
     }
 }
 
-fn set_optional<T>(place: &mut Option<T>, value: Option<T>) {
+fn set_optional<T>(field: &mut Option<T>, value: Option<T>) {
     if value.is_some() {
-        *place = value;
+        *field = value;
     }
 }
 
@@ -243,12 +243,12 @@ fn kind(schedule: &Schedule) -> &'static str {
 
 /// Puts new schedules in the place of those of their kind. A cron expression keeps the `dst` of the one whose place it
 /// takes, and its zone unless it begins with one.
-fn replace(schedules: &mut Vec<Schedule>, of: &str, mut new: Vec<Schedule>) {
+fn replace(schedules: &mut Vec<Schedule>, replaced_kind: &str, mut new: Vec<Schedule>) {
     if new.is_empty() {
         return;
     }
-    let place = schedules.iter().position(|schedule| kind(schedule) == of).unwrap_or(schedules.len());
-    let old: Vec<Schedule> = schedules.extract_if(.., |schedule| kind(schedule) == of).collect();
+    let index = schedules.iter().position(|schedule| kind(schedule) == replaced_kind).unwrap_or(schedules.len());
+    let old: Vec<Schedule> = schedules.extract_if(.., |schedule| kind(schedule) == replaced_kind).collect();
     for (position, schedule) in new.iter_mut().enumerate() {
         if let Schedule::Cron { expression, time_zone, dst } = schedule
             && let Some(Schedule::Cron { time_zone: zone, dst: policy, .. }) = old.get(position).or(old.last())
@@ -256,33 +256,33 @@ fn replace(schedules: &mut Vec<Schedule>, of: &str, mut new: Vec<Schedule>) {
             (*time_zone, *dst) = (zone_in(expression).unwrap_or(zone).to_owned(), *policy);
         }
     }
-    schedules.splice(place..place, new);
+    schedules.splice(index..index, new);
 }
 
 /// Takes a part of a definition away. One that is not there was not meant, or is misspelt.
-fn remove(part: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
-    let is_gone = match part.split_once('.') {
+fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
+    let is_removed = match field.split_once('.') {
         Some(("label", key)) => spec.labels.remove(key).is_some(),
-        Some(_) => target::remove(part, &mut spec.target),
+        Some(_) => target::remove(field, &mut spec.target),
         None => {
             // As the flag is written, or as the field is.
-            let part = part.replace('_', "-");
-            target::remove(&part, &mut spec.target)
-                || flow::remove(&part, spec)
-                || remove_bound(&part, spec)
-                || spec.schedules.extract_if(.., |schedule| kind(schedule) == part).count() > 0
+            let field = field.replace('_', "-");
+            target::remove(&field, &mut spec.target)
+                || flow::remove(&field, spec)
+                || remove_optional(&field, spec)
+                || spec.schedules.extract_if(.., |schedule| kind(schedule) == field).count() > 0
         }
     };
-    if is_gone {
+    if is_removed {
         Ok(())
     } else {
-        Err(Failure::usage(format!("--remove {part}: the task has no such part that it can do without")))
+        Err(Failure::usage(format!("--remove {field}: the task has no such part that it can do without")))
     }
 }
 
 /// Takes away what a task may do without. Whether it was there.
-fn remove_bound(part: &str, spec: &mut TaskSpec) -> bool {
-    match part {
+fn remove_optional(field: &str, spec: &mut TaskSpec) -> bool {
+    match field {
         "payload" => spec.payload.take().is_some(),
         "deadline" => spec.deadline.take().is_some(),
         "start-at" => spec.start_at.take().is_some(),
@@ -294,27 +294,27 @@ fn remove_bound(part: &str, spec: &mut TaskSpec) -> bool {
 }
 
 /// What an update changes, a line for each field: what it was and what it will be.
-pub fn differences(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
+pub fn diff_specs(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
     // Where one comes or goes, the others have other places: then they are compared whole.
-    let whole = before.schedules.len() != after.schedules.len();
+    let is_count_changed = before.schedules.len() != after.schedules.len();
     let fields = |spec: &TaskSpec| {
         // The payload is compared as its text.
         let payload = spec.payload.iter().map(|payload| ("payload".to_owned(), payload.as_str().to_owned()));
         let (mut fields, rest) = (payload.collect(), TaskSpec { payload: None, ..spec.clone() });
         let mut json = serde_json::to_value(rest).unwrap_or_default();
-        if whole {
+        if is_count_changed {
             json["schedules"] = serde_json::Value::Null;
         }
         flatten("", &json, &mut fields);
         fields
     };
     let mut lines = Vec::new();
-    if whole {
+    if is_count_changed {
         let text = |schedule: &Schedule| serde_json::to_string(schedule).unwrap_or_default();
-        let gone = before.schedules.iter().filter(|schedule| !after.schedules.contains(schedule));
-        lines.extend(gone.map(|schedule| format!("schedules: {} -> {NOTHING}", text(schedule))));
+        let removed = before.schedules.iter().filter(|schedule| !after.schedules.contains(schedule));
+        lines.extend(removed.map(|schedule| format!("schedules: {} -> {UNSET}", text(schedule))));
         let new = after.schedules.iter().filter(|schedule| !before.schedules.contains(schedule));
-        lines.extend(new.map(|schedule| format!("schedules: {NOTHING} -> {}", text(schedule))));
+        lines.extend(new.map(|schedule| format!("schedules: {UNSET} -> {}", text(schedule))));
     }
     let mut secrets = BTreeSet::new();
     for spec in [before, after] {
@@ -325,7 +325,7 @@ pub fn differences(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
 }
 
 /// The same of other settings, which have no secrets.
-pub fn changes<T: Serialize>(before: &T, after: &T) -> Vec<String> {
+pub fn diff_settings<T: Serialize>(before: &T, after: &T) -> Vec<String> {
     let fields = |settings: &T| {
         let mut fields = BTreeMap::new();
         flatten("", &serde_json::to_value(settings).unwrap_or_default(), &mut fields);
@@ -343,20 +343,20 @@ fn compare(
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
     let line = |name: &String| {
-        let [before, after] = [before, after].map(|fields| shown(fields.get(name), secrets.contains(name)));
+        let [before, after] = [before, after].map(|fields| display_value(fields.get(name), secrets.contains(name)));
         format!("{name}: {before} -> {after}")
     };
     changed.map(line).collect()
 }
 
-const NOTHING: &str = "(nothing)";
+const UNSET: &str = "(nothing)";
 
 /// What is shown of a value, which is written as JSON. A secret is for the person who has typed it, and not for the log
 /// of his terminal.
-fn shown(value: Option<&String>, is_secret: bool) -> String {
+fn display_value(value: Option<&String>, is_secret: bool) -> String {
     match value {
-        None => NOTHING.into(),
-        Some(value) if is_secret && !names_secrets(value.trim_matches('"')) => "(a secret)".into(),
+        None => UNSET.into(),
+        Some(value) if is_secret && !has_only_references(value.trim_matches('"')) => "(a secret)".into(),
         Some(value) => value.clone(),
     }
 }
@@ -369,19 +369,19 @@ fn flatten(path: &str, value: &serde_json::Value, fields: &mut BTreeMap<String, 
             }
         }
         serde_json::Value::Array(items) if path == "schedules" => {
-            items.iter().enumerate().for_each(|(place, item)| flatten(&format!("{path}[{place}]"), item, fields));
+            items.iter().enumerate().for_each(|(index, item)| flatten(&format!("{path}[{index}]"), item, fields));
         }
         value => drop(fields.insert(path.to_owned(), value.to_string())),
     }
 }
 
 /// What stands behind `--payload`.
-pub fn payload(text: &str) -> Result<Json, Failure> {
-    text.parse().map_err(|unfit: Unfit| Failure::usage(format!("--payload: {unfit}")))
+pub fn parse_payload(text: &str) -> Result<Json, Failure> {
+    text.parse().map_err(|error: InvalidJson| Failure::usage(format!("--payload: {error}")))
 }
 
 /// `--tz` and `--dst` mean every cron schedule of the task.
-fn set_cron_parts(schedules: &mut [Schedule], tz: Option<String>, new_dst: Option<Dst>) -> Result<(), Failure> {
+fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Option<Dst>) -> Result<(), Failure> {
     let mut crons = 0;
     for schedule in schedules {
         if let Schedule::Cron { time_zone, dst, .. } = schedule {
@@ -397,67 +397,70 @@ fn set_cron_parts(schedules: &mut [Schedule], tz: Option<String>, new_dst: Optio
 }
 
 /// The one definition of a file.
-fn read(file: &str) -> Result<NamedTask, Failure> {
-    definition(file, Text::of(&read_json(file)?))
+fn read_one(file: &str) -> Result<NamedTask, Failure> {
+    parse_task(file, Text::of(&read_json(file)?))
 }
 
 /// The definitions of a file that has one, or a list of them: bare, or as `task list --json` prints it.
 fn read_all(file: &str) -> Result<Vec<NamedTask>, Failure> {
     let text = read_json(file)?;
-    let whole = Text::of(&text);
-    let page = whole.fields().unwrap_or_default();
+    let root = Text::of(&text);
+    let page = root.fields().unwrap_or_default();
     if page.contains_key("items") && page.get("next_page_token").is_some_and(|token| token.read::<String>().is_ok()) {
         let why = format!("{file} is a part of a list: `campanile task list --all --json` writes all of it");
-        return Err(Failure::refused(Code::InvalidField, why));
+        return Err(Failure::rejected(Code::InvalidField, why));
     }
-    match page.get("items").unwrap_or(&whole).items() {
-        Some(tasks) => definitions(file, tasks),
-        None => Ok(vec![definition(file, whole)?]),
+    match page.get("items").unwrap_or(&root).items() {
+        Some(tasks) => parse_tasks(file, tasks),
+        None => Ok(vec![parse_task(file, root)?]),
     }
 }
 
 /// All definitions of a list, or the faults of all that have one.
-fn definitions(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failure> {
-    let (count, mut read, mut faults) = (tasks.len(), Vec::new(), Vec::new());
-    for (place, task) in tasks.into_iter().enumerate() {
+fn parse_tasks(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failure> {
+    let (count, mut parsed, mut errors) = (tasks.len(), Vec::new(), Vec::new());
+    for (index, task) in tasks.into_iter().enumerate() {
         let name = task.fields().and_then(|fields| fields.get("name")?.read::<String>().ok()).unwrap_or_default();
-        match definition(&format!("items[{place}] {name:?}"), task) {
-            Ok(task) => read.push(task),
-            Err(fault) => faults.push(format!("\n  {}", fault.in_a_line())),
+        match parse_task(&format!("items[{index}] {name:?}"), task) {
+            Ok(task) => parsed.push(task),
+            Err(error) => errors.push(format!("\n  {}", error.summary())),
         }
     }
-    if faults.is_empty() {
-        return Ok(read);
+    if errors.is_empty() {
+        return Ok(parsed);
     }
-    let why = format!("{file}: {} of {count} tasks cannot be read, and none was made{}", faults.len(), faults.concat());
-    Err(Failure::refused(Code::InvalidField, why))
+    let why = format!("{file}: {} of {count} tasks cannot be read, and none was made{}", errors.len(), errors.concat());
+    Err(Failure::rejected(Code::InvalidField, why))
 }
 
 /// What a file says, as JSON that everybody reads alike.
 fn read_json(file: &str) -> Result<String, Failure> {
     let text = read_text(file)?;
-    let text =
-        if file.ends_with(".toml") { from_toml::json(&text).map_err(|refused| of_file(file, refused))? } else { text };
-    let refused = |unfit: Unfit| {
-        let why = match &unfit {
-            Unfit::NotJson(why) => {
+    let text = if file.ends_with(".toml") {
+        from_toml::to_json(&text).map_err(|rejection| prefix_with_file(file, rejection))?
+    } else {
+        text
+    };
+    let to_rejection = |error: InvalidJson| {
+        let why = match &error {
+            InvalidJson::NotJson(why) => {
                 format!("{file}: it is not JSON, and only a file whose name ends in .toml is read as TOML: {why}")
             }
-            unfit => format!("{file}: {unfit}"),
+            error => format!("{file}: {error}"),
         };
-        Rejection { field: unfit.field().map(str::to_owned), ..Rejection::new(Code::InvalidField, why) }
+        Rejection { field: error.field().map(str::to_owned), ..Rejection::new(Code::InvalidField, why) }
     };
-    json::check(text.as_bytes(), json::LEVELS).map(drop).map_err(refused)?;
+    json::check(text.as_bytes(), json::MAX_DEPTH).map(drop).map_err(to_rejection)?;
     Ok(text)
 }
 
-fn of_file(file: &str, refused: Rejection) -> Rejection {
-    Rejection { message: format!("{file}: {}", refused.message), ..refused }
+fn prefix_with_file(file: &str, rejection: Rejection) -> Rejection {
+    Rejection { message: format!("{file}: {}", rejection.message), ..rejection }
 }
 
 /// A definition of a file; what the cluster adds when it shows a task (`task get --json`) is passed over.
-fn definition(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
-    let invalid = |error: &dyn std::fmt::Display| Failure::refused(Code::InvalidField, format!("{file}: {error}"));
+fn parse_task(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
+    let invalid = |error: &dyn std::fmt::Display| Failure::rejected(Code::InvalidField, format!("{file}: {error}"));
     let mut definition = text.fields().ok_or_else(|| invalid(&"a task's definition is a JSON object"))?;
     let name = definition.get("name").and_then(|name| name.read::<String>().ok());
     // A task without a name is shown under its id.
@@ -466,7 +469,7 @@ fn definition(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
     let decided_until = definition.get("decided_until").map(|until| until.read::<Option<_>>()).transpose();
     let decided_until = decided_until.map_err(|error| invalid(&error))?.flatten();
     definition.retain(|field, _| !READ_ONLY_FIELDS.contains(&field.as_str()));
-    let spec = campanile_server::parse_definition(definition).map_err(|refused| of_file(file, refused))?;
+    let spec = campanile_server::parse_definition(definition).map_err(|rejection| prefix_with_file(file, rejection))?;
     Ok(NamedTask { name, state, decided_until, spec })
 }
 

@@ -7,7 +7,7 @@ use campanile_model::Millis;
 use clap::Args;
 
 use super::definition::read_text;
-use super::dev::{drive, failed, this_program};
+use super::dev::{block_on, current_exe, to_failure};
 use super::failure::Failure;
 
 /// What is imported unless another file is named.
@@ -32,14 +32,14 @@ pub struct Demo {
 impl Demo {
     pub fn run(self) -> Result<(), Failure> {
         let options = DemoOptions {
-            binary: this_program()?,
+            binary: current_exe()?,
             duration: self.duration.map(Millis::to_std),
             crontab: self.crontab.map_or_else(|| Ok(CRONTAB.to_owned()), |path| read_text(&path))?,
             data: self.data,
             secure: self.secure,
         };
-        drive(async {
-            match demo::run(options).await.map_err(failed)? {
+        block_on(async {
+            match demo::run(options).await.map_err(to_failure)? {
                 true => Ok(()),
                 false => Err(Failure::failed("the demo did not end as promised")),
             }

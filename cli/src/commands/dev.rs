@@ -8,10 +8,10 @@ use clap::Args;
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::output::{Output, sheet};
+use super::output::{Output, key_values};
 
 /// Longer than a node takes to drain.
-const SHUTDOWN: Duration = Duration::from_secs(40);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, Args)]
 pub struct Dev {
@@ -34,7 +34,7 @@ pub struct Dev {
 
 /// What is running, and where.
 #[derive(Debug, Serialize)]
-struct Running {
+struct DevCluster {
     endpoints: Vec<String>,
     directory: PathBuf,
     /// What a client of a cluster with tokens needs.
@@ -50,42 +50,45 @@ impl Dev {
             base_port: Some(self.base_port),
             serve_args: self.settings,
             secure: self.secure,
-            ..ClusterOptions::new(this_program()?)
+            ..ClusterOptions::new(current_exe()?)
         };
-        drive(async {
-            let cluster = ProcessCluster::start(options).await.map_err(failed)?;
-            let running =
-                Running { endpoints: cluster.urls(), keys: cluster.keys(), directory: cluster.directory().to_owned() };
+        block_on(async {
+            let cluster = ProcessCluster::start(options).await.map_err(to_failure)?;
+            let running = DevCluster {
+                endpoints: cluster.urls(),
+                keys: cluster.keys_dir(),
+                directory: cluster.directory().to_owned(),
+            };
             output.print(&running, describe)?;
             output.flush()?;
             output.note("Ctrl-C stops the nodes");
             tokio::signal::ctrl_c().await.map_err(|error| Failure::failed(format!("waiting for Ctrl-C: {error}")))?;
-            cluster.shutdown(SHUTDOWN).await.map_err(failed)
+            cluster.shutdown(SHUTDOWN_TIMEOUT).await.map_err(to_failure)
         })
     }
 }
 
-fn describe(running: &Running) -> String {
-    sheet(vec![
+fn describe(running: &DevCluster) -> String {
+    key_values(vec![
         ("endpoints", running.endpoints.join(" ")),
         ("data and logs", running.directory.display().to_string()),
-        ("first", running.keys.as_ref().map(|keys| export(keys)).unwrap_or_default()),
+        ("first", running.keys.as_ref().map(|keys| export_command(keys)).unwrap_or_default()),
         ("try", format!("campanile --endpoint {} cluster status", running.endpoints.join(","))),
     ])
 }
 
-fn export(keys: &Path) -> String {
+fn export_command(keys: &Path) -> String {
     let keys = keys.display();
     format!("export CAMPANILE_CA={keys}/ca.pem CAMPANILE_TOKEN=\"$(cat {keys}/admin.token)\"")
 }
 
 /// The program that the nodes run: this one.
-pub fn this_program() -> Result<PathBuf, Failure> {
+pub fn current_exe() -> Result<PathBuf, Failure> {
     std::env::current_exe().map_err(|error| Failure::unreadable("the path of this program", &error))
 }
 
 /// Runs what drives a cluster, on a runtime whose threads it may load.
-pub fn drive<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -94,6 +97,6 @@ pub fn drive<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Fai
 }
 
 /// With all its causes.
-pub fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Failure {
+pub fn to_failure(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Failure {
     Failure::failed(campanile_model::with_causes(&*error.into()))
 }

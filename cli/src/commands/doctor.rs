@@ -7,20 +7,20 @@ use campanile_seam::Clock;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::cluster::{MEMBERSHIP_PENDING, open_nodes};
+use super::cluster::{MEMBERSHIP_PENDING, nodes_without_auth};
 use super::connection::Connection;
 use super::failure::Failure;
-use super::output::{Output, table, word};
+use super::output::{Output, json_name, table};
 
 /// A follower that is further behind is missing when it is needed.
-const LAG: u64 = 10_000;
+const MAX_LAG: u64 = 10_000;
 /// Half of what stops a leader, by default.
-const SKEW_MS: f64 = 250.0;
+const MAX_SKEW_MS: f64 = 250.0;
 /// API connections. A few hundred workers that wait for runs, and dashboards, need as many.
-const CONNECTIONS: f64 = 1000.0;
-const DISK_FREE: f64 = (1_u64 << 30) as f64;
+const MIN_CONNECTIONS: f64 = 1000.0;
+const MIN_DISK_FREE_BYTES: f64 = (1_u64 << 30) as f64;
 /// For a node that does not report when its certificates are due for renewal.
-const EXPIRES_SOON: Millis = Millis::from_days(30);
+const DEFAULT_RENEWAL_MARGIN: Millis = Millis::from_days(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -37,38 +37,39 @@ struct Finding {
     /// Absent for what concerns all of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<NodeId>,
-    what: String,
+    #[serde(rename = "what")]
+    message: String,
 }
 
-fn problem(node: Option<NodeId>, what: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Problem, node, what: what.into() }
+fn problem(node: Option<NodeId>, message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Problem, node, message: message.into() }
 }
 
-fn warning(node: Option<NodeId>, what: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Warning, node, what: what.into() }
+fn warning(node: Option<NodeId>, message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Warning, node, message: message.into() }
 }
 
-fn note(node: Option<NodeId>, what: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Note, node, what: what.into() }
+fn note(node: Option<NodeId>, message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Note, node, message: message.into() }
 }
 
 pub async fn run(connection: &Connection, client: &Client, output: &mut Output) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
-    let mut findings = of_cluster(&cluster);
+    let mut findings = check_cluster(&cluster);
     // All at once: where a majority is silent, somebody is in a hurry.
-    let mut looking = JoinSet::new();
+    let mut checks = JoinSet::new();
     for node in &cluster.nodes {
-        match connection.client_of(&node.api) {
-            Ok(asked) => {
-                looking.spawn(look_at(asked, node.id, node.api.clone()));
+        match connection.node_client(&node.api) {
+            Ok(node_client) => {
+                checks.spawn(check_node(node_client, node.id, node.api.clone()));
             }
             Err(_) => {
-                let what = format!("is not looked at: its API is at {:?}, as far as the cluster knows", node.api);
-                findings.push(warning(Some(node.id), what));
+                let message = format!("is not looked at: its API is at {:?}, as far as the cluster knows", node.api);
+                findings.push(warning(Some(node.id), message));
             }
         }
     }
-    findings.extend(looking.join_all().await.into_iter().flatten());
+    findings.extend(checks.join_all().await.into_iter().flatten());
     findings.sort_by_key(|finding| (finding.severity, finding.node));
     output.print(&findings, |findings| describe(findings, cluster.nodes.len()))?;
     match findings.iter().filter(|finding| finding.severity == Severity::Problem).count() {
@@ -79,169 +80,174 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
 }
 
 /// What one node says, if it answers.
-async fn look_at(asked: Client, id: NodeId, address: String) -> Vec<Finding> {
-    let metrics = match asked.metrics().await {
+async fn check_node(node_client: Client, id: NodeId, address: String) -> Vec<Finding> {
+    let metrics = match node_client.metrics().await {
         Ok(metrics) => metrics,
         Err(why) => return vec![problem(Some(id), format!("does not answer at {address}: {why}"))],
     };
-    let mut found = of_node(id, &metrics, Clock::system().now());
-    if let Ok(cluster) = asked.cluster().await {
+    let mut findings = check_metrics(id, &metrics, Clock::system().now());
+    if let Ok(cluster) = node_client.cluster().await {
         // Only who calls another node knows it.
-        found.extend(distrust(&cluster));
-        found.extend(asks_nobody(&cluster));
-        found.extend(stalled(&cluster));
+        findings.extend(check_peer_trust(&cluster));
+        findings.extend(check_auth(&cluster));
+        findings.extend(check_stalled(&cluster));
     }
-    found
+    findings
 }
 
 /// What the cluster says of itself.
-fn of_cluster(cluster: &ClusterView) -> Vec<Finding> {
-    let mut found = Vec::new();
+fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
+    let mut findings = Vec::new();
     if cluster.removed {
-        found.push(problem(Some(cluster.node), "was removed from the cluster: stop it, and delete its data"));
+        findings.push(problem(Some(cluster.node), "was removed from the cluster: stop it, and delete its data"));
     } else if cluster.leader.is_none() {
-        found.push(problem(None, "nobody leads, so that nothing fires and nothing is written"));
+        findings.push(problem(None, "nobody leads, so that nothing fires and nothing is written"));
     }
     if cluster.membership_pending {
-        found.push(problem(None, MEMBERSHIP_PENDING));
+        findings.push(problem(None, MEMBERSHIP_PENDING));
     }
     if let Some(until) = cluster.stands_until {
-        found.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
+        findings.push(problem(None, format!("the clocks were set back: nothing fires until {until}")));
     }
     if cluster.level < Level::NEWEST {
-        let what = "some node has an older build, or has not been heard yet";
-        found.push(warning(None, format!("the feature level is {} of {}: {what}", cluster.level, Level::NEWEST)));
+        let message = "some node has an older build, or has not been heard yet";
+        findings.push(warning(None, format!("the feature level is {} of {}: {message}", cluster.level, Level::NEWEST)));
     }
     for node in &cluster.nodes {
         let id = Some(node.id);
         if !node.up && cluster.leader.is_some() {
-            found.push(problem(id, "delivers nothing: it is not heard, or far behind and catching up"));
+            findings.push(problem(id, "delivers nothing: it is not heard, or far behind and catching up"));
         }
-        if let Some(lag) = node.lag.filter(|lag| *lag > LAG) {
-            found.push(warning(id, format!("is {lag} entries behind")));
+        if let Some(lag) = node.lag.filter(|lag| *lag > MAX_LAG) {
+            findings.push(warning(id, format!("is {lag} entries behind")));
         }
-        if let Some(skew) = node.clock_skew_ms.filter(|skew| skew.abs() > SKEW_MS) {
-            found.push(warning(id, format!("its clock is {skew:.0} ms from the leader's: does it keep time by NTP?")));
+        if let Some(skew) = node.clock_skew_ms.filter(|skew| skew.abs() > MAX_SKEW_MS) {
+            findings
+                .push(warning(id, format!("its clock is {skew:.0} ms from the leader's: does it keep time by NTP?")));
         }
     }
-    found
+    findings
 }
 
 /// The nodes that the leader hears but cannot send the log to.
-fn stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
+fn check_stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
     cluster.nodes.iter().filter(|node| node.stalled).map(|node| {
-let what = format!("sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader can reach it there", node.peer);
-problem(Some(node.id), what)
+let message = format!("sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader can reach it there", node.peer);
+problem(Some(node.id), message)
 })
 }
 
 /// Whom a node does not believe to be one of the cluster, or who does not believe it.
-fn distrust(cluster: &ClusterView) -> Vec<Finding> {
-    let told = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
-    let said = |(other, why)| format!("it and node {other} do not believe each other: {why}");
-    told.map(|told| problem(Some(cluster.node), said(told))).collect()
+fn check_peer_trust(cluster: &ClusterView) -> Vec<Finding> {
+    let failures = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
+    let message = |(other, why)| format!("it and node {other} do not believe each other: {why}");
+    failures.map(|failure| problem(Some(cluster.node), message(failure))).collect()
 }
 
 /// A node that asks nobody who he is, while others do: it says so itself.
-fn asks_nobody(cluster: &ClusterView) -> Option<Finding> {
-    let what = "runs without --tokens, and others do not: anyone who reaches it may read everything and, while it \
+fn check_auth(cluster: &ClusterView) -> Option<Finding> {
+    let message = "runs without --tokens, and others do not: anyone who reaches it may read everything and, while it \
                 leads, change everything, and nobody writes that down";
-    open_nodes(cluster).contains(&cluster.node).then(|| problem(Some(cluster.node), what))
+    nodes_without_auth(cluster).contains(&cluster.node).then(|| problem(Some(cluster.node), message))
 }
 
 /// What a node's metrics say.
-fn of_node(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
-    let (id, mut found) = (Some(node), Vec::new());
+fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
+    let (id, mut findings) = (Some(node), Vec::new());
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
         let Some((name, value)) = line.rsplit_once(' ') else { continue };
         let (Some(name), Ok(value)) = (name.strip_prefix("campanile_"), value.parse::<f64>()) else { continue };
         match name.split_once('{').unwrap_or((name, "")) {
             ("file_unusable", labels) => {
-                let what = "the node uses what it read before, and its next start will fail. Its log has the cause";
-                found.push(problem(id, format!("cannot use the file {:?}: {what}", label(labels))));
+                let message = "the node uses what it read before, and its next start will fail. Its log has the cause";
+                findings.push(problem(id, format!("cannot use the file {:?}: {message}", label_value(labels))));
             }
             ("issuer_keys_missing", labels) => {
-                let what = "it refuses that issuer's tokens. Its log has the cause";
-                found.push(problem(id, format!("has never read the keys of issuer {:?}: {what}", label(labels))));
+                let message = "it refuses that issuer's tokens. Its log has the cause";
+                findings.push(problem(
+                    id,
+                    format!("has never read the keys of issuer {:?}: {message}", label_value(labels)),
+                ));
             }
             ("certificate_expiry_timestamp_seconds", labels) => {
-                let which = label(labels);
+                let which = label_value(labels);
                 let at = Timestamp::from_millis((value * 1000.0) as i64);
                 let renewal = format!("campanile_certificate_renewal_timestamp_seconds{{{labels} ");
                 let renew_at = metrics.lines().find_map(|line| line.strip_prefix(&renewal)?.parse::<i64>().ok());
-                let renew_at =
-                    renew_at.map_or(at.saturating_sub(EXPIRES_SOON), |seconds| Timestamp::from_millis(seconds * 1000));
+                let renew_at = renew_at.map_or(at.saturating_sub(DEFAULT_RENEWAL_MARGIN), |seconds| {
+                    Timestamp::from_millis(seconds * 1000)
+                });
                 if at <= now {
-                    found.push(problem(id, format!("its certificate ({which}) has expired at {at}")));
+                    findings.push(problem(id, format!("its certificate ({which}) has expired at {at}")));
                 } else if renew_at <= now {
-                    found.push(warning(
+                    findings.push(warning(
                         id,
                         format!("its certificate ({which}) expires at {at}, or an intermediate or its CA does"),
                     ));
                 } else {
-                    found.push(note(id, format!("its certificate ({which}) holds until {at}")));
+                    findings.push(note(id, format!("its certificate ({which}) holds until {at}")));
                 }
             }
             ("keys_missing", labels) if value > 0.0 => {
-                let key = label(labels);
-                let what = "give it that key (--secret-keys). If it is lost, set those secrets anew";
-                found.push(problem(id, format!("lacks key {key:?}, with which secrets are sealed: {what}")));
+                let key = label_value(labels);
+                let message = "give it that key (--secret-keys). If it is lost, set those secrets anew";
+                findings.push(problem(id, format!("lacks key {key:?}, with which secrets are sealed: {message}")));
             }
             ("roles_missing", labels) if value > 0.0 => {
-                let role = label(labels);
-                let what = "who has it there has no rights by it. Make it (`role set`), or name another one";
-                found.push(warning(id, format!("its files name a role that is not there, {role:?}: {what}")));
+                let role = label_value(labels);
+                let message = "who has it there has no rights by it. Make it (`role set`), or name another one";
+                findings.push(warning(id, format!("its files name a role that is not there, {role:?}: {message}")));
             }
             ("disk_full", _) if value > 0.0 => {
-                let what = "its disk is nearly full (--min-free-disk): it refuses new tasks and triggers, while schedules go on \
+                let message = "its disk is nearly full (--min-free-disk): it refuses new tasks and triggers, while schedules go on \
                             adding runs. Free space, or pause and delete tasks";
-                found.push(problem(id, what));
+                findings.push(problem(id, message));
             }
-            ("disk_free_bytes", _) if value < DISK_FREE => {
-                found.push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))));
+            ("disk_free_bytes", _) if value < MIN_DISK_FREE_BYTES => {
+                findings.push(warning(id, format!("has {:.0} MiB left on its disk", value / f64::from(1 << 20))));
             }
-            ("http_connections_limit", _) if value < CONNECTIONS => {
+            ("http_connections_limit", _) if value < MIN_CONNECTIONS => {
                 let why = "its process may have few files open (LimitNOFILE, ulimit -Hn)";
-                found.push(warning(id, format!("takes {value:.0} API connections at most: {why}")));
+                findings.push(warning(id, format!("takes {value:.0} API connections at most: {why}")));
             }
             ("insecure", _) if value > 0.0 => {
-                found.push(warning(id, "lets anyone who reaches it do everything, or read everything (--insecure)"));
+                findings.push(warning(id, "lets anyone who reaches it do everything, or read everything (--insecure)"));
             }
             ("guarded", labels) => {
-                let how = label(labels);
-                found.push(if value > 0.0 {
-                    note(id, how)
+                let summary = label_value(labels);
+                findings.push(if value > 0.0 {
+                    note(id, summary)
                 } else {
-                    warning(id, format!("webhooks get at what clouds tell it (--webhook-allow): it {how}"))
+                    warning(id, format!("webhooks get at what clouds tell it (--webhook-allow): it {summary}"))
                 });
             }
             ("commands_in_cgroups", labels) => {
-                let limited = label(labels);
-                found.push(note(id, format!("its commands are limited {limited}")));
+                let limited = label_value(labels);
+                findings.push(note(id, format!("its commands are limited {limited}")));
             }
             _ => {}
         }
     }
-    found
+    findings
 }
 
 /// The value of a metric's only label, from `name="value"}`. It is escaped as a JSON string is.
-fn label(labels: &str) -> String {
+fn label_value(labels: &str) -> String {
     let quoted = labels.split_once('=').map_or(labels, |(_, value)| value).trim_end_matches('}');
     serde_json::from_str(quoted).unwrap_or_else(|_| quoted.trim_matches('"').to_owned())
 }
 
 fn describe(findings: &[Finding], nodes: usize) -> String {
-    let is_well = findings.iter().all(|finding| finding.severity == Severity::Note);
-    let well = if is_well { format!("nothing is wrong; nodes looked at: {nodes}\n") } else { String::new() };
+    let is_healthy = findings.iter().all(|finding| finding.severity == Severity::Note);
+    let headline = if is_healthy { format!("nothing is wrong; nodes looked at: {nodes}\n") } else { String::new() };
     if findings.is_empty() {
-        return well;
+        return headline;
     }
     let rows = findings.iter().map(|finding| {
         let node = finding.node.map_or_else(|| "all".to_owned(), |node| node.to_string());
-        vec![word(finding.severity), node, finding.what.clone()]
+        vec![json_name(finding.severity), node, finding.message.clone()]
     });
-    well + &table(&["", "NODE", "WHAT"], rows)
+    headline + &table(&["", "NODE", "WHAT"], rows)
 }
 
 #[cfg(test)]
@@ -249,36 +255,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_judged_by_its_metrics() {
+    fn metrics_produce_findings() {
         let now = Timestamp::from_millis(1_800_000_000_000);
-        let of = |text: &str| -> Vec<(Severity, String)> {
-            of_node(NodeId(2), text, now).into_iter().map(|finding| (finding.severity, finding.what)).collect()
+        let check = |text: &str| -> Vec<(Severity, String)> {
+            check_metrics(NodeId(2), text, now).into_iter().map(|finding| (finding.severity, finding.message)).collect()
         };
         let certificate = |days: i64| {
             let at = 1_800_000_000 + days * 86_400;
             format!("# TYPE x gauge\ncampanile_certificate_expiry_timestamp_seconds{{certificate=\"peer\"}} {at}\n")
         };
-        assert_eq!(of(&certificate(31))[0].0, Severity::Note);
-        let soon = of(&certificate(29));
+        assert_eq!(check(&certificate(31))[0].0, Severity::Note);
+        let soon = check(&certificate(29));
         assert!(soon[0].0 == Severity::Warning && soon[0].1.contains("(peer) expires at"), "{soon:?}");
-        assert_eq!(of(&certificate(-1))[0].0, Severity::Problem);
+        assert_eq!(check(&certificate(-1))[0].0, Severity::Problem);
         let text = "campanile_disk_free_bytes 536870912\ncampanile_insecure 1\ncampanile_tasks 5\n";
-        let found = of(text);
-        assert_eq!(found.len(), 2);
-        assert!(found[0].1.contains("512 MiB"), "{found:?}");
-        assert!(of("campanile_disk_free_bytes 5368709120\ncampanile_insecure 0\n").is_empty());
-        let found = of("campanile_http_connections_limit 192\n");
-        assert!(found[0].0 == Severity::Warning && found[0].1.contains("192 API connections"), "{found:?}");
-        assert!(of("campanile_http_connections_limit 16384\n").is_empty());
-        let found = of("campanile_keys_missing{key=\"2026\"} 1\n");
-        assert!(found[0].0 == Severity::Problem && found[0].1.starts_with("lacks key \"2026\""), "{found:?}");
-        let found = of("campanile_roles_missing{role=\"temp\"} 1\n");
-        assert!(found[0].0 == Severity::Warning && found[0].1.contains("not there, \"temp\""), "{found:?}");
-        let guarded = |value| of(&format!("campanile_guarded{{how=\"speaks no TLS\"}} {value}\n"));
+        let findings = check(text);
+        assert_eq!(findings.len(), 2);
+        assert!(findings[0].1.contains("512 MiB"), "{findings:?}");
+        assert!(check("campanile_disk_free_bytes 5368709120\ncampanile_insecure 0\n").is_empty());
+        let findings = check("campanile_http_connections_limit 192\n");
+        assert!(findings[0].0 == Severity::Warning && findings[0].1.contains("192 API connections"), "{findings:?}");
+        assert!(check("campanile_http_connections_limit 16384\n").is_empty());
+        let findings = check("campanile_keys_missing{key=\"2026\"} 1\n");
+        assert!(findings[0].0 == Severity::Problem && findings[0].1.starts_with("lacks key \"2026\""), "{findings:?}");
+        let findings = check("campanile_roles_missing{role=\"temp\"} 1\n");
+        assert!(findings[0].0 == Severity::Warning && findings[0].1.contains("not there, \"temp\""), "{findings:?}");
+        let guarded = |value| check(&format!("campanile_guarded{{how=\"speaks no TLS\"}} {value}\n"));
         assert_eq!(guarded(1), [(Severity::Note, "speaks no TLS".to_owned())]);
         assert!(guarded(0)[0].0 == Severity::Warning && guarded(0)[0].1.ends_with("it speaks no TLS"));
-        let found = of("campanile_commands_in_cgroups{limited=\"by setrlimit(2) alone: a reason\"} 0\n");
-        assert_eq!(found, [(Severity::Note, "its commands are limited by setrlimit(2) alone: a reason".to_owned())]);
+        let findings = check("campanile_commands_in_cgroups{limited=\"by setrlimit(2) alone: a reason\"} 0\n");
+        assert_eq!(findings, [(Severity::Note, "its commands are limited by setrlimit(2) alone: a reason".to_owned())]);
     }
 
     #[test]
@@ -286,7 +292,7 @@ mod tests {
         let findings = |pending: bool| {
             let cluster = serde_json::json!({"cluster_id": "", "node": 1, "leader": 1, "term": 1, "applied": 1, "tzdb": "",
             "version": "", "level": 1, "nodes": [], "tasks": 0, "live_runs": 0, "membership_pending": pending});
-            describe(&of_cluster(&serde_json::from_value(cluster).unwrap()), 0)
+            describe(&check_cluster(&serde_json::from_value(cluster).unwrap()), 0)
         };
         assert!(findings(true).contains(MEMBERSHIP_PENDING));
         assert!(!findings(false).contains(MEMBERSHIP_PENDING));
@@ -294,20 +300,20 @@ mod tests {
 
     #[test]
     fn a_node_without_tokens_is_a_problem_where_others_have_them() {
-        let of = |asks: [Option<bool>; 3]| {
-            let node = |(place, asks_callers): (usize, Option<bool>)| {
-                serde_json::json!({"id": place + 1, "role": "follower", "api": "", "peer": "", "up": true, "shards": 0,
+        let check = |asks: [Option<bool>; 3]| {
+            let node = |(index, asks_callers): (usize, Option<bool>)| {
+                serde_json::json!({"id": index + 1, "role": "follower", "api": "", "peer": "", "up": true, "shards": 0,
                     "asks_callers": asks_callers})
             };
             let nodes: Vec<_> = asks.into_iter().enumerate().map(node).collect();
             let cluster = serde_json::json!({"cluster_id": "", "node": 3, "term": 1, "applied": 1, "tzdb": "",
                 "version": "", "level": 1, "nodes": nodes, "tasks": 0, "live_runs": 0});
-            asks_nobody(&serde_json::from_value(cluster).unwrap()).map(|found| (found.severity, found.node))
+            check_auth(&serde_json::from_value(cluster).unwrap()).map(|finding| (finding.severity, finding.node))
         };
         let (yes, no) = (Some(true), Some(false));
-        assert_eq!(of([yes, None, no]), Some((Severity::Problem, Some(NodeId(3)))));
-        assert_eq!(of([no, no, no]), None, "nobody has any");
-        assert_eq!(of([None, None, no]), None, "it knows of nobody who has");
-        assert_eq!(of([yes, no, yes]), None, "the other one says it");
+        assert_eq!(check([yes, None, no]), Some((Severity::Problem, Some(NodeId(3)))));
+        assert_eq!(check([no, no, no]), None, "nobody has any");
+        assert_eq!(check([None, None, no]), None, "it knows of nobody who has");
+        assert_eq!(check([yes, no, yes]), None, "the other one says it");
     }
 }

@@ -6,7 +6,7 @@ use campanile_client::ErrorKind;
 use campanile_model::{Code, Rejection};
 use serde::Serialize;
 
-use super::terminal::shown;
+use super::terminal::sanitize;
 
 /// Exit statuses; part of the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum Exit {
     Usage = 2,
     Unreachable = 3,
     OutcomeUnknown = 4,
-    Broken = 5,
+    ComponentFailed = 5,
 }
 
 pub const EXIT_STATUS_HELP: &str = "\
@@ -64,12 +64,12 @@ impl Failure {
     }
 
     /// A file or standard input could not be read.
-    pub fn unreadable(what: &str, error: &io::Error) -> Self {
-        Self::new(Exit::Failed, "unreadable", format!("{what}: {error}"))
+    pub fn unreadable(name: &str, error: &io::Error) -> Self {
+        Self::new(Exit::Failed, "unreadable", format!("{name}: {error}"))
     }
 
     /// What a node would refuse, found before one was asked.
-    pub fn refused(code: Code, detail: impl Into<String>) -> Self {
+    pub fn rejected(code: Code, detail: impl Into<String>) -> Self {
         Self::new(Exit::Failed, code.as_str(), detail)
     }
 
@@ -83,7 +83,7 @@ impl Failure {
     }
 
     /// The detail and the field, for a list of failures.
-    pub fn in_a_line(&self) -> String {
+    pub fn summary(&self) -> String {
         let field = self.field.as_ref().map(|field| format!(" (field: {field})")).unwrap_or_default();
         format!("{}{field}", self.detail)
     }
@@ -92,7 +92,7 @@ impl Failure {
         self.exit
     }
 
-    pub fn is(&self, code: Code) -> bool {
+    pub fn has_code(&self, code: Code) -> bool {
         self.code == code.as_str()
     }
 
@@ -110,12 +110,12 @@ impl Failure {
     fn text(&self) -> String {
         let mut text = format!("error: {}: {}\n", self.code, self.detail);
         if let Some(field) = &self.field {
-            text.push_str(&format!("  field: {}\n", shown(field, false)));
+            text.push_str(&format!("  field: {}\n", sanitize(field, false)));
         }
         if let Some(hint) = &self.hint {
             text.push_str(&format!("  hint: {hint}\n"));
         }
-        shown(&text, true)
+        sanitize(&text, true)
     }
 }
 
@@ -135,23 +135,23 @@ impl From<campanile_client::Error> for Failure {
         };
         let detail = match error.problem() {
             // It may quote what another user wrote, which is not to pass for lines of this program.
-            Some(problem) => shown(&problem.detail, false),
+            Some(problem) => sanitize(&problem.detail, false),
             None => error.message().to_owned(),
         };
-        let is_strange = detail.contains("invalid peer certificate");
+        let is_untrusted = detail.contains("invalid peer certificate");
         let failure = Self::new(exit, code, detail);
-        let failure = if is_strange { failure.with_hint(UNKNOWN_CA) } else { failure };
+        let failure = if is_untrusted { failure.with_hint(UNKNOWN_CA_HINT) } else { failure };
         Self { field: error.problem().and_then(|problem| problem.field.clone()), ..failure }
     }
 }
 
 impl From<Rejection> for Failure {
     fn from(rejection: Rejection) -> Self {
-        Self { field: rejection.field, ..Self::refused(rejection.code, rejection.message) }
+        Self { field: rejection.field, ..Self::rejected(rejection.code, rejection.message) }
     }
 }
 
-const UNKNOWN_CA: &str = "--ca or CAMPANILE_CA names who vouches for the nodes: the ca.pem of `campanile init`";
+const UNKNOWN_CA_HINT: &str = "--ca or CAMPANILE_CA names who vouches for the nodes: the ca.pem of `campanile init`";
 
 /// What to do about it, where there is something.
 fn hint(code: &str) -> Option<&'static str> {

@@ -17,9 +17,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::connection::Connection;
-use super::definition::{http_target, read_text, turn_to};
+use super::definition::{http_target, read_text, switch_target_kind};
 use super::failure::{Exit, Failure};
-use super::output::{Output, or_dash, table, word};
+use super::output::{Output, json_name, or_dash, table};
 use super::words::{DST, words};
 
 #[derive(Debug, Subcommand)]
@@ -71,11 +71,11 @@ pub struct Crontab {
 }
 
 /// The label that names the crontab a task is from.
-const LABEL: &str = "crontab";
+const SOURCE_LABEL: &str = "crontab";
 
 /// What became of one line, or of a task whose line is gone.
 #[derive(Debug, Serialize)]
-struct Line {
+struct LineResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     line: Option<usize>,
     name: String,
@@ -109,7 +109,8 @@ enum Outcome {
 }
 
 /// What a dry run says of a line if the task has secrets, as most variables of commands are.
-const HIDDEN: &str = "hidden values are not compared: only an import finds out whether they have changed";
+const HIDDEN_VALUES_WARNING: &str =
+    "hidden values are not compared: only an import finds out whether they have changed";
 
 /// What an import makes of one line.
 struct Step<'e> {
@@ -121,21 +122,21 @@ struct Step<'e> {
 
 impl Step<'_> {
     /// Whether the task says the same already, as far as anybody can see.
-    fn seems_done(&self) -> bool {
-        let shown = |spec: &TaskSpec| {
+    fn seems_unchanged(&self) -> bool {
+        let redacted = |spec: &TaskSpec| {
             let mut spec = spec.clone();
             hide_secrets(&mut spec);
             spec
         };
-        self.current.as_ref().is_some_and(|task| shown(&task.spec) == shown(&self.spec))
+        self.current.as_ref().is_some_and(|task| redacted(&task.spec) == redacted(&self.spec))
     }
 
     /// What the cluster would refuse of the line together with what its task says beside it.
-    fn fault(&self, now: Timestamp) -> Option<String> {
-        let refused = check_definition(&self.entry.name, &self.spec, now).err();
+    fn validation_error(&self, now: Timestamp) -> Option<String> {
+        let rejection = check_definition(&self.entry.name, &self.spec, now).err();
         // Only new tasks have to have an occurrence, and their lines have been checked.
-        let refused = refused.filter(|refused| refused.code != Code::NeverOccurs)?;
-        Some(format!("line {}: {}", self.entry.line, refused.message))
+        let rejection = rejection.filter(|rejection| rejection.code != Code::NeverOccurs)?;
+        Some(format!("line {}: {}", self.entry.line, rejection.message))
     }
 }
 
@@ -143,20 +144,20 @@ impl Crontab {
     fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let now = Timestamp::from_jiff(jiff::Timestamp::now());
         let source = self.source()?;
-        let entries = self.entries(&source, now)?;
+        let entries = self.read_entries(&source, now)?;
         for entry in &entries {
             entry.warnings.iter().for_each(|warning| output.note(&format!("warning: line {}: {warning}", entry.line)));
         }
         let mut lines = Vec::with_capacity(entries.len());
         connection.block_on(async |client| {
-            let of = (source.as_str(), now);
-            let import = self.import(client, &entries, of, &mut lines).await;
+            let context = (source.as_str(), now);
+            let import = self.import(client, &entries, context, &mut lines).await;
             match import {
                 Err(failure) if self.dry_run && failure.exit() == Exit::Unreachable => {
                     let why = failure.detail();
                     output.note(&format!("warning: only the file is checked, no cluster answers: {why}"));
                     let valid = |entry: &Entry| {
-                        let spec = definition(entry, None, &source);
+                        let spec = build_spec(entry, None, &source);
                         preview(client, (entry, &spec), Outcome::Valid, now)
                     };
                     lines = entries.iter().map(valid).collect();
@@ -183,19 +184,21 @@ impl Crontab {
         client: &Client,
         entries: &[Entry],
         (source, now): (&str, Timestamp),
-        lines: &mut Vec<Line>,
+        lines: &mut Vec<LineResult>,
     ) -> Result<(), Failure> {
-        let mut steps = self.steps(client, entries, (source, now)).await?;
+        let mut steps = self.plan(client, entries, (source, now)).await?;
         // Commands take one right more than webhooks. A caller who lacks it is told before anything is written.
         steps.sort_by_key(|step| matches!(step.entry.job, Job::Webhook { .. }));
         for step in steps {
             let entry = step.entry;
             let written = self.write(client, step, now).await;
-            let line =
-                written.unwrap_or_else(|error| Line { error: Some(error.into()), ..line(entry, Outcome::Failed) });
+            let line = written.unwrap_or_else(|error| LineResult {
+                error: Some(error.into()),
+                ..line_result(entry, Outcome::Failed)
+            });
             let is_first = lines.iter().all(|line| line.result == Outcome::Unchanged);
-            if let Some(error) = line.error.as_ref().filter(|error| is_first && error.is(Code::Forbidden)) {
-                self.refuse(Code::Forbidden, &[format!("line {}: {}", entry.line, error.detail())])?;
+            if let Some(error) = line.error.as_ref().filter(|error| is_first && error.has_code(Code::Forbidden)) {
+                self.fail_on_errors(Code::Forbidden, &[format!("line {}: {}", entry.line, error.detail())])?;
             }
             let stop = line.error.as_ref().is_some_and(|error| error.exit() == Exit::Unreachable);
             lines.push(line);
@@ -206,23 +209,23 @@ impl Crontab {
         lines.sort_by_key(|line| line.line);
         // What is not in the file is known only when all that is in it has been written.
         if lines.iter().all(|line| line.error.is_none()) {
-            self.left_over(client, entries, source, lines).await?;
+            self.handle_leftovers(client, entries, source, lines).await?;
         }
         Ok(())
     }
 
-    async fn write(&self, client: &Client, step: Step<'_>, now: Timestamp) -> campanile_client::Result<Line> {
-        let seems_done = self.dry_run && step.seems_done();
+    async fn write(&self, client: &Client, step: Step<'_>, now: Timestamp) -> campanile_client::Result<LineResult> {
+        let is_unchanged = self.dry_run && step.seems_unchanged();
         let Step { entry, current, spec } = step;
-        if let Some(task) = current.as_ref().filter(|task| seems_done || task.spec == spec) {
+        if let Some(task) = current.as_ref().filter(|task| is_unchanged || task.spec == spec) {
             let next = task.next.map(|next| next.scheduled_at);
-            let mut line = Line { id: Some(task.id), next, ..line(entry, Outcome::Unchanged) };
-            line.warnings.extend((task.spec != spec).then(|| HIDDEN.to_owned()));
+            let mut line = LineResult { id: Some(task.id), next, ..line_result(entry, Outcome::Unchanged) };
+            line.warnings.extend((task.spec != spec).then(|| HIDDEN_VALUES_WARNING.to_owned()));
             return Ok(line);
         }
         if self.dry_run {
             let result = if current.is_some() { Outcome::WouldUpdate } else { Outcome::WouldCreate };
-            return Ok(Line { id: current.map(|task| task.id), ..preview(client, (entry, &spec), result, now) });
+            return Ok(LineResult { id: current.map(|task| task.id), ..preview(client, (entry, &spec), result, now) });
         }
         let condition = current.map_or(Condition::Absent, |task| Condition::Version(task.version));
         let written = client.put_task(&entry.name, &spec, condition).await?;
@@ -232,42 +235,42 @@ impl Crontab {
             _ => Outcome::Updated,
         };
         let next = written.next.map(|next| next.scheduled_at);
-        Ok(Line { id: Some(written.id), next, ..line(entry, result) })
+        Ok(LineResult { id: Some(written.id), next, ..line_result(entry, result) })
     }
 
     /// What tells this crontab from all others: `--prune` deletes what has it. What comes through a pipe has no path.
     fn source(&self) -> Result<String, Failure> {
         let is_piped = self.file == "-" || self.file.starts_with("/dev/");
-        let known = if is_piped { self.user.as_ref() } else { Some(&self.file) };
-        let known = known.filter(|name| name.len() <= limits::LABEL_BYTES);
-        self.source.as_ref().or(known).cloned().ok_or_else(|| {
+        let default_name = if is_piped { self.user.as_ref() } else { Some(&self.file) };
+        let default_name = default_name.filter(|name| name.len() <= limits::LABEL_BYTES);
+        self.source.as_ref().or(default_name).cloned().ok_or_else(|| {
             let why = format!("standard input and paths of more than {} bytes name no crontab", limits::LABEL_BYTES);
             Failure::usage(format!("{why}: say with --source what it is called"))
         })
     }
 
     /// All lines, or the faults of all that have one: a crontab is taken whole or not at all.
-    fn entries(&self, source: &str, now: Timestamp) -> Result<Vec<Entry>, Failure> {
+    fn read_entries(&self, source: &str, now: Timestamp) -> Result<Vec<Entry>, Failure> {
         let tz = self.tz.as_deref().unwrap_or("UTC");
         campanile_timer::zone::find(tz)?;
         let text = read_text(&self.file)?;
         let mut entries = Vec::new();
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let lines = match &self.user {
-            Some(user) => crontab::parse_of(user, &text, tz, self.dst),
+            Some(user) => crontab::parse_for_user(user, &text, tz, self.dst),
             None if self.system => crontab::parse_system(&text, tz, self.dst),
             None => crontab::parse(&text, tz, self.dst, self.exec),
         };
-        for read in lines {
-            match read {
-                Ok(entry) => match check_definition(&entry.name, &definition(&entry, None, source), now) {
+        for parsed in lines {
+            match parsed {
+                Ok(entry) => match check_definition(&entry.name, &build_spec(&entry, None, source), now) {
                     Ok(()) => entries.push(entry),
-                    Err(refused) => faults.push(format!("line {}: {}", entry.line, refused.message)),
+                    Err(rejection) => errors.push(format!("line {}: {}", entry.line, rejection.message)),
                 },
-                Err(fault) => faults.push(fault.to_string()),
+                Err(error) => errors.push(error.to_string()),
             }
         }
-        self.refuse(Code::InvalidSchedule, &faults)?;
+        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
         if self.tz.is_none()
             && let Some(first) = entries.iter_mut().find(|entry| !entry.has_own_zone)
         {
@@ -277,77 +280,77 @@ impl Crontab {
         Ok(entries)
     }
 
-    fn refuse(&self, code: Code, faults: &[String]) -> Result<(), Failure> {
-        if faults.is_empty() {
+    fn fail_on_errors(&self, code: Code, errors: &[String]) -> Result<(), Failure> {
+        if errors.is_empty() {
             return Ok(());
         }
-        Err(Failure::refused(code, format!("{}: nothing was imported\n  {}", self.file, faults.join("\n  "))))
+        Err(Failure::rejected(code, format!("{}: nothing was imported\n  {}", self.file, errors.join("\n  "))))
     }
 
     /// What becomes of each line, or why nothing is imported. A task that has the name of a line and is not from this crontab is
     /// somebody else's: a later import would prune it.
-    async fn steps<'e>(
+    async fn plan<'e>(
         &self,
         client: &Client,
         entries: &'e [Entry],
         (source, now): (&str, Timestamp),
     ) -> Result<Vec<Step<'e>>, Failure> {
         let mut steps = Vec::with_capacity(entries.len());
-        let mut others = Vec::new();
+        let mut conflicts = Vec::new();
         for entry in entries {
             let current = match client.get_task(&entry.name).await {
                 Ok(task) => Some(task),
                 Err(error) if error.code() == Some("task_not_found") => None,
                 Err(error) => return Err(error.into()),
             };
-            let is_other = |task: &TaskView| task.spec.labels.get(LABEL).is_none_or(|label| label != source);
-            if !self.take_over && current.as_ref().is_some_and(is_other) {
-                others.push(format!("line {}: the task {:?} is not from this crontab", entry.line, entry.name));
+            let is_foreign = |task: &TaskView| task.spec.labels.get(SOURCE_LABEL).is_none_or(|label| label != source);
+            if !self.take_over && current.as_ref().is_some_and(is_foreign) {
+                conflicts.push(format!("line {}: the task {:?} is not from this crontab", entry.line, entry.name));
             }
-            let spec = definition(entry, current.as_ref().map(|task| &task.spec), source);
+            let spec = build_spec(entry, current.as_ref().map(|task| &task.spec), source);
             steps.push(Step { entry, current, spec });
         }
         let hint = "`# name: NAME` above a line gives it another name; --take-over changes the tasks that are there";
-        self.refuse(Code::TaskExists, &others).map_err(|refused| refused.with_hint(hint))?;
-        let to_write: Vec<&Step<'_>> = steps.iter().filter(|step| !step.seems_done()).collect();
-        let faults: Vec<String> = to_write.iter().filter_map(|step| step.fault(now)).collect();
-        self.refuse(Code::InvalidSchedule, &faults)?;
-        self.check_room(client, &to_write).await?;
+        self.fail_on_errors(Code::TaskExists, &conflicts).map_err(|rejection| rejection.with_hint(hint))?;
+        let to_write: Vec<&Step<'_>> = steps.iter().filter(|step| !step.seems_unchanged()).collect();
+        let errors: Vec<String> = to_write.iter().filter_map(|step| step.validation_error(now)).collect();
+        self.fail_on_errors(Code::InvalidSchedule, &errors)?;
+        self.check_quota(client, &to_write).await?;
         Ok(steps)
     }
 
     /// Refuses what the namespace has no room for, by the cluster's own rules: it would take a part of it.
-    async fn check_room(&self, client: &Client, to_write: &[&Step<'_>]) -> Result<(), Failure> {
+    async fn check_quota(&self, client: &Client, to_write: &[&Step<'_>]) -> Result<(), Failure> {
         if to_write.is_empty() {
             return Ok(());
         }
-        let there = client.get_namespace(client.namespace()).await?;
-        let quota = there.quota.unwrap_or_default();
+        let namespace = client.get_namespace(client.namespace()).await?;
+        let quota = namespace.quota.unwrap_or_default();
         let too_long = |step: &&Step<'_>| {
-            let why = quota.refuses(&there.name, step.spec.payload.as_ref())?;
+            let why = quota.payload_error(&namespace.name, step.spec.payload.as_ref())?;
             Some(format!("line {}: {why}", step.entry.line))
         };
-        let mut faults: Vec<String> = to_write.iter().filter_map(too_long).collect();
+        let mut errors: Vec<String> = to_write.iter().filter_map(too_long).collect();
         let tasks = |tasks| Counts { tasks, ..Counts::default() };
         let new = to_write.iter().filter(|step| step.current.is_none()).count() as u64;
-        faults.extend(quota.exceeded(&there.name, tasks(there.tasks), tasks(new)));
-        self.refuse(Code::QuotaExceeded, &faults)
+        errors.extend(quota.exceeded(&namespace.name, tasks(namespace.tasks), tasks(new)));
+        self.fail_on_errors(Code::QuotaExceeded, &errors)
     }
 
     /// Tasks of an earlier import that the file does not have: named, or deleted.
-    async fn left_over(
+    async fn handle_leftovers(
         &self,
         client: &Client,
         entries: &[Entry],
         source: &str,
-        lines: &mut Vec<Line>,
+        lines: &mut Vec<LineResult>,
     ) -> campanile_client::Result<()> {
         let names: BTreeSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-        let mut query = TaskQuery { label: Some((LABEL.into(), source.into())), ..TaskQuery::default() };
+        let mut query = TaskQuery { label: Some((SOURCE_LABEL.into(), source.into())), ..TaskQuery::default() };
         loop {
             let page = client.list_tasks(&query).await?;
             for task in page.items.into_iter().filter(|task| !names.contains(task.name.as_str())) {
-                let left = Line {
+                let leftover = LineResult {
                     line: None,
                     name: task.name.clone(),
                     result: match (self.prune, self.dry_run) {
@@ -360,13 +363,13 @@ impl Crontab {
                     warnings: Vec::new(),
                     error: None,
                 };
-                let deleted = match left.result {
+                let deleted = match leftover.result {
                     Outcome::Deleted => client.delete_task(&task.name, DeleteTask::default()).await.map(drop),
                     _ => Ok(()),
                 };
                 lines.push(match deleted {
-                    Ok(()) => left,
-                    Err(error) => Line { result: Outcome::Failed, error: Some(error.into()), ..left },
+                    Ok(()) => leftover,
+                    Err(error) => LineResult { result: Outcome::Failed, error: Some(error.into()), ..leftover },
                 });
             }
             match page.next_page_token {
@@ -378,7 +381,7 @@ impl Crontab {
 }
 
 /// The definition a line makes. A task that exists keeps what a crontab cannot say: payload, labels, policies.
-fn definition(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
+fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
     let target = match &entry.job {
         Job::Webhook { url, .. } => http_target(url.clone()),
         Job::Command { exec, .. } => Target::Exec((**exec).clone()),
@@ -389,41 +392,41 @@ fn definition(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSp
         let max_attempts = if matches!(target, Target::Exec(_)) { 1 } else { new.retry.max_attempts };
         TaskSpec { retry: Retry { max_attempts, ..new.retry }, ..new }
     });
-    turn_to(&mut spec, target);
+    switch_target_kind(&mut spec, target);
     match (&mut spec.target, &entry.job) {
         (Target::Http(http), Job::Webhook { method, url }) => {
             (http.url, http.method) = (url.clone(), *method);
         }
-        (Target::Exec(known), Job::Command { exec, input }) => {
+        (Target::Exec(existing), Job::Command { exec, input }) => {
             let ExecTarget { argv, shell, env, cwd, user, .. } = (**exec).clone();
-            (known.argv, known.shell, known.env, known.cwd, known.user) = (argv, shell, env, cwd, user);
+            (existing.argv, existing.shell, existing.env, existing.cwd, existing.user) = (argv, shell, env, cwd, user);
             spec.payload = input.as_ref().map(|input| Json::from_value(&input.as_str().into()));
         }
         _ => {}
     }
     spec.schedules = vec![entry.schedule.clone()];
-    spec.labels.insert(LABEL.into(), source.into());
+    spec.labels.insert(SOURCE_LABEL.into(), source.into());
     unify_urls(&mut spec);
     spec
 }
 
 /// A line that has been checked, and when its task would be due.
-fn preview(client: &Client, (entry, spec): (&Entry, &TaskSpec), result: Outcome, now: Timestamp) -> Line {
+fn preview(client: &Client, (entry, spec): (&Entry, &TaskSpec), result: Outcome, now: Timestamp) -> LineResult {
     let task = TaskName { namespace: client.namespace().to_owned(), name: entry.name.clone() };
     let plan = Plan::compile(spec, Anchors::new(now, spread_of(&task)));
-    Line { next: plan.ok().and_then(|plan| plan.next_after(now)), ..line(entry, result) }
+    LineResult { next: plan.ok().and_then(|plan| plan.next_after(now)), ..line_result(entry, result) }
 }
 
-fn line(entry: &Entry, result: Outcome) -> Line {
+fn line_result(entry: &Entry, result: Outcome) -> LineResult {
     let (name, warnings) = (entry.name.clone(), entry.warnings.clone());
-    Line { line: Some(entry.line), name, result, id: None, next: None, warnings, error: None }
+    LineResult { line: Some(entry.line), name, result, id: None, next: None, warnings, error: None }
 }
 
-fn describe(lines: &[Line]) -> String {
+fn describe(lines: &[LineResult]) -> String {
     let rows = lines.iter().map(|line| {
         vec![
             or_dash(line.line),
-            word(line.result),
+            json_name(line.result),
             line.name.clone(),
             or_dash(line.next),
             line.error.as_ref().map(|error| error.detail().to_owned()).unwrap_or_default(),
@@ -444,7 +447,7 @@ fn describe(lines: &[Line]) -> String {
         Outcome::Deleted,
     ]
     .into_iter()
-    .map(|result| (count(result), word(result)))
+    .map(|result| (count(result), json_name(result)))
     .filter(|(count, _)| *count > 0)
     .map(|(count, result)| format!("{count} {result}"))
     .collect();
@@ -452,8 +455,8 @@ fn describe(lines: &[Line]) -> String {
     if count(Outcome::LeftOver) > 0 {
         text.push_str("The lines of what is left over are gone from the file: --prune deletes it.\n");
     }
-    if lines.iter().flat_map(|line| &line.warnings).any(|warning| warning == HIDDEN) {
-        text.push_str(&format!("Of what is unchanged, {HIDDEN}.\n"));
+    if lines.iter().flat_map(|line| &line.warnings).any(|warning| warning == HIDDEN_VALUES_WARNING) {
+        text.push_str(&format!("Of what is unchanged, {HIDDEN_VALUES_WARNING}.\n"));
     }
     text
 }

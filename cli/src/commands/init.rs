@@ -24,7 +24,7 @@ use rcgen::{
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::output::{Output, sheet};
+use super::output::{Output, key_values};
 use crate::config::Cluster;
 use crate::files::read_text;
 
@@ -53,7 +53,7 @@ pub struct Init {
 
 /// What was made, and what was there.
 #[derive(Debug, Serialize)]
-struct Made {
+struct InitReport {
     directory: PathBuf,
     /// Nodes whose directories are new.
     nodes: Vec<NodeId>,
@@ -69,63 +69,67 @@ struct Made {
 impl Init {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let Self { directory, cluster, listen, data } = self;
-        let listen = addresses(&cluster.0, listen.map(|listen| listen.0).unwrap_or_default())?;
+        let listen = api_addresses(&cluster.0, listen.map(|listen| listen.0).unwrap_or_default())?;
         fs::create_dir_all(&directory).map_err(|error| unwritable(&directory, &error))?;
         let members = members(&cluster.0);
-        let join = is_to_join(&directory, &members)?;
-        let ca = Authority::find_or_make(&directory)?;
-        let (tokens, secrets) = (tokens(&directory)?, secret_keys(&directory)?);
-        let (mut made, mut renewed) = (Vec::new(), Vec::new());
+        let join = must_join(&directory, &members)?;
+        let ca = Authority::load_or_create(&directory)?;
+        let (tokens, secrets) = (load_or_create_tokens(&directory)?, load_or_create_secret_keys(&directory)?);
+        let (mut created, mut renewed) = (Vec::new(), Vec::new());
         for (id, peer) in &cluster.0 {
-            let place = directory.join(format!("node-{id}"));
-            let cert = place.join("node.pem");
+            let node_dir = directory.join(format!("node-{id}"));
+            let cert = node_dir.join("node.pem");
             if cert.exists() {
                 continue;
             }
-            fs::create_dir_all(&place).map_err(|error| unwritable(&place, &error))?;
-            let is_new = !place.join("campanile.toml").exists();
+            fs::create_dir_all(&node_dir).map_err(|error| unwritable(&node_dir, &error))?;
+            let is_new = !node_dir.join("campanile.toml").exists();
             let is_alone = cluster.0.values().filter(|other| machine(other) == machine(peer)).count() == 1;
             let data = if is_alone { data.clone() } else { data.join(format!("node-{id}")) };
-            let settings = settings(*id, &listen[id], peer, (&members, join), &data)?;
+            let settings = node_config_toml(*id, &listen[id], peer, (&members, join), &data)?;
             for (name, text, mode) in [
                 ("ca.pem", &ca.pem, 0o644),
                 ("tokens.toml", &tokens, 0o600),
                 ("secrets.toml", &secrets, 0o600),
                 ("campanile.toml", &settings, 0o644),
             ] {
-                let file = place.join(name);
+                let file = node_dir.join(name);
                 if !file.exists() {
-                    write(&file, text, mode)?;
+                    write_new(&file, text, mode)?;
                 }
             }
             // At last: as long as it is missing, so may be the others.
-            write(&cert, &ca.sign(*id, &find_or_make_key(&place.join("node.key"))?, [peer, &listen[id]])?, 0o644)?;
-            if is_new { made.push(*id) } else { renewed.push(*id) }
+            write_new(
+                &cert,
+                &ca.sign(*id, &load_or_create_key(&node_dir.join("node.key"))?, [peer, &listen[id]])?,
+                0o644,
+            )?;
+            if is_new { created.push(*id) } else { renewed.push(*id) }
         }
         let endpoints: Vec<String> = listen.iter().map(|(id, address)| endpoint(address, &cluster.0[id])).collect();
-        let made = Made {
+        let report = InitReport {
             ca: directory.join("ca.pem"),
             token: directory.join("admin.token"),
             endpoints: endpoints.join(","),
-            join: join && !made.is_empty(),
-            nodes: made,
+            join: join && !created.is_empty(),
+            nodes: created,
             renewed,
             directory,
         };
-        output.print(&made, describe)
+        output.print(&report, describe)
     }
 }
 
-fn describe(made: &Made) -> String {
-    let Made { directory, nodes, renewed, ca, token, endpoints, join } = made;
-    let names = |of: &[NodeId], file: &str| {
-        let names: Vec<String> = of.iter().map(|id| format!("node-{id}{file}")).collect();
+fn describe(report: &InitReport) -> String {
+    let InitReport { directory, nodes, renewed, ca, token, endpoints, join } = report;
+    let names = |ids: &[NodeId], file: &str| {
+        let names: Vec<String> = ids.iter().map(|id| format!("node-{id}{file}")).collect();
         names.join(", ")
     };
-    let is_all_there = nodes.is_empty() && renewed.is_empty();
-    let new = if is_all_there { "none: they were there already".into() } else { names(nodes, "") };
+    let is_unchanged = nodes.is_empty() && renewed.is_empty();
+    let new = if is_unchanged { "none: they were there already".into() } else { names(nodes, "") };
     let then = if *join { "campanile cluster add ID HOST:PORT, for each new node" } else { "" };
-    sheet(vec![
+    key_values(vec![
         ("directory", directory.display().to_string()),
         ("new", new),
         ("renewed", names(renewed, "/node.pem")),
@@ -139,7 +143,7 @@ fn describe(made: &Made) -> String {
 }
 
 /// Where each node's API listens.
-fn addresses(
+fn api_addresses(
     cluster: &BTreeMap<NodeId, String>,
     mut listen: BTreeMap<NodeId, String>,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
@@ -152,8 +156,8 @@ fn addresses(
     let mut taken = BTreeMap::new();
     for (id, address) in &listen {
         // "All addresses" are those of each machine.
-        let is_any = ["0.0.0.0", "[::]"].contains(&host(address));
-        if let Some(other) = taken.insert(address, id).filter(|_| !is_any) {
+        let is_wildcard = ["0.0.0.0", "[::]"].contains(&host(address));
+        if let Some(other) = taken.insert(address, id).filter(|_| !is_wildcard) {
             let why = format!("nodes {other} and {id} would both listen at {address}: --listen says where each does");
             return Err(Failure::usage(why));
         }
@@ -180,42 +184,43 @@ fn endpoint(listen: &str, peer: &str) -> String {
 }
 
 /// The token of the first operator, as the nodes' files have it. It is made once.
-fn tokens(directory: &Path) -> Result<String, Failure> {
-    let (secret, kept) = (directory.join("admin.token"), directory.join("tokens.toml"));
-    if let Ok(known) = read_text(&kept) {
-        return Ok(known);
+fn load_or_create_tokens(directory: &Path) -> Result<String, Failure> {
+    let (secret_path, path) = (directory.join("admin.token"), directory.join("tokens.toml"));
+    if let Ok(existing) = read_text(&path) {
+        return Ok(existing);
     }
-    let text = match read_text(&secret) {
-        Ok(known) => known,
+    let text = match read_text(&secret_path) {
+        Ok(existing) => existing,
         Err(_) => {
             let new = new_token(ADMIN).0 + "\n";
-            write(&secret, &new, 0o600)?;
+            write_new(&secret_path, &new, 0o600)?;
             new
         }
     };
-    let (_, hash) =
-        read_token(text.trim()).ok_or_else(|| Failure::failed(format!("{}: this is no token", secret.display())))?;
+    let (_, hash) = read_token(text.trim())
+        .ok_or_else(|| Failure::failed(format!("{}: this is no token", secret_path.display())))?;
     let grants = vec![Grant { role: ADMIN.to_owned(), ..Grant::default() }];
     let token = FileToken { hash: Some(hash), grants, ..FileToken::default() };
     let tokens =
         toml::to_string(&BTreeMap::from([(ADMIN, token)])).map_err(|error| Failure::failed(error.to_string()))?;
-    write(&kept, &tokens, 0o600)?;
+    write_new(&path, &tokens, 0o600)?;
     Ok(tokens)
 }
 
 /// Puts a new secret of the first token into a directory that `init` made, so that nodes made later get it too.
-pub fn store_first_token(directory: &Path, secret: &str) -> Result<(), Failure> {
+pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> {
     let replace = |path: PathBuf, text: &str| {
-        let draft = path.with_extension("new");
-        let _ = fs::remove_file(&draft);
-        write(&draft, text, 0o600)?;
-        fs::rename(&draft, &path).map_err(|error| unwritable(&path, &error))
+        let temp_path = path.with_extension("new");
+        let _ = fs::remove_file(&temp_path);
+        write_new(&temp_path, text, 0o600)?;
+        fs::rename(&temp_path, &path).map_err(|error| unwritable(&path, &error))
     };
     replace(directory.join("admin.token"), &format!("{secret}\n"))?;
     let entries = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
     let nodes = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
     let hex = |hash: SecretHash| hash.map(|byte| format!("{byte:02x}")).concat();
-    for path in nodes.map(|node| node.path()).chain([directory.to_owned()]).map(|place| place.join("tokens.toml")) {
+    for path in nodes.map(|node| node.path()).chain([directory.to_owned()]).map(|node_dir| node_dir.join("tokens.toml"))
+    {
         let Ok(text) = read_text(&path) else { continue };
         let tokens: BTreeMap<String, FileToken> =
             toml::from_str(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
@@ -228,17 +233,17 @@ pub fn store_first_token(directory: &Path, secret: &str) -> Result<(), Failure> 
 }
 
 /// The key by which all nodes seal secrets. It is made once.
-fn secret_keys(directory: &Path) -> Result<String, Failure> {
-    let kept = directory.join("secrets.toml");
-    if let Ok(known) = read_text(&kept) {
-        return Ok(known);
+fn load_or_create_secret_keys(directory: &Path) -> Result<String, Failure> {
+    let path = directory.join("secrets.toml");
+    if let Ok(existing) = read_text(&path) {
+        return Ok(existing);
     }
     let mut key = [0; 32];
     campanile_seam::secure_rng().fill_bytes(&mut key);
     let keys = [("k1".to_owned(), STANDARD.encode(key))].into();
     let keys = toml::to_string(&VaultKeys { active: "k1".into(), keys });
     let keys = keys.map_err(|error| Failure::failed(error.to_string()))?;
-    write(&kept, &keys, 0o600)?;
+    write_new(&path, &keys, 0o600)?;
     Ok(keys)
 }
 
@@ -249,16 +254,17 @@ fn members(cluster: &BTreeMap<NodeId, String>) -> toml::Value {
 }
 
 /// Whether nodes that are missing join a cluster: others are there, and they were not made to form one with these.
-fn is_to_join(directory: &Path, members: &toml::Value) -> Result<bool, Failure> {
-    let there = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
-    let nodes = there.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
+fn must_join(directory: &Path, members: &toml::Value) -> Result<bool, Failure> {
+    let entries = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
+    let nodes = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
     let settings = nodes.filter_map(|node| read_text(node.path().join("campanile.toml")).ok());
-    let known: Vec<toml::Table> = settings.map(|text| toml::from_str(&text).unwrap_or_default()).collect();
-    let forms_it = |known: &toml::Table| !known.contains_key("join") && known.get("cluster") == Some(members);
-    Ok(!known.is_empty() && !known.iter().any(forms_it))
+    let configs: Vec<toml::Table> = settings.map(|text| toml::from_str(&text).unwrap_or_default()).collect();
+    let bootstraps_members =
+        |config: &toml::Table| !config.contains_key("join") && config.get("cluster") == Some(members);
+    Ok(!configs.is_empty() && !configs.iter().any(bootstraps_members))
 }
 
-fn settings(
+fn node_config_toml(
     node: NodeId,
     listen: &str,
     peer: &str,
@@ -295,25 +301,25 @@ struct Authority {
 }
 
 impl Authority {
-    fn find_or_make(directory: &Path) -> Result<Self, Failure> {
+    fn load_or_create(directory: &Path) -> Result<Self, Failure> {
         let (cert, key) = (directory.join("ca.pem"), directory.join("ca.key"));
         let params = Self::params()?;
         if let Ok(pem) = read_text(&cert) {
-            let known = read_text(&key).map_err(|error| {
+            let key_pem = read_text(&key).map_err(|error| {
                 let why = "it made the nodes that there are, and makes any more";
                 Failure::failed(format!("{}: {error}; {why}", key.display()))
             })?;
-            let known = KeyPair::from_pem(&known).map_err(|error| refused(&error))?;
-            return Ok(Self { pem, issuer: Issuer::new(params, known) });
+            let key_pair = KeyPair::from_pem(&key_pem).map_err(|error| certificate_error(&error))?;
+            return Ok(Self { pem, issuer: Issuer::new(params, key_pair) });
         }
-        let key = find_or_make_key(&key)?;
-        let pem = params.self_signed(&key).map_err(|error| refused(&error))?.pem();
-        write(&cert, &pem, 0o644)?;
+        let key = load_or_create_key(&key)?;
+        let pem = params.self_signed(&key).map_err(|error| certificate_error(&error))?.pem();
+        write_new(&cert, &pem, 0o644)?;
         Ok(Self { pem, issuer: Issuer::new(params, key) })
     }
 
     fn params() -> Result<CertificateParams, Failure> {
-        let mut params = lasting(Vec::new(), CA_YEARS)?;
+        let mut params = params_valid_for(Vec::new(), CA_YEARS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, "Campanile cluster CA");
@@ -328,28 +334,28 @@ impl Authority {
         names.extend([node_name(node.0), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()]);
         names.sort();
         names.dedup();
-        let mut params = lasting(names, NODE_YEARS)?;
+        let mut params = params_valid_for(names, NODE_YEARS)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.distinguished_name.push(DnType::CommonName, node_name(node.0));
-        params.signed_by(key, &self.issuer).map(|cert| cert.pem()).map_err(|error| refused(&error))
+        params.signed_by(key, &self.issuer).map(|cert| cert.pem()).map_err(|error| certificate_error(&error))
     }
 }
 
 /// The key of a node, or of the CA. It is made once.
-fn find_or_make_key(file: &Path) -> Result<KeyPair, Failure> {
-    if let Ok(known) = read_text(file) {
-        return KeyPair::from_pem(&known).map_err(|error| refused(&error));
+fn load_or_create_key(file: &Path) -> Result<KeyPair, Failure> {
+    if let Ok(pem) = read_text(file) {
+        return KeyPair::from_pem(&pem).map_err(|error| certificate_error(&error));
     }
-    let new = KeyPair::generate().map_err(|error| refused(&error))?;
-    write(file, &new.serialize_pem(), 0o600)?;
+    let new = KeyPair::generate().map_err(|error| certificate_error(&error))?;
+    write_new(file, &new.serialize_pem(), 0o600)?;
     Ok(new)
 }
 
 /// From yesterday on, because not all clocks are right, and for so many years.
-fn lasting(names: Vec<String>, years: i16) -> Result<CertificateParams, Failure> {
-    let mut params = CertificateParams::new(names).map_err(|error| refused(&error))?;
+fn params_valid_for(names: Vec<String>, years: i16) -> Result<CertificateParams, Failure> {
+    let mut params = CertificateParams::new(names).map_err(|error| certificate_error(&error))?;
     let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
     let day = |date: jiff::civil::Date| date_time_ymd(date.year().into(), date.month() as u8, date.day() as u8);
     params.not_before = day(today.yesterday().unwrap_or(today));
@@ -358,7 +364,7 @@ fn lasting(names: Vec<String>, years: i16) -> Result<CertificateParams, Failure>
     Ok(params)
 }
 
-fn refused(error: &rcgen::Error) -> Failure {
+fn certificate_error(error: &rcgen::Error) -> Failure {
     Failure::failed(format!("a certificate cannot be made: {error}"))
 }
 
@@ -367,7 +373,7 @@ fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
 }
 
 /// A file that was not there.
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let mut file = file.map_err(|error| unwritable(path, &error))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| {

@@ -116,7 +116,7 @@ enum Command {
 
 /// Parses, runs, reports. Usage errors and `--help` are clap's and exit with 2 and 0.
 pub fn main() -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| refuse(&error));
+    let cli = Cli::try_parse().unwrap_or_else(|error| exit_with_usage_error(&error));
     let mut output = Output::new(cli.json);
     let result = cli.command.run(&cli.connection, &mut output).and_then(|()| output.flush());
     let exit = match result {
@@ -127,7 +127,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Ends the program as clap does, but says of a number what is wrong with it in other words than Rust.
-fn refuse(error: &clap::Error) -> ! {
+fn exit_with_usage_error(error: &clap::Error) -> ! {
     let Some(number) = error.source().and_then(|cause| cause.downcast_ref::<ParseIntError>()) else { error.exit() };
     let why = match number.kind() {
         IntErrorKind::PosOverflow => "the number is too large",
@@ -186,20 +186,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_tree_is_sound() {
+    fn command_tree_is_valid() {
         Cli::command().debug_assert();
     }
 
     /// An option that has the id of a global one is given that one's value.
     #[test]
-    fn no_command_takes_a_global_option_for_its_own() {
+    fn no_option_reuses_the_id_of_a_global_option() {
         let cli = Cli::command();
         let global: Vec<_> = cli.get_arguments().filter(|arg| arg.is_global_set()).map(clap::Arg::get_id).collect();
         assert!(global.len() > 5, "{global:?}");
         let mut commands: Vec<_> = cli.get_subcommands().collect();
         while let Some(command) = commands.pop() {
-            let taken = command.get_arguments().find(|arg| global.contains(&arg.get_id()));
-            assert!(taken.is_none(), "{}: {taken:?}", command.get_name());
+            let clash = command.get_arguments().find(|arg| global.contains(&arg.get_id()));
+            assert!(clash.is_none(), "{}: {clash:?}", command.get_name());
             commands.extend(command.get_subcommands());
         }
     }

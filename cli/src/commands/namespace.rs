@@ -7,7 +7,7 @@ use clap::Subcommand;
 
 use super::definition;
 use super::failure::Failure;
-use super::output::{Output, or_dash, sheet, table, word};
+use super::output::{Output, json_name, key_values, or_dash, table};
 use super::queue::{Limit, limit};
 
 #[derive(Debug, Subcommand)]
@@ -79,37 +79,37 @@ impl Namespace {
         match self {
             Self::List => output.print(&client.list_namespaces().await?, |all| describe(all)),
             Self::Show { name } => output.print(&client.get_namespace(&name).await?, show),
-            Self::Create { name } => {
-                output.print(&client.create_namespace(&name).await?, |one| describe(std::slice::from_ref(one)))
-            }
+            Self::Create { name } => output
+                .print(&client.create_namespace(&name).await?, |namespace| describe(std::slice::from_ref(namespace))),
             Self::Quota { name, tasks, live_runs, payload_bytes, requests_per_second, webhooks_in_flight } => {
                 let current = client.get_namespace(&name).await?;
-                let known = current.quota.unwrap_or_default();
+                let old_quota = current.quota.unwrap_or_default();
                 let quota = model::Quota {
-                    tasks: tasks.unwrap_or(known.tasks),
-                    live_runs: live_runs.unwrap_or(known.live_runs),
-                    payload_bytes: payload_bytes.unwrap_or(known.payload_bytes),
-                    requests_per_second: requests_per_second.unwrap_or(known.requests_per_second),
-                    webhooks_in_flight: webhooks_in_flight.unwrap_or(known.webhooks_in_flight),
+                    tasks: tasks.unwrap_or(old_quota.tasks),
+                    live_runs: live_runs.unwrap_or(old_quota.live_runs),
+                    payload_bytes: payload_bytes.unwrap_or(old_quota.payload_bytes),
+                    requests_per_second: requests_per_second.unwrap_or(old_quota.requests_per_second),
+                    webhooks_in_flight: webhooks_in_flight.unwrap_or(old_quota.webhooks_in_flight),
                 };
                 let put = PutNamespace { quota: Some(quota), ..PutNamespace::default() };
-                change(client, output, current, (quota != known).then_some(put)).await
+                update_and_print(client, output, current, (quota != old_quota).then_some(put)).await
             }
             Self::Networks { name, allow, deny, remove, proxy } => {
                 let current = client.get_namespace(&name).await?;
-                let known = current.networks.clone().unwrap_or_default();
-                let is_there = |network: &&String| known.allow.contains(network) || known.deny.contains(network);
-                if let Some(unknown) = remove.iter().find(|network| !is_there(network)) {
+                let old_rules = current.networks.clone().unwrap_or_default();
+                let is_listed =
+                    |network: &&String| old_rules.allow.contains(network) || old_rules.deny.contains(network);
+                if let Some(unknown) = remove.iter().find(|network| !is_listed(network)) {
                     return Err(Failure::usage(format!("--remove {unknown}: nothing is said of this network")));
                 }
                 let networks = model::NetworkRules {
-                    allow: changed(&known.allow, &remove, allow),
-                    deny: changed(&known.deny, &remove, deny),
-                    proxy: proxy.unwrap_or_else(|| known.proxy.clone()),
+                    allow: edit_list(&old_rules.allow, &remove, allow),
+                    deny: edit_list(&old_rules.deny, &remove, deny),
+                    proxy: proxy.unwrap_or_else(|| old_rules.proxy.clone()),
                 };
-                let is_new = networks != known;
+                let is_changed = networks != old_rules;
                 let put = PutNamespace { networks: Some(networks), ..PutNamespace::default() };
-                change(client, output, current, is_new.then_some(put)).await
+                update_and_print(client, output, current, is_changed.then_some(put)).await
             }
             Self::Delete { name, force } => {
                 client.delete_namespace(&name, force).await?;
@@ -121,7 +121,7 @@ impl Namespace {
 }
 
 /// Writes other rules, if there are any, and says what they were.
-async fn change(
+async fn update_and_print(
     client: &Client,
     output: &mut Output,
     current: NamespaceView,
@@ -129,16 +129,16 @@ async fn change(
 ) -> Result<(), Failure> {
     let Some(put) = put else { return output.print(&current, show) };
     let new = client.put_namespace(&current.name, &put).await?;
-    let rules = |of: &NamespaceView| PutNamespace { quota: of.quota, networks: of.networks.clone() };
-    output.notes(&definition::changes(&rules(&current), &rules(&new)));
+    let rules = |view: &NamespaceView| PutNamespace { quota: view.quota, networks: view.networks.clone() };
+    output.notes(&definition::diff_settings(&rules(&current), &rules(&new)));
     output.print(&new, show)
 }
 
 /// A list of networks without those that go, and with those that come. `none` takes away all that there were.
-fn changed(known: &[String], removed: &[String], added: Vec<String>) -> Vec<String> {
-    let all_go = added.iter().any(|network| network == "none");
-    let mut networks: Vec<String> = known.to_vec();
-    networks.retain(|network| !all_go && !removed.contains(network));
+fn edit_list(current: &[String], removed: &[String], added: Vec<String>) -> Vec<String> {
+    let clears_list = added.iter().any(|network| network == "none");
+    let mut networks: Vec<String> = current.to_vec();
+    networks.retain(|network| !clears_list && !removed.contains(network));
     for network in added {
         if network != "none" && !networks.contains(&network) {
             networks.push(network);
@@ -148,27 +148,27 @@ fn changed(known: &[String], removed: &[String], added: Vec<String>) -> Vec<Stri
 }
 
 /// How many there are, and how many there may be.
-fn of(there_are: u64, allowed: Option<u64>) -> String {
-    allowed.map_or_else(|| there_are.to_string(), |allowed| format!("{there_are} of {allowed}"))
+fn format_usage(used: u64, allowed: Option<u64>) -> String {
+    allowed.map_or_else(|| used.to_string(), |allowed| format!("{used} of {allowed}"))
 }
 
 /// Everything of one.
-fn show(one: &NamespaceView) -> String {
-    let quota = one.quota.unwrap_or_default();
-    let networks = one.networks.clone().unwrap_or_default();
+fn show(namespace: &NamespaceView) -> String {
+    let quota = namespace.quota.unwrap_or_default();
+    let networks = namespace.networks.clone().unwrap_or_default();
     let text = |value: Option<u32>| value.map(|value| value.to_string()).unwrap_or_default();
-    sheet(vec![
-        ("name", one.name.clone()),
-        ("state", word(one.state)),
-        ("tasks", of(one.tasks, quota.tasks)),
-        ("live runs", of(one.live_runs, quota.live_runs)),
+    key_values(vec![
+        ("name", namespace.name.clone()),
+        ("state", json_name(namespace.state)),
+        ("tasks", format_usage(namespace.tasks, quota.tasks)),
+        ("live runs", format_usage(namespace.live_runs, quota.live_runs)),
         ("bytes of a payload", text(quota.payload_bytes)),
         ("requests a second", text(quota.requests_per_second)),
         ("webhooks in flight", text(quota.webhooks_in_flight)),
         ("webhooks may go to", networks.allow.join(", ")),
         ("webhooks may not go to", networks.deny.join(", ")),
         ("webhooks go through", networks.proxy.unwrap_or_default()),
-        ("created", one.created_at.map(|at| at.to_string()).unwrap_or_default()),
+        ("created", namespace.created_at.map(|at| at.to_string()).unwrap_or_default()),
     ])
 }
 
@@ -176,9 +176,9 @@ fn describe(namespaces: &[NamespaceView]) -> String {
     let rows = namespaces.iter().map(|namespace| {
         vec![
             namespace.name.clone(),
-            word(namespace.state),
-            of(namespace.tasks, namespace.quota.and_then(|quota| quota.tasks)),
-            of(namespace.live_runs, namespace.quota.and_then(|quota| quota.live_runs)),
+            json_name(namespace.state),
+            format_usage(namespace.tasks, namespace.quota.and_then(|quota| quota.tasks)),
+            format_usage(namespace.live_runs, namespace.quota.and_then(|quota| quota.live_runs)),
             or_dash(namespace.created_at),
         ]
     });

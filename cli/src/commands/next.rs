@@ -1,7 +1,7 @@
 //! `next`: when an expression is due. Pure arithmetic on this machine, by the code that nodes fire by.
 
 use campanile_model::{Dst, Schedule, TaskSpec, Timestamp};
-use campanile_timer::{Anchors, Plan, parse_expression, render, surprises};
+use campanile_timer::{Anchors, Plan, cron_warnings, parse_expression, render};
 use clap::Args;
 use serde::Serialize;
 
@@ -49,7 +49,7 @@ impl Next {
             output.note(&format!("warning: {warning}"));
         }
         let occurrences = upcoming(&schedule, after, usize::from(self.count))?;
-        surprises(&self.expression).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+        cron_warnings(&self.expression).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
         output.print(&occurrences, |occurrences| {
             occurrences.iter().map(|occurrence| format!("{}\n", occurrence.at)).collect()
         })?;
@@ -67,7 +67,7 @@ fn upcoming(schedule: &Schedule, after: Timestamp, count: usize) -> Result<Vec<O
     let spec = TaskSpec::new(vec![schedule.clone()], super::definition::http_target(String::new()));
     let plan = Plan::compile(&spec, anchors).map_err(|rejection| {
         // The expression is the whole of the input here; a path into a task would only puzzle.
-        Failure::refused(rejection.code, rejection.message)
+        Failure::rejected(rejection.code, rejection.message)
     })?;
     let instants = std::iter::successors(plan.next_after(after), |previous| plan.next_after(*previous));
     Ok(instants.take(count).map(|at| Occurrence { at: render(schedule, at), utc: at }).collect())

@@ -9,7 +9,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::terminal::shown;
+use super::terminal::sanitize;
 
 pub struct Output {
     writer: BufWriter<Stdout>,
@@ -25,12 +25,12 @@ impl Output {
     pub fn print<T: Serialize + ?Sized>(
         &mut self,
         document: &T,
-        people: impl FnOnce(&T) -> String,
+        to_text: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
         let mut text = if self.json {
             serde_json::to_string_pretty(document).map_err(|error| Failure::failed(error.to_string()))?
         } else {
-            shown(&people(document), true)
+            sanitize(&to_text(document), true)
         };
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
@@ -42,12 +42,12 @@ impl Output {
     pub fn line<T: Serialize + ?Sized>(
         &mut self,
         document: &T,
-        people: impl FnOnce(&T) -> String,
+        to_text: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
         let text = if self.json {
             serde_json::to_string(document).map_err(|error| Failure::failed(error.to_string()))?
         } else {
-            shown(&people(document), false)
+            sanitize(&to_text(document), false)
         };
         self.bytes(format!("{text}\n").as_bytes())?;
         self.flush()
@@ -66,7 +66,7 @@ impl Output {
         }
         // A file or a pipe gets the bytes as they were printed.
         let is_terminal = if line.error { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
-        let text = if is_terminal { shown(&line.text, true) } else { line.text.clone() };
+        let text = if is_terminal { sanitize(&line.text, true) } else { line.text.clone() };
         if line.error {
             self.flush()?;
             eprint!("{text}");
@@ -88,18 +88,18 @@ impl Output {
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        ended_quietly(self.writer.write_all(bytes))
+        exit_on_broken_pipe(self.writer.write_all(bytes))
     }
 
     pub fn flush(&mut self) -> Result<(), Failure> {
-        ended_quietly(self.writer.flush())
+        exit_on_broken_pipe(self.writer.flush())
     }
 
     /// A remark beside the output, for people only: under `--json` the document says it already.
     pub fn note(&mut self, text: &str) {
         if !self.json {
             // A remark is not worth failing for.
-            let _ = writeln!(io::stderr(), "{}", shown(text, false));
+            let _ = writeln!(io::stderr(), "{}", sanitize(text, false));
         }
     }
 
@@ -108,7 +108,7 @@ impl Output {
     }
 }
 
-fn ended_quietly(result: io::Result<()>) -> Result<(), Failure> {
+fn exit_on_broken_pipe(result: io::Result<()>) -> Result<(), Failure> {
     match result {
         // As `head` or a pager does; there is nothing left to say to it.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
@@ -123,18 +123,18 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().copied());
     for row in rows {
-        table.add_row(row.iter().map(|cell| shown(cell, false)));
+        table.add_row(row.iter().map(|cell| sanitize(cell, false)));
     }
     trimmed(&table)
 }
 
 /// Names and values, one pair a line. Empty values are left out.
-pub fn sheet(pairs: Vec<(&str, String)>) -> String {
+pub fn key_values(pairs: Vec<(&str, String)>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     for (name, value) in pairs {
         if !value.is_empty() {
-            table.add_row([name.to_owned(), shown(&value, true).replace('\t', " ")]);
+            table.add_row([name.to_owned(), sanitize(&value, true).replace('\t', " ")]);
         }
     }
     trimmed(&table)
@@ -151,12 +151,12 @@ pub fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 /// Keys and values on one line.
-pub fn pairs(map: &BTreeMap<String, String>, between: &str) -> String {
-    map.iter().map(|(key, value)| format!("{key}{between}{value}")).collect::<Vec<_>>().join(", ")
+pub fn pairs(map: &BTreeMap<String, String>, separator: &str) -> String {
+    map.iter().map(|(key, value)| format!("{key}{separator}{value}")).collect::<Vec<_>>().join(", ")
 }
 
 /// The JSON word of an enum (`timed_out`).
-pub fn word(value: impl Serialize) -> String {
+pub fn json_name(value: impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         Ok(other) => other.to_string(),
@@ -169,16 +169,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_have_no_frames_and_no_padding() {
+    fn tables_have_no_borders_or_padding() {
         let text = table(&["NAME", "STATE"], [vec!["a".into(), "active".into()], vec!["long-name".into(), "-".into()]]);
         assert_eq!(text, "NAME       STATE\na          active\nlong-name  -\n");
-        assert_eq!(sheet(vec![("id", "t1".into()), ("none", String::new())]), "id  t1\n");
+        assert_eq!(key_values(vec![("id", "t1".into()), ("none", String::new())]), "id  t1\n");
     }
 
     #[test]
-    fn no_name_tells_the_terminal_what_to_do() {
+    fn control_characters_are_replaced() {
         let name = "a\u{1b}[2K\u{1b}[1A\u{9b}2K\r\nb\tc";
-        for text in [table(&["TO"], [vec![name.to_owned()]]), sheet(vec![("to", name.into())])] {
+        for text in [table(&["TO"], [vec![name.to_owned()]]), key_values(vec![("to", name.into())])] {
             assert_eq!(text.lines().count(), 2, "{text:?}");
             assert!(!text.replace('\n', "").contains(char::is_control), "{text:?}");
         }

@@ -59,13 +59,13 @@ pub enum Queue {
     /// Start runs again that failed for good, oldest first
     Replay {
         #[command(flatten)]
-        dead: Dead,
+        dead: DeadLetterFilter,
         /// JSON in the place of the payload that they had
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
     },
     /// Take runs that failed for good off that list; their tasks keep them as long as other runs
-    Purge(Dead),
+    Purge(DeadLetterFilter),
     /// Delete one in which no run waits, and of which no worker has a run
     Delete {
         #[arg(value_name = "NAME")]
@@ -74,7 +74,7 @@ pub enum Queue {
 }
 
 #[derive(Debug, Args)]
-pub struct Dead {
+pub struct DeadLetterFilter {
     /// A queue, or @http for webhooks
     #[arg(value_name = "NAME")]
     name: String,
@@ -92,7 +92,7 @@ pub struct Dead {
     dry_run: bool,
 }
 
-impl Dead {
+impl DeadLetterFilter {
     fn request(&self) -> DeadRequest {
         let Self { task, run, max, dry_run, .. } = self;
         let runs = (!run.is_empty()).then(|| run.clone());
@@ -172,27 +172,27 @@ impl Queue {
                 return output.print(&page, |page| describe_dead(&page.items));
             }
             Self::Replay { dead, payload } => {
-                let payload = payload.as_deref().map(definition::payload).transpose()?;
+                let payload = payload.as_deref().map(definition::parse_payload).transpose()?;
                 let request = DeadRequest { payload, ..dead.request() };
                 let replayed = client.replay_dead(&dead.name, &request).await?;
-                print_settled(output, &replayed)?;
+                print_dead_letter_results(output, &replayed)?;
                 output.flush()?;
-                let is_refused = |run: &&DeadRun| run.code.is_some() && run.replayed_as.is_none() && !request.dry_run;
-                return match replayed.runs.iter().filter(is_refused).count() {
+                let is_rejected = |run: &&DeadRun| run.code.is_some() && run.replayed_as.is_none() && !request.dry_run;
+                return match replayed.runs.iter().filter(is_rejected).count() {
 0 => Ok(()),
-refused => Err(Failure::failed(format!("{refused} of these {} were not replayed", replayed.runs.len()))
+rejected => Err(Failure::failed(format!("{rejected} of these {} were not replayed", replayed.runs.len()))
 .with_hint("a dead letter that is refused stays in its queue; `run_live` and `deduplicated` mean that it can be replayed once the live run has ended")),
 };
             }
             Self::Purge(dead) => {
-                return print_settled(output, &client.purge_dead(&dead.name, &dead.request()).await?);
+                return print_dead_letter_results(output, &client.purge_dead(&dead.name, &dead.request()).await?);
             }
             Self::Show { name } => client.get_queue(&name).await?,
             Self::Set(set) => set.run(client, output).await?,
             Self::Pause { name } => pause(client, &name, true).await?,
             Self::Resume { name } => pause(client, &name, false).await?,
         };
-        output.print(&queue, |one| describe(std::slice::from_ref(one)))
+        output.print(&queue, |queue| describe(std::slice::from_ref(queue)))
     }
 }
 
@@ -212,7 +212,7 @@ impl Set {
             retention: self.retention.unwrap_or(current.retention),
         };
         let queue = client.put_queue(&self.name, &settings).await?;
-        output.notes(&definition::changes(&current, &queue.settings()));
+        output.notes(&definition::diff_settings(&current, &queue.settings()));
         Ok(queue)
     }
 }
@@ -237,8 +237,9 @@ fn describe(queues: &[QueueView]) -> String {
             or_dash(queue.retention),
         ]
     });
-    let heads = ["NAME", "STATE", "WAITING", "LEASED", "RATE", "CONCURRENCY", "WEAK AFTER", "LOST AFTER", "RETENTION"];
-    table(&heads, rows)
+    let headers =
+        ["NAME", "STATE", "WAITING", "LEASED", "RATE", "CONCURRENCY", "WEAK AFTER", "LOST AFTER", "RETENTION"];
+    table(&headers, rows)
 }
 
 fn note_more(output: &mut Output, page: &Page<RunView>) {
@@ -276,10 +277,10 @@ fn describe_dead(runs: &[RunView]) -> String {
     table(&["RUN", "TASK", "ENDED", "ATTEMPTS", "ERROR"], rows)
 }
 
-fn print_settled(output: &mut Output, settled: &DeadAnswer) -> Result<(), Failure> {
-    if settled.more {
+fn print_dead_letter_results(output: &mut Output, response: &DeadAnswer) -> Result<(), Failure> {
+    if response.more {
         output.note("there are more");
     }
     let row = |run: &DeadRun| vec![run.run.to_string(), or_dash(run.replayed_as), or_dash(run.code.as_ref())];
-    output.print(settled, |settled| table(&["RUN", "AGAIN AS", "REFUSED"], settled.runs.iter().map(row)))
+    output.print(response, |response| table(&["RUN", "AGAIN AS", "REFUSED"], response.runs.iter().map(row)))
 }

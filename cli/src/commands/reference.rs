@@ -20,7 +20,7 @@ fn page() -> String {
          ```text\n{}\n```\n",
         failure::EXIT_STATUS_HELP
     );
-    let mut root = without_values(Cli::command());
+    let mut root = without_env_values(Cli::command());
     root.build();
     append(&mut text, &mut root, "campanile");
     text
@@ -40,8 +40,8 @@ fn append(text: &mut String, command: &mut Command, path: &str) {
 }
 
 /// What the variables are set to where this runs is not for the page.
-fn without_values(command: Command) -> Command {
-    command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(without_values)
+fn without_env_values(command: Command) -> Command {
+    command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(without_env_values)
 }
 
 fn without_globals(command: &Command) -> Command {
@@ -52,6 +52,6 @@ fn without_globals(command: &Command) -> Command {
 }
 
 #[test]
-fn the_page_on_the_command_line_is_current() {
-    crate::config::page::hold(PAGE, &page());
+fn cli_reference_is_current() {
+    crate::config::page::assert_page_is_current(PAGE, &page());
 }

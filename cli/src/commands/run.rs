@@ -9,16 +9,16 @@ use clap::Subcommand;
 
 use super::definition;
 use super::failure::Failure;
-use super::output::{Output, or_dash, sheet, table, word};
-use super::task::{made_by, print_triggered, random_key};
+use super::output::{Output, json_name, key_values, or_dash, table};
+use super::task::{executed_by, print_triggered, random_key};
 use super::words::{self, words};
 
 /// Between two looks for a run's next attempt.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For so long a node is to wait for something new. When it falls silent, that is noticed only afterwards.
-const WAITS: Millis = Millis::from_secs(2);
+const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
 /// Bytes of an output or an error in a table. --json has all of it.
-const SHOWN: usize = 120;
+const MAX_CELL_BYTES: usize = 120;
 
 #[derive(Debug, Subcommand)]
 pub enum Run {
@@ -97,7 +97,7 @@ impl Run {
         let run = match self {
             Self::Why { id } => return output.print(&client.why(id).await?, describe_why),
             Self::Retry { id, payload } => {
-                let request = RetryRequest { payload: payload.as_deref().map(definition::payload).transpose()? };
+                let request = RetryRequest { payload: payload.as_deref().map(definition::parse_payload).transpose()? };
                 let started = client.retry_run(id, &request, Some(&random_key())).await?;
                 return print_triggered(output, &started);
             }
@@ -107,17 +107,17 @@ impl Run {
                 let mut wait = Millis(0);
                 loop {
                     let page = client.run_events(&query, wait).await?;
-                    wait = WAITS;
+                    wait = LONG_POLL_WAIT;
                     for event in &page.items {
-                        output.line(event, |it| {
+                        output.line(event, |event| {
                             format!(
                                 "{}  {}  {} of {}, attempt {}  {}",
-                                it.at,
-                                it.run,
-                                it.state.as_str(),
-                                it.task,
-                                it.attempt,
-                                it.id
+                                event.at,
+                                event.run,
+                                event.state.as_str(),
+                                event.task,
+                                event.attempt,
+                                event.id
                             )
                         })?;
                     }
@@ -126,7 +126,7 @@ impl Run {
             }
             Self::Logs { id, follow: true, attempt } => return follow_logs(client, id, attempt, output).await,
             Self::Logs { id, follow: false, attempt } => return logs(client, id, attempt, output).await,
-            Self::Parts { id } => return parts_of(client, id, output).await,
+            Self::Parts { id } => return print_parts(client, id, output).await,
             Self::Get { id } => client.get_run(id).await?,
             Self::RetryNow { id } => client.retry_run_now(id).await?,
             Self::Cancel { id, grace } => client.cancel_run_within(id, grace).await?,
@@ -149,16 +149,16 @@ async fn logs(client: &Client, id: RunId, attempt: Option<u32>, output: &mut Out
 async fn follow_logs(client: &Client, id: RunId, first: Option<u32>, output: &mut Output) -> Result<(), Failure> {
     let mut run = client.get_run(id).await?;
     let mut attempt = first.or(run.attempts.first().map(|oldest| oldest.number)).unwrap_or(1);
-    let (mut next, mut is_silent) = (0, true);
+    let (mut next, mut has_no_output) = (0, true);
     while attempt <= run.attempt || !run.state.is_finished() {
         let is_past = attempt < run.attempt || run.state.is_finished();
-        match client.attempt_logs(id, Some(attempt), next, WAITS).await {
+        match client.attempt_logs(id, Some(attempt), next, LONG_POLL_WAIT).await {
             Ok(log) => {
                 if next == 0 && attempt > 1 && !log.items.is_empty() {
                     output.note(&format!("--- attempt {attempt}"));
                 }
                 print_lines(&log, next, output)?;
-                (next, is_silent) = (log.next, is_silent && log.items.is_empty());
+                (next, has_no_output) = (log.next, has_no_output && log.items.is_empty());
                 if !log.ended {
                     continue;
                 }
@@ -168,16 +168,16 @@ async fn follow_logs(client: &Client, id: RunId, first: Option<u32>, output: &mu
             // The attempt's node is down or gone.
             Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
                 output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
-                (attempt, next, is_silent) = (attempt + 1, 0, false);
+                (attempt, next, has_no_output) = (attempt + 1, 0, false);
             }
             Err(error) if error.code() == Some("log_not_found") || error.is_retryable() => {
-                tokio::time::sleep(LOOK_EVERY).await
+                tokio::time::sleep(POLL_INTERVAL).await
             }
             Err(error) => return Err(error.into()),
         }
         run = client.get_run(id).await?;
     }
-    if is_silent {
+    if has_no_output {
         output.note(&format!("run {id} has printed nothing"));
     }
     Ok(())
@@ -196,7 +196,7 @@ fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), F
 }
 
 /// All of them: there are a thousand at most.
-async fn parts_of(client: &Client, id: RunId, output: &mut Output) -> Result<(), Failure> {
+async fn print_parts(client: &Client, id: RunId, output: &mut Output) -> Result<(), Failure> {
     let mut all = Page { items: Vec::new(), next_page_token: None };
     loop {
         let page = client.run_parts(id, all.next_page_token.as_deref()).await?;
@@ -211,28 +211,28 @@ async fn parts_of(client: &Client, id: RunId, output: &mut Output) -> Result<(),
 fn describe_parts(parts: &[RunView]) -> String {
     let rows = parts.iter().map(|run| {
         let error = run.attempts.last().map(|attempt| attempt.error.as_str());
-        let left = run.output.as_ref().map(|output| output.as_str()).or(error).unwrap_or_default();
+        let result = run.output.as_ref().map(|output| output.as_str()).or(error).unwrap_or_default();
         vec![
             or_dash(run.part.map(|part| part.index)),
             run.id.to_string(),
             run.state.as_str().into(),
-            made_by(run),
-            left[..left.floor_char_boundary(SHOWN)].to_owned(),
+            executed_by(run),
+            result[..result.floor_char_boundary(MAX_CELL_BYTES)].to_owned(),
         ]
     });
     table(&["PART", "RUN", "STATE", "BY", "OUTPUT"], rows)
 }
 
 fn describe_why(why: &WhyView) -> String {
-    sheet(vec![
+    key_values(vec![
         ("state", why.state.as_str().into()),
-        ("why", word(why.why)),
+        ("why", json_name(why.why)),
         ("detail", why.detail.clone()),
         ("until", why.until.map(|until| until.to_string()).unwrap_or_default()),
     ])
 }
 
-fn parts(parts: PartsView) -> String {
+fn describe_part_counts(parts: PartsView) -> String {
     let PartsView { total, needed, succeeded, failed } = parts;
     if total == 0 {
         return "one for each worker that is there when it begins".into();
@@ -243,12 +243,12 @@ fn parts(parts: PartsView) -> String {
 fn describe(run: &RunView) -> String {
     // What workers do, no node does; nor what is done in parts.
     let node = if run.node.0 > 0 { format!(" on node {}", run.node) } else { String::new() };
-    let mut text = sheet(vec![
+    let mut text = key_values(vec![
         ("run", run.id.to_string()),
         ("task", run.task.clone().unwrap_or_else(|| run.task_id.to_string())),
         ("occurrence", run.occurrence_id.to_string()),
         ("version", run.version.to_string()),
-        ("origin", word(run.origin)),
+        ("origin", json_name(run.origin)),
         ("state", run.state.as_str().into()),
         ("scheduled at", run.scheduled_at.to_string()),
         ("due at", run.due_at.to_string()),
@@ -261,7 +261,7 @@ fn describe(run: &RunView) -> String {
         ("worker", run.worker.clone().unwrap_or_default()),
         ("attempt", format!("{}{node}, fencing token {}", run.attempt, run.fencing_token)),
         ("progress", run.progress.map(|done| format!("{} %", f64::from(done.0) / 10.0)).unwrap_or_default()),
-        ("parts", run.parts.map(parts).unwrap_or_default()),
+        ("parts", run.parts.map(describe_part_counts).unwrap_or_default()),
         (
             "part",
             run.part.map(|part| format!("{} of {}, of run {}", part.index, part.total, part.of)).unwrap_or_default(),
@@ -278,7 +278,7 @@ fn describe(run: &RunView) -> String {
         let rows = run.attempts.iter().map(|attempt| {
             vec![
                 attempt.number.to_string(),
-                word(attempt.result),
+                json_name(attempt.result),
                 or_dash(attempt.status),
                 or_dash(Some(attempt.node).filter(|node| node.0 > 0)),
                 attempt.ended_at.to_string(),

@@ -46,7 +46,7 @@ impl Secret {
                 let mut put = SecretBody::from(PutSecret { value: value.to_owned(), keep_old });
                 put.hosts = (any_host || !host.is_empty()).then_some(host);
                 let secret = client.put_secret_with(&name, &put).await?;
-                output.print(&secret, |one| describe(std::slice::from_ref(one)))
+                output.print(&secret, |secret| describe(std::slice::from_ref(secret)))
             }
             Self::Delete { name } => {
                 client.delete_secret(&name).await?;

@@ -10,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 use super::failure::{Exit, Failure};
 use super::output::Output;
 use crate::config::{ServeConfig, Settings};
-use crate::log::{self, Repeats};
+use crate::log::{self, LogLimiter};
 use crate::process::{self, ServeError};
 
 #[derive(Debug, Args)]
@@ -31,26 +31,26 @@ impl Serve {
     pub fn run(self, output: &mut Output) -> Result<(), Failure> {
         let file = self.config.as_deref().map(Settings::from_file).transpose();
         let settings =
-            self.settings.over(file.map_err(|error| Failure::config(error.to_string()))?.unwrap_or_default());
+            self.settings.with_fallback(file.map_err(|error| Failure::config(error.to_string()))?.unwrap_or_default());
         if self.print_config {
-            let text = settings.over(Settings::defaults()).to_toml();
+            let text = settings.with_fallback(Settings::defaults()).to_toml();
             return output.bytes(text.map_err(|error| Failure::failed(error.to_string()))?.as_bytes());
         }
         let config = settings.resolve().map_err(|error| Failure::config(error.to_string()))?;
-        let repeats = start_log(&config)?;
+        let limiter = start_log(&config)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
             .map_err(|error| Failure::failed(format!("the runtime cannot start: {error}")))?;
-        runtime.spawn(repeats.sum_up());
-        let ended = runtime.block_on(process::serve(config));
-        if let Err(error) = &ended {
+        runtime.spawn(limiter.report_suppressed());
+        let result = runtime.block_on(process::serve(config));
+        if let Err(error) = &result {
             tracing::error!(%error, "stopped");
             eprintln!("campanile: {error}");
         }
-        leave(match ended {
+        exit_immediately(match result {
             Ok(()) => Exit::Done,
-            Err(ServeError::Node(NodeError::Failed(NodeFailure::Part { .. }))) => Exit::Broken,
+            Err(ServeError::Node(NodeError::Failed(NodeFailure::Part { .. }))) => Exit::ComponentFailed,
             Err(_) => Exit::Failed,
         })
     }
@@ -58,12 +58,12 @@ impl Serve {
 
 /// Ends the process without running destructors. What a node has acknowledged is on disk, so nothing needs them; and
 /// those of the C++ library's globals would run while threads of RocksDB still use them.
-fn leave(exit: Exit) -> ! {
+fn exit_immediately(exit: Exit) -> ! {
     // SAFETY: `_exit` takes any status, touches no memory of ours, and does not return.
     unsafe { libc::_exit(exit as i32) }
 }
 
-fn start_log(config: &ServeConfig) -> Result<Repeats, Failure> {
+fn start_log(config: &ServeConfig) -> Result<LogLimiter, Failure> {
     let filter = EnvFilter::builder()
         .parse(&config.log)
         .map_err(|error| Failure::config(format!("log {:?}: {error}", config.log)))?;

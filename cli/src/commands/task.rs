@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::definition::{self, Definition};
 use super::failure::{Exit, Failure};
-use super::output::{Output, or_dash, table, word};
+use super::output::{Output, json_name, or_dash, table};
 use super::words::{self, words};
 
 mod batch;
@@ -170,14 +170,14 @@ impl Task {
             Self::Create { name, idempotency_key, definition } => {
                 // With a key the call can be repeated inside when an answer is lost.
                 let key = idempotency_key.unwrap_or_else(random_key);
-                create(client, output, definition.named(name)?, &key).await
+                create(client, output, definition.into_tasks(name)?, &key).await
             }
             Self::Update { name, version, definition } => {
                 let current = client.get_task(&name).await?;
                 let version = version.unwrap_or(current.version);
-                let spec = definition.change(&current.name, current.spec.clone())?;
+                let spec = definition.update(&current.name, current.spec.clone())?;
                 let written = client.put_task(&name, &spec, Condition::Version(version)).await?;
-                output.notes(&definition::differences(&current.spec, &spec));
+                output.notes(&definition::diff_specs(&current.spec, &spec));
                 print_written(output, &written)
             }
             Self::Get { name } => output.print(&client.get_task(&name).await?, show::task),
@@ -193,7 +193,7 @@ impl Task {
             }
             Self::Trigger { name, payload, idempotency_key } => {
                 let key = idempotency_key.unwrap_or_else(random_key);
-                let triggered = match payload.as_deref().map(definition::payload).transpose()? {
+                let triggered = match payload.as_deref().map(definition::parse_payload).transpose()? {
                     None => client.trigger_task(&name, Some(&key)).await?,
                     payload => client.trigger_task_with(&name, &TriggerRequest { payload }, Some(&key)).await?,
                 };
@@ -221,34 +221,36 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
     if tasks.is_empty() {
         output.note("there was nothing to create: the list is empty");
     }
-    let (mut written, mut refused, mut failed) = (Vec::new(), Vec::new(), None);
-    for (number, batch) in batch::cut(&tasks).into_iter().enumerate() {
-        let lines = match batch::create(client, batch, &format!("{key}-{number}")).await {
-            Ok(lines) => lines,
+    let (mut written, mut rejected, mut failed) = (Vec::new(), Vec::new(), None);
+    for (number, batch) in batch::split(&tasks).into_iter().enumerate() {
+        let results = match batch::create(client, batch, &format!("{key}-{number}")).await {
+            Ok(results) => results,
             Err(error) => {
                 failed = Some(Failure::from(error));
                 break;
             }
         };
-        for (task, line) in batch.iter().zip(lines) {
-            match line {
+        for (task, result) in batch.iter().zip(results) {
+            match result {
                 BatchLine::Written { task, .. } => {
                     note_warnings(output, &task);
                     written.push(task);
                 }
                 BatchLine::Refused { error, .. } => {
                     let field = error.field.map(|field| field + ": ").unwrap_or_default();
-                    refused.push(format!("\n  {}: {field}{}", or_dash(task.name.as_ref()), error.detail));
+                    rejected.push(format!("\n  {}: {field}{}", or_dash(task.name.as_ref()), error.detail));
                 }
             }
         }
     }
     // Those that were made, whatever became of the others.
-    output.print(&written[..], |written| written.iter().map(|one| show::written(one) + "\n").collect())?;
+    output.print(&written[..], |written| written.iter().map(|task| show::written(task) + "\n").collect())?;
     let failure = match failed {
         Some(failure) => failure,
-        None if refused.is_empty() => return Ok(()),
-        None => Failure::failed(format!("{} of {} tasks were refused{}", refused.len(), tasks.len(), refused.concat())),
+        None if rejected.is_empty() => return Ok(()),
+        None => {
+            Failure::failed(format!("{} of {} tasks were refused{}", rejected.len(), tasks.len(), rejected.concat()))
+        }
     };
     output.flush()?;
     if written.is_empty() && failure.exit() != Exit::OutcomeUnknown {
@@ -298,7 +300,7 @@ impl List {
         let row = |task: &TaskView| {
             vec![
                 task.name.clone(),
-                word(task.state),
+                json_name(task.state),
                 show::schedules(&task.spec),
                 or_dash(task.next.map(|next| next.scheduled_at)),
                 show::target(&task.spec),
@@ -323,7 +325,7 @@ impl Preview {
         let preview = match self.name {
             Some(name) => {
                 let task = client.get_task(&name).await?;
-                let spec = self.definition.change(&task.name, task.spec.clone())?;
+                let spec = self.definition.update(&task.name, task.spec.clone())?;
                 if spec == task.spec {
                     client.preview_task(&name, self.count, self.after).await?
                 } else {
@@ -331,7 +333,7 @@ impl Preview {
                     client.preview_named(&changed, self.count, self.after).await?
                 }
             }
-            None => client.preview(&self.definition.complete()?, self.count, self.after).await?,
+            None => client.preview(&self.definition.into_spec()?, self.count, self.after).await?,
         };
         output.print(&preview, |preview| {
             let rows = preview.items.iter().map(|next| vec![next.scheduled_at.to_string(), next.due_at.to_string()]);
@@ -356,11 +358,11 @@ impl Runs {
                 vec![
                     run.id.to_string(),
                     run.scheduled_at.to_string(),
-                    word(run.origin),
+                    json_name(run.origin),
                     run.state.as_str().into(),
                     run.attempt.to_string(),
                     format!("{} ms", run.fired_at.millis_from(run.due_at)),
-                    made_by(run),
+                    executed_by(run),
                 ]
             });
             table(&["RUN", "SCHEDULED", "ORIGIN", "STATE", "ATTEMPT", "LATE", "BY"], rows)
@@ -369,7 +371,7 @@ impl Runs {
 }
 
 /// Who makes a run's attempt, or made its last: a node, or the worker that claimed it.
-pub fn made_by(run: &RunView) -> String {
+pub fn executed_by(run: &RunView) -> String {
     match &run.queue {
         None if run.node.0 > 0 => format!("node {}", run.node),
         // What is done in parts is done by nobody itself.
@@ -399,17 +401,17 @@ impl Ledger {
 }
 
 fn describe_ledger(ledger: &LedgerView) -> String {
-    let rows = ledger.items.iter().map(|line| {
+    let rows = ledger.items.iter().map(|entry| {
         vec![
-            line.scheduled_at.to_string(),
-            if line.last == line.scheduled_at { String::new() } else { line.last.to_string() },
-            line.count.to_string(),
-            word(line.kind),
-            match (line.kind, line.reason) {
-                (Kind::Fired, _) | (_, None) => or_dash(line.run_state.map(RunState::as_str)),
-                (_, Some(reason)) => word(reason),
+            entry.scheduled_at.to_string(),
+            if entry.last == entry.scheduled_at { String::new() } else { entry.last.to_string() },
+            entry.count.to_string(),
+            json_name(entry.kind),
+            match (entry.kind, entry.reason) {
+                (Kind::Fired, _) | (_, None) => or_dash(entry.run_state.map(RunState::as_str)),
+                (_, Some(reason)) => json_name(reason),
             },
-            or_dash(line.run),
+            or_dash(entry.run),
         ]
     });
     let mut text = table(&["SCHEDULED", "UNTIL", "COUNT", "KIND", "REASON", "RUN"], rows);

@@ -46,23 +46,23 @@ mod tests {
 
     use super::*;
 
-    fn all_are<T: DeserializeOwned>(words: &[&str]) {
+    fn assert_all_parse<T: DeserializeOwned>(words: &[&str]) {
         for word in words {
-            let read: Result<T, _> = serde_json::from_value((*word).into());
-            assert!(read.is_ok(), "{word}");
+            let parsed: Result<T, _> = serde_json::from_value((*word).into());
+            assert!(parsed.is_ok(), "{word}");
         }
     }
 
     #[test]
-    fn every_word_offered_is_one_of_its_type() {
-        all_are::<Dst>(DST);
-        all_are::<HttpMethod>(METHODS);
-        all_are::<Overlap>(OVERLAP);
-        all_are::<CatchUpPolicy>(CATCH_UP);
-        all_are::<Delivery>(DELIVERY);
-        all_are::<DedupMode>(DEDUP);
-        all_are::<OnFinish>(ON_FINISH);
-        all_are::<TaskStatus>(TASK_STATES);
-        all_are::<RunState>(RUN_STATES);
+    fn every_offered_value_parses() {
+        assert_all_parse::<Dst>(DST);
+        assert_all_parse::<HttpMethod>(METHODS);
+        assert_all_parse::<Overlap>(OVERLAP);
+        assert_all_parse::<CatchUpPolicy>(CATCH_UP);
+        assert_all_parse::<Delivery>(DELIVERY);
+        assert_all_parse::<DedupMode>(DEDUP);
+        assert_all_parse::<OnFinish>(ON_FINISH);
+        assert_all_parse::<TaskStatus>(TASK_STATES);
+        assert_all_parse::<RunState>(RUN_STATES);
     }
 }

@@ -6,7 +6,7 @@ use campanile_model::api::{Page, WorkerView};
 use clap::Subcommand;
 
 use super::failure::Failure;
-use super::output::{Output, or_dash, pairs, table, word};
+use super::output::{Output, json_name, or_dash, pairs, table};
 
 #[derive(Debug, Subcommand)]
 pub enum Worker {
@@ -31,18 +31,18 @@ pub enum Worker {
 
 impl Worker {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let (name, order) = match self {
-            Self::List => return output.print(&all(client).await?, |all| describe(&all.items)),
+        let (name, mode) = match self {
+            Self::List => return output.print(&list_all(client).await?, |all| describe(&all.items)),
             Self::Pause { name } => (name, WorkerOrder::Pause),
             Self::Drain { name } => (name, WorkerOrder::Drain),
             Self::Resume { name } => (name, WorkerOrder::Work),
         };
-        let worker = client.order_worker(&name, order).await?;
-        output.print(&worker, |one| describe(std::slice::from_ref(one)))
+        let worker = client.order_worker(&name, mode).await?;
+        output.print(&worker, |worker| describe(std::slice::from_ref(worker)))
     }
 }
 
-async fn all(client: &Client) -> campanile_client::Result<Page<WorkerView>> {
+async fn list_all(client: &Client) -> campanile_client::Result<Page<WorkerView>> {
     let mut all = client.list_workers(None).await?;
     while let Some(token) = all.next_page_token.take() {
         let next = client.list_workers(Some(&token)).await?;
@@ -56,8 +56,8 @@ fn describe(workers: &[WorkerView]) -> String {
     let rows = workers.iter().map(|worker| {
         vec![
             worker.name.clone(),
-            word(worker.state),
-            word(worker.order),
+            json_name(worker.state),
+            json_name(worker.order),
             worker.heard_at.to_string(),
             or_dash(worker.capacity),
             or_dash(worker.version.as_ref()),
@@ -70,18 +70,18 @@ fn describe(workers: &[WorkerView]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::codec::Later;
+    use campanile_model::codec::Trailing;
     use campanile_model::{
-        AboutWorker, EXEC_QUEUE, NodeId, OTHER_THAN, Timestamp, WorkerState, node_labels, node_worker,
+        AboutWorker, EXCLUDED_NODES_LABEL, EXEC_QUEUE, NodeId, Timestamp, WorkerState, node_labels, node_worker,
     };
 
     use super::*;
 
     #[test]
-    fn a_node_is_shown_with_what_it_does_and_its_labels() {
+    fn node_is_listed_with_its_queues_and_labels() {
         let now = Timestamp::from_millis(0);
         let mut labels = node_labels(NodeId(1));
-        for (key, value) in [("zone", "eu"), (OTHER_THAN, "1,2")] {
+        for (key, value) in [("zone", "eu"), (EXCLUDED_NODES_LABEL, "1,2")] {
             labels.insert(key.into(), value.into());
         }
         let row = WorkerState {
@@ -91,9 +91,9 @@ mod tests {
             order: WorkerOrder::Work,
             claims: Vec::new(),
             next_claim: 0,
-            lost_after: Later(None),
-            weak_after: Later(None),
-            other_queues: Later(None),
+            lost_after: Trailing(None),
+            weak_after: Trailing(None),
+            other_queues: Trailing(None),
         };
         let text = describe(&[WorkerView::new(node_worker(NodeId(1)), row, now)]);
         assert!(text.ends_with("  @exec   node=1, zone=eu\n"), "{text}");

@@ -1,6 +1,6 @@
 //! What no single value shows: ranges, settings that contradict each other, and who reaches a node.
 
-use campanile_model::{CLOCKS_DIFFER, Level, Millis};
+use campanile_model::{LEASE_CLOCK_MARGIN, Level, Millis};
 use campanile_server::{Port, Ports, Proxies, Rules};
 
 use super::{ConfigError, ServeConfig, values};
@@ -10,8 +10,8 @@ impl ServeConfig {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         ensure(self.node.0 > 0, "node", "must be positive")?;
         let levels = Level::FIRST..=Level::NEWEST;
-        let known = format!("must be between {} and {}, which this build knows", Level::FIRST, Level::NEWEST);
-        ensure(levels.contains(&self.max_level), "max_level", &known)?;
+        let supported = format!("must be between {} and {}, which this build knows", Level::FIRST, Level::NEWEST);
+        ensure(levels.contains(&self.max_level), "max_level", &supported)?;
         let addresses = [
             ("listen", Some(&self.listen)),
             ("peer", Some(&self.peer)),
@@ -29,20 +29,20 @@ impl ServeConfig {
             &format!("does not list node {}; a node that joins later needs --join", self.node),
         )?;
         ensure(self.max_clock_skew.0 > 0, "max_clock_skew", "must be positive")?;
-        let most = format!("must be at most {CLOCKS_DIFFER}: workers would lose runs that they still have");
-        ensure(self.max_clock_skew <= CLOCKS_DIFFER, "max_clock_skew", &most)?;
+        let too_large = format!("must be at most {LEASE_CLOCK_MARGIN}: workers would lose runs that they still have");
+        ensure(self.max_clock_skew <= LEASE_CLOCK_MARGIN, "max_clock_skew", &too_large)?;
         ensure(self.catch_up_rate > 0, "catch_up_rate", "must be positive")?;
         ensure(self.http_connections > 0, "http_connections", "must be positive")?;
         ensure(self.http_connections_per_host > 0, "http_connections_per_host", "must be positive")?;
         ensure(self.exec_at_once > 0, "exec_at_once", "must be positive")?;
-        let is_whole = |pattern: &String| pattern.starts_with('/') && !pattern.split('/').any(|part| part == "..");
-        ensure(self.exec_allow.iter().all(is_whole), "exec_allow", "must be whole paths, such as /opt/jobs/*")?;
+        let is_absolute = |pattern: &String| pattern.starts_with('/') && !pattern.split('/').any(|part| part == "..");
+        ensure(self.exec_allow.iter().all(is_absolute), "exec_allow", "must be whole paths, such as /opt/jobs/*")?;
         for pattern in &self.exec_allow {
             Rules::check_pattern(pattern)
                 .map_err(|why| ConfigError::invalid("exec_allow", format!("cannot be used: {why}")))?;
         }
         campanile_server::check_node_labels(&self.labels)
-            .map_err(|refused| ConfigError::invalid("labels", format!("cannot be used: {}", refused.message)))?;
+            .map_err(|rejection| ConfigError::invalid("labels", format!("cannot be used: {}", rejection.message)))?;
         if let Some(secret) = &self.webhook_secret {
             campanile_server::check_webhook_secret(secret)
                 .map_err(|why| ConfigError::invalid("webhook_secret", format!("cannot sign: {why}")))?;
@@ -51,20 +51,20 @@ impl ServeConfig {
             return Err(ConfigError::invalid("webhook_proxy", format!("cannot be used: {why}")));
         }
         ensure(self.audit_retention >= Millis::from_hours(1), "audit_retention", "must be at least 1h")?;
-        let asks = self.tokens.is_some();
-        let unasked = "takes tokens, too: without --tokens nobody is asked who he is";
-        ensure(asks || self.issuers.is_none(), "issuers", unasked)?;
-        ensure(asks || self.tls.as_ref().is_none_or(|tls| tls.ca.is_none()), "client_ca", unasked)?;
+        let has_auth = self.tokens.is_some();
+        let needs_tokens = "takes tokens, too: without --tokens nobody is asked who he is";
+        ensure(has_auth || self.issuers.is_none(), "issuers", needs_tokens)?;
+        ensure(has_auth || self.tls.as_ref().is_none_or(|tls| tls.ca.is_none()), "client_ca", needs_tokens)?;
         ensure(self.snapshot_log_bytes >= 1 << 20, "snapshot_log_bytes", "must be at least 1MiB")?;
         ensure(self.snapshot_interval >= Millis::from_secs(1), "snapshot_interval", "must be at least 1s")?;
         ensure(self.heartbeat >= Millis(10), "heartbeat", "must be at least 10ms")?;
-        let two_beats = Millis(self.heartbeat.0.saturating_mul(2));
-        ensure(self.election_min >= two_beats, "election_min", "must be at least two heartbeats")?;
+        let two_heartbeats = Millis(self.heartbeat.0.saturating_mul(2));
+        ensure(self.election_min >= two_heartbeats, "election_min", "must be at least two heartbeats")?;
         ensure(self.election_max > self.election_min, "election_max", "must be greater than election_min")
     }
 
     /// Whether other machines reach a port that lets in anyone.
-    pub(super) fn check_reach(&self) -> Result<(), ConfigError> {
+    pub(super) fn check_exposure(&self) -> Result<(), ConfigError> {
         let ports = Ports {
             api: Some(&self.listen),
             has_tokens: self.tokens.is_some(),
@@ -73,12 +73,12 @@ impl ServeConfig {
             peers_have_tls: self.peer_tls.is_some(),
         };
         ports.check().map_err(|exposed| {
-            let (key, give) = match exposed.port {
+            let (key, flags) = match exposed.port {
                 Port::Api => ("listen", "--tokens, --tls-cert and --tls-key"),
                 Port::Peer => ("peer", "--peer-cert, --peer-key and --peer-ca"),
             };
             let or_insecure = "`campanile init` makes them. --insecure says that it is meant so";
-            ConfigError::invalid(key, format!("{exposed}: give {give}; {or_insecure}"))
+            ConfigError::invalid(key, format!("{exposed}: give {flags}; {or_insecure}"))
         })
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     use crate::config::Settings;
 
     #[test]
-    fn a_node_is_not_open_to_other_machines_by_accident() {
+    fn public_address_needs_security_or_insecure_flag() {
         let text =
             "node = 1\ndata = \"d\"\nlisten = \"127.0.0.1:7701\"\npeer = \"127.0.0.1:7801\"\ncluster = \"1=a:1\"";
         let base = || Settings::from_toml(text).unwrap();
@@ -107,8 +107,8 @@ mod tests {
         assert!(Settings { tokens: path("t"), ..open() }.resolve().is_err());
         assert!(tls(Settings { tokens: path("t"), ..open() }).resolve().is_ok());
         assert!(Settings { insecure: Some(true), ..open() }.resolve().is_ok());
-        for here in ["localhost:1", "[::1]:1", "127.0.0.9:1"] {
-            assert!(Settings { listen: Some(here.into()), ..base() }.resolve().is_ok(), "{here}");
+        for loopback in ["localhost:1", "[::1]:1", "127.0.0.9:1"] {
+            assert!(Settings { listen: Some(loopback.into()), ..base() }.resolve().is_ok(), "{loopback}");
         }
         let peer = Settings { peer: Some("node-1:7801".into()), ..base() };
         assert!(peer.clone().resolve().unwrap_err().to_string().starts_with("peer node-1:7801"));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_known_otherwise_than_by_tokens_is_asked_too() {
+    fn issuers_and_client_ca_need_tokens() {
         let text = "node = 1\ndata = \"d\"\ncluster = \"1=a:1\"\ntls_cert = \"c\"\ntls_key = \"k\"";
         for key in ["issuers", "client_ca"] {
             let with = |more: &str| Settings::from_toml(&format!("{text}\n{key} = \"f\"\n{more}")).unwrap().resolve();

@@ -69,7 +69,7 @@ fn page() -> String {
 }
 
 /// Holds a page to what it is made from, or writes it.
-pub(crate) fn hold(path: &str, page: &str) {
+pub(crate) fn assert_page_is_current(path: &str, page: &str) {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, page).unwrap();
     }
@@ -78,6 +78,6 @@ pub(crate) fn hold(path: &str, page: &str) {
 }
 
 #[test]
-fn the_page_on_configuration_is_current() {
-    hold(PAGE, &page());
+fn configuration_reference_is_current() {
+    assert_page_is_current(PAGE, &page());
 }

@@ -7,7 +7,7 @@ use campanile_model::{Labels, Level, Millis, NodeId};
 use campanile_seam::tls::TlsFiles;
 use campanile_server::Networks;
 
-use super::values::{files, networks};
+use super::values::{parse_networks, tls_files};
 use super::{ConfigError, LogFormat, Settings, required};
 
 /// What a node runs with.
@@ -94,64 +94,64 @@ impl Settings {
             self.clone();
         let Self { webhook_proxy, receivers, .. } = self.clone();
         let client_ca = self.client_ca.as_ref().map(|_| ("client_ca", &self.client_ca));
-        let tls = files(("tls_cert", &self.tls_cert), ("tls_key", &self.tls_key), client_ca, false)?;
+        let tls = tls_files(("tls_cert", &self.tls_cert), ("tls_key", &self.tls_key), client_ca, false)?;
         let peer_ca = Some(("peer_ca", &self.peer_ca));
-        let peer_tls = files(("peer_cert", &self.peer_cert), ("peer_key", &self.peer_key), peer_ca, true)?;
+        let peer_tls = tls_files(("peer_cert", &self.peer_cert), ("peer_key", &self.peer_key), peer_ca, true)?;
         let insecure = self.insecure == Some(true);
-        let all = self.over(Self::defaults());
+        let merged = self.with_fallback(Self::defaults());
         let mut config = ServeConfig {
             node: NodeId(required("node", node)?),
             data: required("data", data)?,
-            listen: required("listen", all.listen)?,
-            peer: required("peer", all.peer)?,
-            join: required("join", all.join)?,
-            max_level: Level(required("max_level", all.max_level)?),
-            cluster: match (cluster, all.join) {
+            listen: required("listen", merged.listen)?,
+            peer: required("peer", merged.peer)?,
+            join: required("join", merged.join)?,
+            max_level: Level(required("max_level", merged.max_level)?),
+            cluster: match (cluster, merged.join) {
                 (None, Some(true)) => BTreeMap::new(),
                 (cluster, _) => required("cluster", cluster)?.0,
             },
             advertise_api,
-            log: required("log", all.log)?,
-            log_format: required("log_format", all.log_format)?,
-            max_clock_skew: required("max_clock_skew", all.max_clock_skew)?,
-            catch_up_rate: required("catch_up_rate", all.catch_up_rate)?,
-            delivery_weight: required("delivery_weight", all.delivery_weight)?,
-            http_connections: required("http_connections", all.http_connections)?,
-            http_connections_per_host: required("http_connections_per_host", all.http_connections_per_host)?,
-            labels: all.labels.unwrap_or_default().0,
-            exec_allow: required("exec_allow", all.exec_allow)?.0,
-            exec_users: required("exec_users", all.exec_users)?.0,
-            exec_shell: required("exec_shell", all.exec_shell)?,
-            exec_at_once: required("exec_at_once", all.exec_at_once)?,
-            drain_timeout: required("drain_timeout", all.drain_timeout)?,
-            min_free_disk: required("min_free_disk", all.min_free_disk)?.0,
+            log: required("log", merged.log)?,
+            log_format: required("log_format", merged.log_format)?,
+            max_clock_skew: required("max_clock_skew", merged.max_clock_skew)?,
+            catch_up_rate: required("catch_up_rate", merged.catch_up_rate)?,
+            delivery_weight: required("delivery_weight", merged.delivery_weight)?,
+            http_connections: required("http_connections", merged.http_connections)?,
+            http_connections_per_host: required("http_connections_per_host", merged.http_connections_per_host)?,
+            labels: merged.labels.unwrap_or_default().0,
+            exec_allow: required("exec_allow", merged.exec_allow)?.0,
+            exec_users: required("exec_users", merged.exec_users)?.0,
+            exec_shell: required("exec_shell", merged.exec_shell)?,
+            exec_at_once: required("exec_at_once", merged.exec_at_once)?,
+            drain_timeout: required("drain_timeout", merged.drain_timeout)?,
+            min_free_disk: required("min_free_disk", merged.min_free_disk)?.0,
             webhook_secret,
             tokens,
             issuers,
             secret_keys,
             networks: Networks {
-                denied: networks("webhook_deny", all.webhook_deny)?,
-                allowed: networks("webhook_allow", all.webhook_allow)?,
+                denied: parse_networks("webhook_deny", merged.webhook_deny)?,
+                allowed: parse_networks("webhook_allow", merged.webhook_allow)?,
             },
             webhook_proxy,
             receivers,
-            audit_retention: required("audit_retention", all.audit_retention)?,
-            trusted_proxies: networks("trusted_proxies", all.trusted_proxies)?,
-            requests_per_caller: required("requests_per_caller", all.requests_per_caller)?,
+            audit_retention: required("audit_retention", merged.audit_retention)?,
+            trusted_proxies: parse_networks("trusted_proxies", merged.trusted_proxies)?,
+            requests_per_caller: required("requests_per_caller", merged.requests_per_caller)?,
             tls,
             peer_tls,
             insecure: false,
-            snapshot_log_bytes: required("snapshot_log_bytes", all.snapshot_log_bytes)?.0,
-            snapshot_interval: required("snapshot_interval", all.snapshot_interval)?,
-            heartbeat: required("heartbeat", all.heartbeat)?,
-            election_min: required("election_min", all.election_min)?,
-            election_max: required("election_max", all.election_max)?,
+            snapshot_log_bytes: required("snapshot_log_bytes", merged.snapshot_log_bytes)?.0,
+            snapshot_interval: required("snapshot_interval", merged.snapshot_interval)?,
+            heartbeat: required("heartbeat", merged.heartbeat)?,
+            election_min: required("election_min", merged.election_min)?,
+            election_max: required("election_max", merged.election_max)?,
         };
         config.check()?;
-        let reach = config.check_reach();
-        config.insecure = reach.is_err();
+        let exposure = config.check_exposure();
+        config.insecure = exposure.is_err();
         if !insecure {
-            reach?;
+            exposure?;
         }
         Ok(config)
     }

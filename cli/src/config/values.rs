@@ -16,8 +16,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{ConfigError, required};
 
 /// What a setting begins with that names no file with keys: a variable that has them, or a program that prints them.
-pub const OF_ENV: &str = "env:";
-pub const OF_PROGRAM: &str = "exec:";
+pub const ENV_PREFIX: &str = "env:";
+pub const EXEC_PREFIX: &str = "exec:";
 
 /// The nodes of a cluster and their peer addresses: `1=host:port,2=host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,9 +62,9 @@ impl Serialize for Cluster {
 
 impl<'de> Deserialize<'de> for Cluster {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct ClusterVisitor;
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for ClusterVisitor {
             type Value = Cluster;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -84,7 +84,7 @@ impl<'de> Deserialize<'de> for Cluster {
             }
         }
 
-        deserializer.deserialize_any(Either)
+        deserializer.deserialize_any(ClusterVisitor)
     }
 }
 
@@ -105,13 +105,13 @@ impl<'de> Deserialize<'de> for List {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged, expecting = "expected texts with commas between them, or a list of them")]
-        enum Either {
+        enum ClusterVisitor {
             Text(String),
             List(Vec<String>),
         }
-        Ok(match Either::deserialize(deserializer)? {
-            Either::Text(text) => text.parse().unwrap_or_default(),
-            Either::List(list) => Self(list),
+        Ok(match ClusterVisitor::deserialize(deserializer)? {
+            ClusterVisitor::Text(text) => text.parse().unwrap_or_default(),
+            ClusterVisitor::List(list) => Self(list),
         })
     }
 }
@@ -214,26 +214,26 @@ pub enum LogFormat {
 
 /// Checks the shape of `host:port`; whether the host exists shows when it is used.
 pub fn check_address(text: &str) -> Result<(), String> {
-    let shaped = text.rsplit_once(':').is_some_and(|(host, port)| {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         // A bare IPv6 address would be ambiguous, so it stands in brackets.
         let bracketed = host.starts_with('[') && host.ends_with(']');
         !host.is_empty() && (bracketed || !host.contains([':', '/', '@'])) && port.parse::<u16>().is_ok()
     });
-    if shaped { Ok(()) } else { Err(format!("{text:?} is not host:port")) }
+    if is_valid { Ok(()) } else { Err(format!("{text:?} is not host:port")) }
 }
 
 /// Networks such as `10.0.0.0/8`, or single addresses.
-pub(super) fn networks(key: &'static str, all: Option<List>) -> Result<Vec<IpNet>, ConfigError> {
-    let read = |text: &String| {
+pub(super) fn parse_networks(key: &'static str, all: Option<List>) -> Result<Vec<IpNet>, ConfigError> {
+    let parse = |text: &String| {
         let address = |_| text.parse::<IpAddr>().map(IpNet::from);
         let why = |_| ConfigError::invalid(key, format!("{text:?} is not a network such as 10.0.0.0/8"));
         text.parse::<IpNet>().or_else(address).map_err(why)
     };
-    required(key, all)?.0.iter().map(read).collect()
+    required(key, all)?.0.iter().map(parse).collect()
 }
 
 /// Files that belong together: all, or none.
-pub(super) fn files(
+pub(super) fn tls_files(
     cert: (&'static str, &Option<PathBuf>),
     key: (&'static str, &Option<PathBuf>),
     ca: Option<(&'static str, &Option<PathBuf>)>,
@@ -243,8 +243,8 @@ pub(super) fn files(
     if all.iter().flatten().all(|(_, file)| file.is_none()) {
         return Ok(None);
     }
-    let given = |(key, file): (&'static str, &Option<PathBuf>)| required(key, file.clone());
-    Ok(Some(TlsFiles { cert: given(cert)?, key: given(key)?, ca: ca.map(given).transpose()?, are_mutual }))
+    let require = |(key, file): (&'static str, &Option<PathBuf>)| required(key, file.clone());
+    Ok(Some(TlsFiles { cert: require(cert)?, key: require(key)?, ca: ca.map(require).transpose()?, are_mutual }))
 }
 
 #[cfg(test)]
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_print_what_they_parse() {
+    fn sizes_round_trip() {
         for (text, bytes, printed) in [
             ("4096", 4096, "4KiB"),
             ("64KiB", 65_536, "64KiB"),

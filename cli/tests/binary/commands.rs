@@ -18,7 +18,7 @@ use campanile_model::{
     Broadcast, ExecLimits, ExecTarget, Level, Millis, NodeId, Ratio, Retry, RunId, RunState, Target, TaskSpec,
 };
 use campanile_raft::ReplicaConfig;
-use campanile_runner::{Commands, End, MARK, Means, Program, Rules, Running, Stream};
+use campanile_runner::{ATTEMPT_VAR, Commands, End, Isolation, Program, Rules, Running, Stream};
 use campanile_seam::Clock;
 use campanile_server::{CommandsConfig, Node, NodeConfig};
 use campanile_store::engine::mem::MemDisk;
@@ -27,15 +27,15 @@ use serde_json::Value;
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 
 fn commands() -> Commands {
-    limited_commands().0
+    commands_with_isolation().0
 }
 
 /// And by what they are limited here, once their runner has said so.
-fn limited_commands() -> (Commands, std::sync::mpsc::Receiver<Means>) {
+fn commands_with_isolation() -> (Commands, std::sync::mpsc::Receiver<Isolation>) {
     let rules = Rules { programs: vec!["/bin/*".into()], shell: true, ..Rules::default() };
-    let (tell, told) = std::sync::mpsc::channel();
-    let tell = Arc::new(move |means: &Means| drop(tell.send(means.clone())));
-    (Commands::new(CAMPANILE.into(), rules, Clock::system(), tell), told)
+    let (report, reports) = std::sync::mpsc::channel();
+    let report = Arc::new(move |isolation: &Isolation| drop(report.send(isolation.clone())));
+    (Commands::new(CAMPANILE.into(), rules, Clock::system(), report), reports)
 }
 
 fn shell(line: &str) -> ExecTarget {
@@ -43,40 +43,40 @@ fn shell(line: &str) -> ExecTarget {
 }
 
 fn program(exec: ExecTarget, mark: u64, timeout: Millis) -> Program {
-    let about = [(MARK.to_owned(), mark.to_string())].into();
-    Program { exec, input: b"what it reads".to_vec(), about, timeout, grace: Millis(300) }
+    let env = [(ATTEMPT_VAR.to_owned(), mark.to_string())].into();
+    Program { exec, input: b"what it reads".to_vec(), run_env: env, timeout, grace: Millis(300) }
 }
 
 /// What a program has printed: its output, and its errors.
-type Printed = Arc<Mutex<(String, String)>>;
+type CapturedOutput = Arc<Mutex<(String, String)>>;
 
-fn start(commands: &Commands, program: Program, lasts: Duration) -> (Running, Printed) {
-    let printed = Printed::default();
-    let said = printed.clone();
-    let said = move |stream, bytes: &[u8]| {
-        let (output, errors) = &mut *said.lock().unwrap();
+fn start(commands: &Commands, program: Program, lease: Duration) -> (Running, CapturedOutput) {
+    let printed = CapturedOutput::default();
+    let captured = printed.clone();
+    let on_output = move |stream, bytes: &[u8]| {
+        let (output, errors) = &mut *captured.lock().unwrap();
         let to = if stream == Stream::Output { output } else { errors };
         to.push_str(&String::from_utf8_lossy(bytes));
     };
-    (commands.start(program, Instant::now() + lasts, Box::new(said)), printed)
+    (commands.start(program, Instant::now() + lease, Box::new(on_output)), printed)
 }
 
-async fn ended(exec: ExecTarget, mark: u64, timeout: Millis, lasts: Duration) -> (End, String, String) {
-    let (mut running, printed) = start(&commands(), program(exec, mark, timeout), lasts);
+async fn run_to_end(exec: ExecTarget, mark: u64, timeout: Millis, lease: Duration) -> (End, String, String) {
+    let (mut running, printed) = start(&commands(), program(exec, mark, timeout), lease);
     let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends");
     let (output, errors) = printed.lock().unwrap().clone();
     (end, output, errors)
 }
 
 /// Processes that have this among their variables (`environ`) or arguments (`cmdline`).
-fn processes(file: &str, text: &str) -> usize {
+fn count_processes(file: &str, text: &str) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let texts = processes.filter_map(|process| std::fs::read(process.path().join(file)).ok());
-    texts.filter(|it| it.split(|byte| *byte == 0).any(|known| known == text.as_bytes())).count()
+    texts.filter(|content| content.split(|byte| *byte == 0).any(|item| item == text.as_bytes())).count()
 }
 
-fn marked(mark: u64) -> usize {
-    processes("environ", &format!("{MARK}={mark}"))
+fn count_marked(mark: u64) -> usize {
+    count_processes("environ", &format!("{ATTEMPT_VAR}={mark}"))
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -93,16 +93,16 @@ async fn a_program_reads_prints_and_exits() {
         limits: ExecLimits { files: Some(77), ..ExecLimits::default() },
         ..shell(line)
     };
-    let (end, output, errors) = ended(exec, 1001, LONG, MINUTE).await;
+    let (end, output, errors) = run_to_end(exec, 1001, LONG, MINUTE).await;
     assert_eq!(end, End::Exited(3));
     assert_eq!(output, "what it reads/tmp\n0027\n77\n1\n");
     assert!(errors.starts_with(" one b c /"), "{errors}");
 }
 
 #[tokio::test]
-async fn what_cannot_be_run_is_refused_by_name() {
+async fn failure_names_why_a_program_cannot_run() {
     let no_limits = ExecLimits::default();
-    for (exec, says) in [
+    for (exec, expected) in [
         (ExecTarget::new(vec!["/bin/no-such-program".into()]), "No such file"),
         (ExecTarget::new(vec!["/etc/passwd".into()]), "exec_allow"),
         (ExecTarget { cwd: Some("/nowhere".into()), ..shell("true") }, "/nowhere"),
@@ -125,60 +125,66 @@ async fn what_cannot_be_run_is_refused_by_name() {
             "limits.files",
         ),
     ] {
-        match ended(exec, 1002, LONG, MINUTE).await.0 {
-            End::Failed(why) => assert!(why.contains(says), "{why}"),
-            other => panic!("{other:?} and not {says}"),
+        match run_to_end(exec, 1002, LONG, MINUTE).await.0 {
+            End::Failed(why) => assert!(why.contains(expected), "{why}"),
+            other => panic!("{other:?} and not {expected}"),
         }
     }
 }
 
 #[tokio::test]
-async fn no_shell_reads_what_the_system_cannot_run() {
+async fn invalid_executable_is_not_passed_to_a_shell() {
     let folder = tempfile::tempdir().unwrap();
     let job = folder.path().canonicalize().unwrap().join("job");
     std::fs::write(&job, "").unwrap();
     set_permissions(&job, Permissions::from_mode(0o755)).unwrap();
     let name = job.display().to_string();
     let rules = Rules { programs: vec![name.clone()], ..Rules::default() };
-    let commands = Commands::new(CAMPANILE.into(), rules, Clock::system(), Arc::new(|_: &Means| {}));
+    let commands = Commands::new(CAMPANILE.into(), rules, Clock::system(), Arc::new(|_: &Isolation| {}));
     // As it is when its copy has failed, in which a shell would find nothing wrong; and as an editor of Windows leaves it.
-    for (mark, content, says) in [(1003, "", "format"), (1004, "#!/bin/sh\r\n", "interpreter")] {
+    for (mark, content, expected) in [(1003, "", "format"), (1004, "#!/bin/sh\r\n", "interpreter")] {
         std::fs::write(&job, content).unwrap();
         let (mut running, _) = start(&commands, program(ExecTarget::new(vec![name.clone()]), mark, LONG), MINUTE);
         let end = tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends");
-        assert!(matches!(&end, End::Failed(why) if why.contains(says)), "{end:?}");
+        assert!(matches!(&end, End::Failed(why) if why.contains(expected)), "{end:?}");
     }
 }
 
 #[tokio::test]
-async fn what_its_node_ignores_a_program_does_not() {
+async fn program_does_not_inherit_ignored_signals() {
     let folder = tempfile::tempdir().unwrap();
     let nohup = folder.path().join("nohup");
     std::fs::write(&nohup, format!("#!/bin/sh\nexec env --ignore-signal=HUP,CHLD {CAMPANILE} \"$@\"\n")).unwrap();
     set_permissions(&nohup, Permissions::from_mode(0o755)).unwrap();
     let rules = Rules { shell: true, ..Rules::default() };
-    let commands = Commands::new(nohup, rules, Clock::system(), Arc::new(|_: &Means| {}));
+    let commands = Commands::new(nohup, rules, Clock::system(), Arc::new(|_: &Isolation| {}));
     let (mut running, _) = start(&commands, program(shell("trap 'exit 7' HUP; kill -HUP $$"), 1005, LONG), MINUTE);
     assert_eq!(tokio::time::timeout(Duration::from_secs(20), running.ended()).await.expect("it ends"), End::Exited(7));
 }
 
 #[tokio::test]
-async fn a_program_ends_when_its_time_is_over_whatever_it_does() {
+async fn timeout_ends_any_program() {
     let short = Millis(300);
-    assert_eq!(ended(shell("sleep 60"), 1010, short, MINUTE).await.0, End::TimedOut);
+    assert_eq!(run_to_end(shell("sleep 60"), 1010, short, MINUTE).await.0, End::TimedOut);
     // It does not want to.
-    assert_eq!(ended(shell("trap '' TERM; while :; do sleep 1; done"), 1011, short, MINUTE).await.0, End::TimedOut);
+    assert_eq!(
+        run_to_end(shell("trap '' TERM; while :; do sleep 1; done"), 1011, short, MINUTE).await.0,
+        End::TimedOut
+    );
     // It prints for ever, and is not listened to all the time.
-    let (end, output, _) = ended(shell("while :; do echo yes; done"), 1012, short, MINUTE).await;
+    let (end, output, _) = run_to_end(shell("while :; do echo yes; done"), 1012, short, MINUTE).await;
     assert_eq!(end, End::TimedOut);
     assert!(output.len() < 4 << 20, "{} bytes", output.len());
     // Nobody says that it may go on.
-    assert_eq!(ended(shell("trap '' TERM; sleep 60"), 1013, LONG, Duration::from_millis(300)).await.0, End::Abandoned);
-    assert_eq!((1010..=1013).map(marked).sum::<usize>(), 0, "nothing of them is left");
+    assert_eq!(
+        run_to_end(shell("trap '' TERM; sleep 60"), 1013, LONG, Duration::from_millis(300)).await.0,
+        End::Abandoned
+    );
+    assert_eq!((1010..=1013).map(count_marked).sum::<usize>(), 0, "nothing of them is left");
 }
 
 #[tokio::test]
-async fn a_program_whose_time_is_over_is_not_begun() {
+async fn program_with_an_expired_lease_is_not_started() {
     let folder = tempfile::tempdir().unwrap();
     let begun = folder.path().join("begun");
     let (commands, line) = (commands(), format!("echo >{}", begun.display()));
@@ -191,25 +197,25 @@ async fn a_program_whose_time_is_over_is_not_begun() {
 }
 
 #[tokio::test]
-async fn a_program_that_is_slow_to_start_holds_up_nobody() {
+async fn slow_start_does_not_block_other_programs() {
     let folder = tempfile::tempdir().unwrap();
     let job = folder.path().canonicalize().unwrap().join("job");
     std::fs::write(&job, "#!/bin/sh\n").unwrap();
     set_permissions(&job, Permissions::from_mode(0o755)).unwrap();
     let name = job.display().to_string();
     // Who has a lease on a file (F_SETLEASE) is given 45 seconds before another may open it.
-    let lease = "open F, '+<', $ARGV[0]; fcntl F, 1024, 1 or exit 1; fork and exit; sleep 1 while -e $ARGV[0]";
+    let script = "open F, '+<', $ARGV[0]; fcntl F, 1024, 1 or exit 1; fork and exit; sleep 1 while -e $ARGV[0]";
     let mut perl = Command::new("perl");
-    perl.args(["-e", lease, &name]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    perl.args(["-e", script, &name]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !perl.status().is_ok_and(|status| status.success()) {
         eprintln!("SKIPPED: there is no perl here, or no file can be leased");
         return;
     }
     let rules = Rules { programs: vec![name.clone()], shell: true, ..Rules::default() };
-    let commands = Commands::new(CAMPANILE.into(), rules, Clock::system(), Arc::new(|_: &Means| {}));
-    let slow = |mark, timeout, lasts| {
+    let commands = Commands::new(CAMPANILE.into(), rules, Clock::system(), Arc::new(|_: &Isolation| {}));
+    let slow = |mark, timeout, lease| {
         let exec = ExecTarget::new(vec![name.clone()]);
-        start(&commands, program(exec, mark, timeout), lasts).0
+        start(&commands, program(exec, mark, timeout), lease).0
     };
     let began = Instant::now();
     let mut lost = slow(1070, LONG, Duration::from_millis(500));
@@ -225,55 +231,56 @@ async fn a_program_that_is_slow_to_start_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn what_a_program_leaves_behind_goes_with_it() {
+async fn leftover_processes_are_killed_with_their_program() {
     for (mark, line) in [
         (1020, "sleep 60.1 & exit 0"),
         (1021, "setsid sleep 60.1 & sleep 0.2; exit 0"),
         (1023, "env -i setsid sleep 60.1 & sleep 0.2; exit 0"),
     ] {
-        let end = ended(shell(line), mark, LONG, MINUTE).await.0;
+        let end = run_to_end(shell(line), mark, LONG, MINUTE).await.0;
         assert!(matches!(&end, End::ExitedLeaving(0, killed) if killed.contains("sleep")), "{line}: {end:?}");
-        assert_eq!((marked(mark), processes("cmdline", "60.1")), (0, 0), "{line}");
+        assert_eq!((count_marked(mark), count_processes("cmdline", "60.1")), (0, 0), "{line}");
     }
     // One that closes its streams lives on until it ends.
     let began = Instant::now();
-    assert_eq!(ended(shell("exec >&- 2>&-; sleep 0.5"), 1022, LONG, MINUTE).await.0, End::Exited(0));
+    assert_eq!(run_to_end(shell("exec >&- 2>&-; sleep 0.5"), 1022, LONG, MINUTE).await.0, End::Exited(0));
     assert!(began.elapsed() >= Duration::from_millis(500));
 }
 
 #[tokio::test]
-async fn hundreds_of_strays_wait_for_their_own_program_and_hold_up_no_other() {
+async fn orphans_live_until_their_own_program_ends() {
     let commands = commands();
     let line = "for i in $(seq 300); do setsid -f sleep 60.2; done; echo left; exec sleep 60";
     let (mut crowd, printed) = start(&commands, program(shell(line), 1024, LONG), MINUTE);
-    until("it has left them", || printed.lock().unwrap().0 == "left\n").await;
-    until("all of them sleep", || processes("cmdline", "60.2") == 300).await;
+    wait_until("it has left them", || printed.lock().unwrap().0 == "left\n").await;
+    wait_until("all of them sleep", || count_processes("cmdline", "60.2") == 300).await;
     let (mut other, _) = start(&commands, program(shell("exit 3"), 1025, LONG), MINUTE);
-    assert_eq!((other.ended().await, processes("cmdline", "60.2")), (End::Exited(3), 300));
+    assert_eq!((other.ended().await, count_processes("cmdline", "60.2")), (End::Exited(3), 300));
     crowd.stop(Instant::now());
-    assert_eq!((crowd.ended().await, marked(1024)), (End::Stopped, 0));
+    assert_eq!((crowd.ended().await, count_marked(1024)), (End::Stopped, 0));
 }
 
 #[tokio::test]
-async fn a_program_leaves_the_processor_to_its_node() {
+async fn program_runs_at_lower_priority_than_its_node() {
     let own = std::process::Command::new("nice").output().unwrap().stdout;
     let own: i32 = String::from_utf8(own).unwrap().trim().parse().unwrap();
-    let (_, printed, _) = ended(shell("nice; cat /proc/self/autogroup"), 1026, LONG, MINUTE).await;
+    let (_, printed, _) = run_to_end(shell("nice; cat /proc/self/autogroup"), 1026, LONG, MINUTE).await;
     let mut lines = printed.lines();
     assert_eq!(lines.next(), Some((own + 10).min(19).to_string().as_str()));
     // Not every kernel has such groups. Without CAP_SYS_ADMIN it takes only one change in a tenth of a second, from anybody.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let rights = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-    let may_change = rights.unwrap() & (1 << 21) != 0;
+    let capabilities =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let may_change = capabilities.unwrap() & (1 << 21) != 0;
     assert!(!may_change || lines.all(|group| group.ends_with("nice 10")), "{printed}");
 }
 
 #[tokio::test]
 async fn a_program_has_a_cgroup_of_its_own() {
-    let (commands, told) = limited_commands();
-    let means = told.recv_timeout(Duration::from_secs(20)).expect("the runner says how it limits programs");
-    let Some(cgroup) = means.cgroup.clone() else {
-        eprintln!("SKIPPED: no program can have a cgroup here: commands are limited {means}");
+    let (commands, reports) = commands_with_isolation();
+    let isolation = reports.recv_timeout(Duration::from_secs(20)).expect("the runner says how it limits programs");
+    let Some(cgroup) = isolation.cgroup.clone() else {
+        eprintln!("SKIPPED: no program can have a cgroup here: commands are limited {isolation}");
         return;
     };
     let line = "(env -i setsid sleep 60.7 &); sleep 0.3; cat /proc/self/cgroup; sleep 60";
@@ -283,16 +290,16 @@ async fn a_program_has_a_cgroup_of_its_own() {
     }
     let (mut other, _) = start(&commands, program(shell("true"), 1051, LONG), MINUTE);
     assert_eq!(other.ended().await, End::Exited(0));
-    assert_eq!(processes("cmdline", "60.7"), 1, "it does not show whose it is, but is not the other's");
+    assert_eq!(count_processes("cmdline", "60.7"), 1, "it does not show whose it is, but is not the other's");
     running.stop(Instant::now() + Duration::from_secs(1));
     assert_eq!(running.ended().await, End::Stopped);
-    assert_eq!(processes("cmdline", "60.7"), 0, "it ends with its program");
+    assert_eq!(count_processes("cmdline", "60.7"), 0, "it ends with its program");
     let name = Path::new(&cgroup).file_name().unwrap().to_string_lossy().into_owned();
     let printed = printed.lock().unwrap().0.clone();
     assert!(printed.contains(&format!("/{name}/1\n")), "{printed}");
     let left = std::fs::read_dir(&cgroup).unwrap().flatten().filter(|file| file.path().is_dir()).count();
     assert_eq!(left, 0, "cgroups are taken away");
-    if means.limits {
+    if isolation.enforces_limits {
         let limits = |memory_mib, processes| ExecLimits { memory_mib, processes, ..ExecLimits::default() };
         let greedy = ExecTarget { limits: limits(Some(20), None), ..shell("head -c 100M /dev/zero | tail | wc") };
         let (mut greedy, _) = start(&commands, program(greedy, 1052, LONG), MINUTE);
@@ -303,7 +310,7 @@ async fn a_program_has_a_cgroup_of_its_own() {
         assert!(matches!(many.ended().await, End::Exited(1..)));
         assert!(printed.lock().unwrap().1.contains("fork"));
     } else {
-        eprintln!("SKIPPED: cgroups do not limit programs here: commands are limited {means}");
+        eprintln!("SKIPPED: cgroups do not limit programs here: commands are limited {isolation}");
     }
     drop((running, other, commands));
     let began = Instant::now();
@@ -314,7 +321,7 @@ async fn a_program_has_a_cgroup_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_program_is_renewed_stopped_and_gone_with_its_node() {
+async fn program_is_renewed_stopped_and_killed_with_its_node() {
     let commands = commands();
     let (mut renewed, _) = start(&commands, program(shell("sleep 0.8"), 1030, LONG), Duration::from_millis(500));
     renewed.renew(Instant::now() + MINUTE);
@@ -330,17 +337,17 @@ async fn a_program_is_renewed_stopped_and_gone_with_its_node() {
     while printed.lock().unwrap().0.is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(marked(1032) > 0);
+    assert!(count_marked(1032) > 0);
     drop((left, commands));
     let began = Instant::now();
-    while marked(1032) > 0 {
+    while count_marked(1032) > 0 {
         assert!(began.elapsed() < Duration::from_secs(5), "it outlives its node");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn a_program_that_is_stopped_has_the_time_that_it_is_given() {
+async fn stopped_program_gets_the_requested_grace() {
     let commands = commands();
     // Its own time, after a time-out, is 300 ms.
     let line = "trap 'sleep 3; echo tidy; exit 0' TERM; echo here; while :; do sleep 0.05; done";
@@ -352,11 +359,11 @@ async fn a_program_that_is_stopped_has_the_time_that_it_is_given() {
         (running, printed)
     };
     let second = Duration::from_secs(1);
-    for (mark, timeout, says) in [(1060, LONG, "here\ntidy\n"), (1061, Millis(1500), "here\n")] {
+    for (mark, timeout, expected) in [(1060, LONG, "here\ntidy\n"), (1061, Millis(1500), "here\n")] {
         let (mut running, printed) = begin(mark, timeout).await;
         running.stop(Instant::now() + 20 * second);
         assert_eq!(running.ended().await, End::Stopped);
-        assert_eq!(printed.lock().unwrap().0, says, "with a time-out of {timeout}");
+        assert_eq!(printed.lock().unwrap().0, expected, "with a time-out of {timeout}");
     }
     // Somebody else has less patience.
     let (mut running, printed) = begin(1062, LONG).await;
@@ -367,7 +374,7 @@ async fn a_program_that_is_stopped_has_the_time_that_it_is_given() {
 }
 
 #[tokio::test]
-async fn what_a_killed_runner_leaves_is_gone_before_anybody_hears_of_it() {
+async fn killed_runner_is_cleaned_up_before_failure_is_reported() {
     let commands = commands();
     let line = "setsid sleep 60 & env -i setsid sleep 60.3 & echo $PPID; wait";
     let (mut running, printed) = start(&commands, program(shell(line), 1040, LONG), MINUTE);
@@ -380,15 +387,15 @@ async fn what_a_killed_runner_leaves_is_gone_before_anybody_hears_of_it() {
     assert_eq!(stat.split(' ').nth(1), Some("(commands)"), "what kills the node by its name does not kill it");
     signal("KILL", &runner);
     assert_eq!(running.ended().await, End::Failed("the runner of commands is gone".into()));
-    assert_eq!((marked(1040), processes("cmdline", "60.3")), (0, 0));
+    assert_eq!((count_marked(1040), count_processes("cmdline", "60.3")), (0, 0));
     let (mut next, _) = start(&commands, program(shell("true"), 1041, LONG), MINUTE);
     assert_eq!(next.ended().await, End::Exited(0));
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < Duration::from_secs(20), "it is not so that {what}");
+    while !condition() {
+        assert!(began.elapsed() < Duration::from_secs(20), "it is not so that {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -399,45 +406,45 @@ fn signal(name: &str, processes: &str) {
 }
 
 /// The process that clears up after a runner.
-fn keeper(runner: &str) -> Option<String> {
+fn watchdog_pid(runner: &str) -> Option<String> {
     let children = std::fs::read_to_string(format!("/proc/{runner}/task/{runner}/children")).unwrap();
     let name = |pid: &str| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     children.split_whitespace().find(|pid| name(pid) == "keeper\n").map(str::to_owned)
 }
 
 /// The runner of a program that prints whose child it is.
-async fn runner_of(printed: &Printed) -> String {
-    until("it prints", || printed.lock().unwrap().0.ends_with('\n')).await;
+async fn runner_pid(printed: &CapturedOutput) -> String {
+    wait_until("it prints", || printed.lock().unwrap().0.ends_with('\n')).await;
     printed.lock().unwrap().0.trim().to_owned()
 }
 
 #[tokio::test]
-async fn a_runner_that_stands_still_is_killed_with_its_programs() {
+async fn frozen_runner_is_killed_with_its_programs() {
     let commands = commands();
     // In time for the first whose time is over, and soon in any case.
-    for (mark, lasts) in [(1080, Duration::from_secs(4)), (1082, MINUTE)] {
+    for (mark, lease) in [(1080, Duration::from_secs(4)), (1082, MINUTE)] {
         let line = "setsid sleep 60.5 & echo $PPID; wait";
-        let (mut running, printed) = start(&commands, program(shell(line), mark, LONG), lasts);
-        signal("STOP", &runner_of(&printed).await);
+        let (mut running, printed) = start(&commands, program(shell(line), mark, LONG), lease);
+        signal("STOP", &runner_pid(&printed).await);
         running.renew(Instant::now() + MINUTE);
-        let (mut unheard, _) = start(&commands, program(shell("true"), mark + 1, LONG), MINUTE);
-        for lost in [&mut running, &mut unheard] {
+        let (mut unstarted, _) = start(&commands, program(shell("true"), mark + 1, LONG), MINUTE);
+        for lost in [&mut running, &mut unstarted] {
             let end = tokio::time::timeout(Duration::from_secs(20), lost.ended()).await.expect("it ends");
             assert_eq!(end, End::Failed("the runner of commands is gone".into()));
         }
-        assert_eq!((marked(mark), processes("cmdline", "60.5")), (0, 0));
+        assert_eq!((count_marked(mark), count_processes("cmdline", "60.5")), (0, 0));
     }
     let (mut next, _) = start(&commands, program(shell("true"), 1084, LONG), MINUTE);
     assert_eq!(next.ended().await, End::Exited(0));
 }
 
 #[tokio::test]
-async fn a_program_goes_on_when_the_whole_machine_has_stood_still() {
+async fn program_survives_a_pause_of_the_whole_machine() {
     let commands = commands();
     let (mut running, printed) = start(&commands, program(shell("echo $PPID; sleep 12"), 1085, LONG), MINUTE);
-    let runner = runner_of(&printed).await;
-    until("the runner has a keeper", || keeper(&runner).is_some()).await;
-    let both = format!("{runner} {}", keeper(&runner).unwrap());
+    let runner = runner_pid(&printed).await;
+    wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
+    let both = format!("{runner} {}", watchdog_pid(&runner).unwrap());
     signal("STOP", &both);
     // Longer than a runner alone may stand still.
     tokio::time::sleep(Duration::from_secs(9)).await;
@@ -446,7 +453,7 @@ async fn a_program_goes_on_when_the_whole_machine_has_stood_still() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_is_gone_before_another_node_begins_though_its_node_and_runner_stand_still() {
+async fn command_of_a_frozen_node_dies_before_another_node_retries() {
     let serve_args = vec!["--exec-shell=true".to_owned()];
     let options = ClusterOptions { serve_args, ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
@@ -458,7 +465,7 @@ async fn a_command_is_gone_before_another_node_begins_though_its_node_and_runner
     client.put_task("locks", &TaskSpec::new(Vec::new(), Target::Exec(exec)), Condition::None).await.unwrap();
     let run = client.trigger_task("locks", None).await.unwrap().run;
     let begun = || std::fs::read_to_string(folder.path().join("begun")).unwrap_or_default();
-    until("it runs", || begun() == "alone\n").await;
+    wait_until("it runs", || begun() == "alone\n").await;
     cluster.pause_with_runner(client.get_run(run).await.unwrap().node).unwrap();
     let paused = Instant::now();
     while begun().lines().count() < 2 {
@@ -480,22 +487,22 @@ async fn nothing_outlives_a_node_that_is_killed_with_its_runner() {
     client.put_task("long", &TaskSpec::new(Vec::new(), Target::Exec(shell(&line))), Condition::None).await.unwrap();
     client.trigger_task("long", None).await.unwrap();
     let runner = || std::fs::read_to_string(&file).unwrap_or_default().trim().to_owned();
-    until("it runs", || !runner().is_empty() && processes("cmdline", "60.4") == 2).await;
+    wait_until("it runs", || !runner().is_empty() && count_processes("cmdline", "60.4") == 2).await;
     let runner = runner();
     // One that is killed alone is replaced.
-    until("the runner has a keeper", || keeper(&runner).is_some()).await;
-    let first = keeper(&runner).unwrap();
+    wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
+    let first = watchdog_pid(&runner).unwrap();
     signal("KILL", &first);
-    until("it has another one", || keeper(&runner).is_some_and(|next| next != first)).await;
-    assert_eq!(processes("cmdline", "60.4"), 2, "they go on");
-    let keeper = format!("/proc/{}/cmdline", keeper(&runner).unwrap());
+    wait_until("it has another one", || watchdog_pid(&runner).is_some_and(|next| next != first)).await;
+    assert_eq!(count_processes("cmdline", "60.4"), 2, "they go on");
+    let watchdog_cmdline = format!("/proc/{}/cmdline", watchdog_pid(&runner).unwrap());
     cluster.kill9_with_runner(NodeId(1)).unwrap();
-    until("nothing goes on", || processes("cmdline", "60.4") == 0).await;
-    until("the keeper is gone", || std::fs::read(&keeper).unwrap_or_default().is_empty()).await;
+    wait_until("nothing goes on", || count_processes("cmdline", "60.4") == 0).await;
+    wait_until("the keeper is gone", || std::fs::read(&watchdog_cmdline).unwrap_or_default().is_empty()).await;
 }
 
 /// All events that a node tells there after this one, until there are no more.
-fn stream(endpoint: &str, path: &str, last: &str) -> String {
+fn read_events(endpoint: &str, path: &str, last: &str) -> String {
     let mut stream = TcpStream::connect(endpoint).unwrap();
     let head = format!("host: localhost\r\naccept: text/event-stream\r\nconnection: close\r\nlast-event-id: {last}");
     write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
@@ -505,7 +512,7 @@ fn stream(endpoint: &str, path: &str, last: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_runs_a_command_on_a_node_and_shows_what_it_printed() {
+async fn task_runs_a_command_and_its_output_is_readable() {
     let serve_args = ["--exec-allow=/bin/*", "--exec-shell"].map(str::to_owned).into();
     let cluster = ProcessCluster::start(ClusterOptions { serve_args, ..ClusterOptions::new(CAMPANILE) }).await.unwrap();
     let endpoints = cluster.endpoints();
@@ -544,17 +551,17 @@ async fn a_task_runs_a_command_on_a_node_and_shows_what_it_printed() {
         let path = format!("/v1/namespaces/default/runs/{run}/logs");
         // The last one is of the attempt before: what that has printed is gone.
         for last in ["", "1-7"] {
-            let events = stream(endpoint, &path, last);
+            let events = read_events(endpoint, &path, last);
             assert!(events.contains("attempt 2") && events.contains("id: 2-1\nevent: line"), "{events}");
             assert!(events.contains("event: ended"), "{events}");
         }
-        let rest = stream(endpoint, &path, "2-0");
+        let rest = read_events(endpoint, &path, "2-0");
         assert!(!rest.contains("id: 2-0") && rest.contains("id: 2-1") && rest.contains("event: ended"), "{rest}");
     }
     call(&all, &["task", "create", "silent", "--exec", "/bin/sleep", "--arg", "3"]);
     let silent = trigger("silent");
-    let said = format!("run {silent} has printed nothing\n");
-    assert_eq!(call(&all, &["run", "logs", "--follow", &silent]), (String::new(), said));
+    let expected = format!("run {silent} has printed nothing\n");
+    assert_eq!(call(&all, &["run", "logs", "--follow", &silent]), (String::new(), expected));
     call(&all, &["task", "create", "long", "--shell", "seq 100000"]);
     let long = trigger("long");
     call(&all, &["run", "logs", "--follow", &long]);
@@ -579,7 +586,7 @@ async fn a_task_runs_a_command_on_a_node_and_shows_what_it_printed() {
 
 /// As it may be with embedded nodes: others reach nothing of the one that runs the command but its peer port.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_without_an_api_prints_is_read_and_followed_at_another() {
+async fn output_of_a_node_without_api_is_served_by_another() {
     let folder = tempfile::tempdir().unwrap();
     let free = [1, 2].map(|id| (NodeId(id), std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
     let peers = BTreeMap::from(free.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string())));
@@ -591,11 +598,11 @@ async fn what_a_node_without_an_api_prints_is_read_and_followed_at_another() {
     let rules = Rules { programs: vec!["/bin/*".into()], shell: true, ..Rules::default() };
     let logs = Some(folder.path().join("logs"));
     let commands = Some(CommandsConfig { runner: CAMPANILE.into(), rules, at_once: 4, logs });
-    let _runs_it = start(NodeConfig { commands, ..config(NodeId(1)) }).await;
-    let asked = start(NodeConfig { listen: Some("127.0.0.1:0".into()), ..config(NodeId(2)) }).await;
-    tokio::time::timeout(MINUTE, asked.ready()).await.unwrap().unwrap();
+    let _executor_node = start(NodeConfig { commands, ..config(NodeId(1)) }).await;
+    let api_node = start(NodeConfig { listen: Some("127.0.0.1:0".into()), ..config(NodeId(2)) }).await;
+    tokio::time::timeout(MINUTE, api_node.ready()).await.unwrap().unwrap();
 
-    let api = asked.api_address().unwrap().to_string();
+    let api = api_node.api_address().unwrap().to_string();
     let (client, go) = (Client::new(vec![api.clone()]).unwrap(), folder.path().join("go"));
     let line = format!("echo first; until test -e {}; do sleep 0.05; done; echo last", go.display());
     client.put_task("long", &TaskSpec::new(Vec::new(), Target::Exec(shell(&line))), Condition::None).await.unwrap();
@@ -604,26 +611,26 @@ async fn what_a_node_without_an_api_prints_is_read_and_followed_at_another() {
         match client.run_logs(run, 0, Millis::from_secs(20)).await {
             Ok(log) if !log.items.is_empty() => break log,
             // No node has begun it yet.
-            told => assert!(began.elapsed() < MINUTE, "{told:?}"),
+            result => assert!(began.elapsed() < MINUTE, "{result:?}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert_eq!((log.node, log.ended, log.items[0].text.as_str()), (NodeId(1), false, "first\n"));
     let path = format!("/v1/namespaces/default/runs/{run}/logs");
-    let following = tokio::task::spawn_blocking(move || stream(&api, &path, ""));
+    let following = tokio::task::spawn_blocking(move || read_events(&api, &path, ""));
     // By then it waits for more.
     tokio::time::sleep(Duration::from_millis(300)).await;
     std::fs::write(&go, "").unwrap();
     let events = following.await.unwrap();
-    let told = ["first", "last", "event: ended"].map(|what| events.find(what));
-    assert!(told[0].is_some() && told.is_sorted(), "{events}");
+    let positions = ["first", "last", "event: ended"].map(|text| events.find(text));
+    assert!(positions[0].is_some() && positions.is_sorted(), "{events}");
     let whole = client.run_logs(run, 0, Millis(0)).await.unwrap();
     let text: String = whole.items.into_iter().map(|line| line.text).collect();
     assert_eq!((whole.ended, text.as_str()), (true, "first\nlast\n"));
 }
 
 /// How a run ends. With `waits`, what it waits for is looked at until then.
-async fn ended_run(client: &Client, run: RunId, waits: &mut Vec<String>) -> RunView {
+async fn wait_for_end(client: &Client, run: RunId, waits: &mut Vec<String>) -> RunView {
     let began = Instant::now();
     loop {
         let view = client.get_run(run).await.unwrap();
@@ -637,22 +644,22 @@ async fn ended_run(client: &Client, run: RunId, waits: &mut Vec<String>) -> RunV
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_waits_for_the_only_node_that_has_it() {
+async fn command_waits_for_the_only_node_that_allows_it() {
     let folder = tempfile::tempdir().unwrap();
     let jobs = folder.path().join("jobs");
     create_dir(&jobs).unwrap();
     let nap = jobs.join("nap");
     std::fs::write(&nap, "#!/bin/sh\nsleep 2\n").unwrap();
     set_permissions(&nap, Permissions::from_mode(0o755)).unwrap();
-    let allows = |of: &str| {
-        let allowed = folder.path().join(of).join("*");
+    let allows = |directory: &str| {
+        let allowed = folder.path().join(directory).join("*");
         vec![format!("--exec-allow={}", allowed.display()), "--exec-at-once=1".to_owned()]
     };
     let options = ClusterOptions { serve_args: allows("nothing"), ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::prepare(options).unwrap();
     cluster.spawn(NodeId(1)).unwrap();
     cluster.spawn(NodeId(2)).unwrap();
-    cluster.serve_with(allows("jobs"));
+    cluster.set_serve_args(allows("jobs"));
     cluster.spawn(NodeId(3)).unwrap();
     cluster.wait_all_ready(MINUTE).await.unwrap();
 
@@ -672,14 +679,14 @@ async fn a_command_waits_for_the_only_node_that_has_it() {
     }
     // The last one waits for the others.
     for run in runs.into_iter().rev() {
-        let ended = ended_run(&client, run, &mut waits).await;
+        let ended = wait_for_end(&client, run, &mut waits).await;
         assert_eq!((ended.state, ended.attempt), (RunState::Succeeded, 1), "{ended:?}");
     }
     assert!(waits.iter().any(|why| why.starts_with("nodes 1, 2 cannot run it")), "{waits:?}");
 
     client.put_task("gone", &runs_once(&jobs.join("gone")), Condition::None).await.unwrap();
     let gone = client.trigger_task("gone", None).await.unwrap().run;
-    let ended = ended_run(&client, gone, &mut waits).await;
+    let ended = wait_for_end(&client, gone, &mut waits).await;
     let why = &ended.attempts[0].error;
     assert!(why.starts_with("no node can run it") && why.contains("No such file"), "{ended:?}");
 }
@@ -694,15 +701,15 @@ async fn a_broadcast_does_not_wait_for_a_node_that_was_killed() {
     let (broadcast, success_ratio) = (Some(Broadcast::default()), Some(Ratio(600)));
     let all = TaskSpec { broadcast, success_ratio, ..TaskSpec::new(Vec::new(), target) };
     client.put_task("all", &all, Condition::None).await.unwrap();
-    for is_whole in [true, false] {
-        if !is_whole {
+    for all_nodes_up in [true, false] {
+        if !all_nodes_up {
             cluster.kill9(NodeId(3)).unwrap();
         }
         // The killed one may have led.
-        let key = format!("whole-{is_whole}");
+        let key = format!("whole-{all_nodes_up}");
         let run = client.trigger_task("all", Some(&key)).await.unwrap().run;
-        let ended = ended_run(&client, run, &mut Vec::new()).await;
+        let ended = wait_for_end(&client, run, &mut Vec::new()).await;
         assert_eq!(ended.state, RunState::Succeeded, "{ended:?}");
-        assert!(!is_whole || ended.parts.as_ref().is_some_and(|parts| parts.succeeded == 3), "{ended:?}");
+        assert!(!all_nodes_up || ended.parts.as_ref().is_some_and(|parts| parts.succeeded == 3), "{ended:?}");
     }
 }

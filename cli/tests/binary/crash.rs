@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use campanile_bench::account::{self, Runs};
-use campanile_bench::check::{Duty, Expected, Verdict, judge, runs_to_read_closely};
-use campanile_bench::cluster::{ClusterOptions, Place, ProcessCluster};
+use campanile_bench::check::{Expectation, Expected, Verdict, check_history, redelivered_runs};
+use campanile_bench::cluster::{ClusterOptions, NodeNetwork, ProcessCluster};
+use campanile_bench::committed::{self, RunDetail};
 use campanile_bench::exposition::Exposition;
 use campanile_bench::receiver::{Behaviour, Receiver};
 use campanile_bench::settle;
@@ -24,7 +24,7 @@ use tokio::time::sleep;
 /// One cluster at a time: three nodes and a receiver are enough for two cores.
 static MACHINE: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -35,7 +35,7 @@ async fn sleep_until(instant: Timestamp) {
     sleep(instant.since(now()).to_std()).await;
 }
 
-fn hook(receiver: &Receiver, schedule: Schedule) -> TaskSpec {
+fn webhook_task(receiver: &Receiver, schedule: Schedule) -> TaskSpec {
     let target = HttpTarget {
         url: receiver.url(),
         method: Default::default(),
@@ -48,7 +48,7 @@ fn hook(receiver: &Receiver, schedule: Schedule) -> TaskSpec {
 }
 
 /// A cluster, a receiver, and what is due.
-struct Work {
+struct Fixture {
     cluster: ProcessCluster,
     client: Client,
     receiver: Receiver,
@@ -56,7 +56,7 @@ struct Work {
     tasks: Vec<TaskId>,
 }
 
-impl Work {
+impl Fixture {
     async fn start() -> Self {
         Self::start_with(&[]).await
     }
@@ -77,7 +77,7 @@ impl Work {
         let tasks: Vec<NamedTask> = instants
             .iter()
             .map(|at| {
-                let spec = hook(&self.receiver, Schedule::At(*at));
+                let spec = webhook_task(&self.receiver, Schedule::At(*at));
                 NamedTask { name: None, state: None, decided_until: None, spec }
             })
             .collect();
@@ -85,11 +85,11 @@ impl Work {
         assert_eq!(lines.len(), tasks.len());
         for (line, at) in lines.iter().zip(instants) {
             let BatchLine::Written { task, .. } = line else { panic!("{line:?}") };
-            self.expect(task.id, at, Duty::Fire);
+            self.expect(task.id, at, Expectation::Fire);
         }
     }
 
-    fn expect(&mut self, task: TaskId, scheduled_at: Timestamp, duty: Duty) {
+    fn expect(&mut self, task: TaskId, scheduled_at: Timestamp, duty: Expectation) {
         self.expected.insert(OccurrenceId { task, scheduled_at, origin: Origin::Schedule }, duty);
         if self.tasks.last() != Some(&task) {
             self.tasks.push(task);
@@ -97,7 +97,7 @@ impl Work {
     }
 
     async fn leader(&self) -> NodeId {
-        self.cluster.leader(SOON).await.unwrap()
+        self.cluster.leader(TIMEOUT).await.unwrap()
     }
 
     async fn follower(&self) -> NodeId {
@@ -107,25 +107,25 @@ impl Work {
 
     /// Waits until all has arrived and ended, then judges it. Panics unless everything holds.
     async fn settle(&self) -> Verdict {
-        let must = self.expected.must_fire();
+        let expected_count = self.expected.must_fire();
         assert!(
-            self.receiver.wait_occurrences(must, Duration::from_secs(60)).await,
-            "{:?} arrived of {must}",
+            self.receiver.wait_occurrences(expected_count, Duration::from_secs(60)).await,
+            "{:?} arrived of {expected_count}",
             self.receiver.counts()
         );
-        settle::runs_ended(&self.cluster, SOON).await.unwrap();
+        settle::runs_ended(&self.cluster, TIMEOUT).await.unwrap();
         let received = self.receiver.received();
-        let closely = Runs::Only(runs_to_read_closely(&received));
-        let committed = account::read(&self.client, &self.tasks, &closely).await.unwrap();
-        let verdict = judge(&self.expected, &committed, &received);
-        assert!(verdict.holds(), "{verdict}");
+        let runs_to_read = RunDetail::Only(redelivered_runs(&received));
+        let committed = committed::read(&self.client, &self.tasks, &runs_to_read).await.unwrap();
+        let verdict = check_history(&self.expected, &committed, &received);
+        assert!(verdict.passed(), "{verdict}");
         println!("{verdict}");
         verdict
     }
 
     /// Every running node comes to the same state.
     async fn converge(&self) {
-        let deadline = std::time::Instant::now() + SOON;
+        let deadline = std::time::Instant::now() + TIMEOUT;
         loop {
             let mut digests = Vec::new();
             for id in self.cluster.ids() {
@@ -143,56 +143,56 @@ impl Work {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_killed_while_a_thousand_come_due() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let from = now().saturating_add(Millis::from_secs(2));
-    work.submit_one_shots(1000, from, Millis::from_secs(10)).await;
+    fixture.submit_one_shots(1000, from, Millis::from_secs(10)).await;
     sleep_until(from.saturating_add(Millis::from_secs(5))).await;
-    let leader = work.leader().await;
-    work.cluster.kill9(leader).unwrap();
-    work.settle().await;
-    work.cluster.restart(leader, SOON).await.unwrap();
-    work.converge().await;
+    let leader = fixture.leader().await;
+    fixture.cluster.kill9(leader).unwrap();
+    fixture.settle().await;
+    fixture.cluster.restart(leader, TIMEOUT).await.unwrap();
+    fixture.converge().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_killed_and_brought_back() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let from = now().saturating_add(Millis::from_secs(2));
-    work.submit_one_shots(600, from, Millis::from_secs(6)).await;
+    fixture.submit_one_shots(600, from, Millis::from_secs(6)).await;
     sleep_until(from.saturating_add(Millis::from_secs(2))).await;
-    let follower = work.follower().await;
-    work.cluster.kill9(follower).unwrap();
+    let follower = fixture.follower().await;
+    fixture.cluster.kill9(follower).unwrap();
     sleep_until(from.saturating_add(Millis::from_secs(4))).await;
-    work.cluster.restart(follower, SOON).await.unwrap();
-    work.settle().await;
-    work.converge().await;
+    fixture.cluster.restart(follower, TIMEOUT).await.unwrap();
+    fixture.settle().await;
+    fixture.converge().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_three_killed_at_once() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let from = now().saturating_add(Millis::from_secs(2));
-    work.submit_one_shots(600, from, Millis::from_secs(6)).await;
+    fixture.submit_one_shots(600, from, Millis::from_secs(6)).await;
     sleep_until(from.saturating_add(Millis::from_secs(3))).await;
-    for id in work.cluster.ids() {
-        work.cluster.kill9(id).unwrap();
+    for id in fixture.cluster.ids() {
+        fixture.cluster.kill9(id).unwrap();
     }
-    for id in work.cluster.ids() {
-        work.cluster.spawn(id).unwrap();
+    for id in fixture.cluster.ids() {
+        fixture.cluster.spawn(id).unwrap();
     }
-    work.cluster.wait_all_ready(SOON).await.unwrap();
-    work.settle().await;
-    work.converge().await;
+    fixture.cluster.wait_all_ready(TIMEOUT).await.unwrap();
+    fixture.settle().await;
+    fixture.converge().await;
 }
 
 /// An outage that spans due times: what is older than the grace when the cluster is back follows each task's policy,
 /// and the ledger accounts for every occurrence.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minute_without_any_node() {
+async fn full_outage_follows_each_catch_up_policy() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let period = Millis::from_secs(5);
     let window = Millis::from_hours(1);
     let policies = [
@@ -206,30 +206,30 @@ async fn a_minute_without_any_node() {
     let end_at = start_at.saturating_add(Millis::from_secs(90));
     let mut ids = BTreeMap::new();
     for (name, policy, window) in policies {
-        let mut spec = hook(&work.receiver, Schedule::Every(period));
+        let mut spec = webhook_task(&fixture.receiver, Schedule::Every(period));
         spec.catch_up = CatchUp { grace: Millis::from_secs(10), window, policy };
         spec.start_at = Some(start_at);
         spec.end_at = Some(end_at);
-        let id = work.client.put_task(name, &spec, Condition::None).await.unwrap().id;
+        let id = fixture.client.put_task(name, &spec, Condition::None).await.unwrap().id;
         ids.insert(name, id);
-        let duty = if name == "all" { Duty::Fire } else { Duty::Stand };
+        let duty = if name == "all" { Expectation::Fire } else { Expectation::FireOrSkip };
         for n in 0..18 {
-            work.expect(id, start_at.saturating_add(Millis(period.0 * n)), duty);
+            fixture.expect(id, start_at.saturating_add(Millis(period.0 * n)), duty);
         }
     }
     sleep_until(start_at.saturating_add(Millis::from_secs(7))).await;
-    for id in work.cluster.ids() {
-        work.cluster.kill9(id).unwrap();
+    for id in fixture.cluster.ids() {
+        fixture.cluster.kill9(id).unwrap();
     }
     sleep(Duration::from_secs(60)).await;
-    for id in work.cluster.ids() {
-        work.cluster.spawn(id).unwrap();
+    for id in fixture.cluster.ids() {
+        fixture.cluster.spawn(id).unwrap();
     }
-    work.cluster.wait_all_ready(SOON).await.unwrap();
+    fixture.cluster.wait_all_ready(TIMEOUT).await.unwrap();
     sleep_until(end_at).await;
-    let verdict = work.settle().await;
+    let verdict = fixture.settle().await;
     let ledger = |name: &str| {
-        let (client, id) = (work.client.clone(), ids[name]);
+        let (client, id) = (fixture.client.clone(), ids[name]);
         async move { client.ledger(&id.to_string(), &LedgerQuery::default()).await.unwrap().tally }
     };
     let (all, once, skip, short) =
@@ -241,170 +241,171 @@ async fn a_minute_without_any_node() {
     assert!(once.coalesced >= 7 && once.policy_skip == 0, "{once:?}");
     assert!(skip.policy_skip >= 8 && skip.coalesced == 0, "{skip:?}");
     assert!(short.beyond_window >= 4 && short.fired >= 6, "{short:?}");
-    assert_eq!(verdict.lapsed, once.coalesced + skip.policy_skip + short.beyond_window);
-    work.converge().await;
+    assert_eq!(verdict.skipped, once.coalesced + skip.policy_skip + short.beyond_window);
+    fixture.converge().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_follower_comes_back_as_a_new_node() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let from = now().saturating_add(Millis::from_secs(2));
-    work.submit_one_shots(800, from, Millis::from_secs(8)).await;
-    let follower = work.follower().await;
-    work.cluster.kill9(follower).unwrap();
-    work.cluster.wipe(follower).unwrap();
+    fixture.submit_one_shots(800, from, Millis::from_secs(8)).await;
+    let follower = fixture.follower().await;
+    fixture.cluster.kill9(follower).unwrap();
+    fixture.cluster.wipe(follower).unwrap();
     // Under its old id it would be a voter that has forgotten its votes: it must not take part.
-    work.cluster.spawn(follower).unwrap();
-    let refused = work.cluster.wait_exit(follower, SOON).await;
-    if let Ok(status) = refused {
+    fixture.cluster.spawn(follower).unwrap();
+    let exit = fixture.cluster.wait_exit(follower, TIMEOUT).await;
+    if let Ok(status) = exit {
         assert!(!status.success());
     } else {
-        assert!(work.cluster.node(follower).client.ready().await.is_err());
-        work.cluster.kill9(follower).unwrap();
+        assert!(fixture.cluster.node(follower).client.ready().await.is_err());
+        fixture.cluster.kill9(follower).unwrap();
     }
-    let joining = work.cluster.spawn_joining().unwrap();
-    work.cluster.add(joining, SOON).await.unwrap();
-    work.cluster.remove(follower).await.unwrap();
-    work.settle().await;
-    work.converge().await;
-    let view = work.cluster.leader_view(SOON).await.unwrap();
+    let joining = fixture.cluster.spawn_joining().unwrap();
+    fixture.cluster.add(joining, TIMEOUT).await.unwrap();
+    fixture.cluster.remove(follower).await.unwrap();
+    fixture.settle().await;
+    fixture.converge().await;
+    let view = fixture.cluster.leader_view(TIMEOUT).await.unwrap();
     assert_eq!(view.nodes.len(), 3, "{:?}", view.nodes);
     assert!(view.nodes.iter().any(|node| node.id == joining));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_is_ready_no_sooner_than_the_cluster_counts_on_it() {
+async fn new_node_is_not_ready_before_it_is_marked_up() {
     let _machine = MACHINE.lock().await;
     let mut cluster = ProcessCluster::prepare(ClusterOptions::new(env!("CARGO_BIN_EXE_campanile"))).unwrap();
-    let mut asking = Vec::new();
+    let mut pollers = Vec::new();
     for id in cluster.ids() {
         cluster.spawn(id).unwrap();
         let client = cluster.node(id).client.clone();
-        asking.push(tokio::spawn(async move {
+        pollers.push(tokio::spawn(async move {
             // Without a pause: the moment is short.
             while client.ready().await.is_err() {}
             let view = client.cluster().await.unwrap();
             assert!(view.nodes.iter().any(|node| node.id == id && node.up), "{view:?}");
         }));
     }
-    for asked in asking {
-        tokio::time::timeout(SOON, asked).await.unwrap().unwrap();
+    for poller in pollers {
+        tokio::time::timeout(TIMEOUT, poller).await.unwrap().unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_wiped_nodes_form_no_second_cluster() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
-    let before = work.cluster.leader_view(SOON).await.unwrap().cluster_id;
-    let ids = work.cluster.ids();
+    let mut fixture = Fixture::start().await;
+    let before = fixture.cluster.leader_view(TIMEOUT).await.unwrap().cluster_id;
+    let ids = fixture.cluster.ids();
     for id in &ids {
-        work.cluster.kill9(*id).unwrap();
+        fixture.cluster.kill9(*id).unwrap();
     }
     for id in &ids[..2] {
-        work.cluster.wipe(*id).unwrap();
-        work.cluster.spawn(*id).unwrap();
+        fixture.cluster.wipe(*id).unwrap();
+        fixture.cluster.spawn(*id).unwrap();
     }
     // First without the third, then with it.
     for third in [false, true] {
         if third {
-            work.cluster.spawn(ids[2]).unwrap();
+            fixture.cluster.spawn(ids[2]).unwrap();
         }
         sleep(Duration::from_secs(4)).await;
         for id in &ids[..2] {
-            let node = work.cluster.node(*id);
+            let node = fixture.cluster.node(*id);
             assert!(node.client.ready().await.is_err(), "node {id} serves after it was wiped");
             if let Ok(view) = node.client.cluster().await {
                 assert_eq!((view.cluster_id.as_str(), view.leader), ("", None), "node {id}");
             }
         }
     }
-    let third = work.cluster.node(ids[2]).client.cluster().await.unwrap();
+    let third = fixture.cluster.node(ids[2]).client.cluster().await.unwrap();
     assert_eq!((third.cluster_id, third.leader), (before, None));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_another_cluster_or_node_is_refused() {
     let _machine = MACHINE.lock().await;
-    let mut ours = Work::start().await;
-    let mut theirs = Work::start().await;
+    let mut cluster_a = Fixture::start().await;
+    let mut cluster_b = Fixture::start().await;
     let (id, other) = (NodeId(2), NodeId(3));
-    ours.cluster.kill9(id).unwrap();
-    theirs.cluster.kill9(id).unwrap();
-    theirs.cluster.kill9(other).unwrap();
+    cluster_a.cluster.kill9(id).unwrap();
+    cluster_b.cluster.kill9(id).unwrap();
+    cluster_b.cluster.kill9(other).unwrap();
     let swap = |from: &std::path::Path, to: &std::path::Path| {
         std::fs::remove_dir_all(to).unwrap();
         std::fs::rename(from, to).unwrap();
     };
     // Data of the same node of another cluster.
-    swap(&theirs.cluster.node(id).data, &ours.cluster.node(id).data);
-    ours.cluster.spawn(id).unwrap();
-    let status = ours.cluster.wait_exit(id, SOON).await.unwrap();
+    swap(&cluster_b.cluster.node(id).data, &cluster_a.cluster.node(id).data);
+    cluster_a.cluster.spawn(id).unwrap();
+    let status = cluster_a.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
-    let log = ours.cluster.node(id).log_tail();
+    let log = cluster_a.cluster.node(id).log_tail();
     assert!(log.contains("cluster"), "{log}");
     // Data of another node.
-    swap(&theirs.cluster.node(other).data, &ours.cluster.node(id).data);
-    ours.cluster.spawn(id).unwrap();
-    let status = ours.cluster.wait_exit(id, SOON).await.unwrap();
+    swap(&cluster_b.cluster.node(other).data, &cluster_a.cluster.node(id).data);
+    cluster_a.cluster.spawn(id).unwrap();
+    let status = cluster_a.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
-    let log = ours.cluster.node(id).log_tail();
+    let log = cluster_a.cluster.node(id).log_tail();
     assert!(log.contains("belongs to node 3"), "{log}");
 }
 
 /// Waits until a node's identity says that there is a log.
-async fn log_is_written_down(data: &std::path::Path) {
+async fn wait_until_log_is_recorded(data: &std::path::Path) {
     let has_log = async {
         while std::fs::read_to_string(data.join("node.json")).unwrap().contains("\"log_until\":null") {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(SOON, has_log).await.expect("the log is written down");
+    tokio::time::timeout(TIMEOUT, has_log).await.expect("the log is written down");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_lost_its_log_does_not_vote() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let id = NodeId(2);
-    let data = work.cluster.node(id).data.clone();
-    log_is_written_down(&data).await;
-    work.cluster.kill9(id).unwrap();
+    let data = fixture.cluster.node(id).data.clone();
+    wait_until_log_is_recorded(&data).await;
+    fixture.cluster.kill9(id).unwrap();
     std::fs::remove_dir_all(data.join("log")).unwrap();
-    work.cluster.spawn(id).unwrap();
-    let status = work.cluster.wait_exit(id, SOON).await.unwrap();
+    fixture.cluster.spawn(id).unwrap();
+    let status = fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
-    let log = work.cluster.node(id).log_tail();
+    let log = fixture.cluster.node(id).log_tail();
     assert!(log.contains("had a log, and it is gone"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_whose_log_was_cut_does_not_vote() {
+async fn a_disk_with_a_truncated_log_does_not_vote() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
+    let mut fixture = Fixture::start().await;
     let id = NodeId(2);
-    log_is_written_down(&work.cluster.node(id).data).await;
+    wait_until_log_is_recorded(&fixture.cluster.node(id).data).await;
     let newest = loop {
-        work.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
+        fixture.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
         // It answers when it has them too.
-        let client = Client::builder([work.cluster.node(id).api.as_str()]).build().unwrap();
+        let client = Client::builder([fixture.cluster.node(id).api.as_str()]).build().unwrap();
         client.list_tasks(&Default::default()).await.unwrap();
-        work.cluster.terminate(id).unwrap();
-        work.cluster.wait_exit(id, SOON).await.unwrap();
+        fixture.cluster.terminate(id).unwrap();
+        fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
         // What RocksDB has written last stands in its newest write-ahead log, unless it has moved all of it to tables at the end.
-        let files = std::fs::read_dir(work.cluster.node(id).data.join("log")).unwrap().map(|file| file.unwrap().path());
+        let files =
+            std::fs::read_dir(fixture.cluster.node(id).data.join("log")).unwrap().map(|file| file.unwrap().path());
         let newest = files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap();
         if newest.metadata().unwrap().len() > 0 {
             break newest;
         }
-        work.cluster.restart(id, SOON).await.unwrap();
+        fixture.cluster.restart(id, TIMEOUT).await.unwrap();
     };
     std::fs::File::options().write(true).open(newest).unwrap().set_len(0).unwrap();
-    work.cluster.spawn(id).unwrap();
-    let status = work.cluster.wait_exit(id, SOON).await.unwrap();
+    fixture.cluster.spawn(id).unwrap();
+    let status = fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
-    let log = work.cluster.node(id).log_tail();
+    let log = fixture.cluster.node(id).log_tail();
     // Of a young log all may have stood there.
     let is_refused = log.contains("log ended at entry") || log.contains("had a log, and it is gone");
     assert!(is_refused && !log.contains("though the node goes on"), "{log}");
@@ -413,124 +414,124 @@ async fn a_disk_whose_log_was_cut_does_not_vote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_a_disk_does_not_vote() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
-    let id = work.follower().await;
-    let data = work.cluster.node(id).data.clone();
+    let mut fixture = Fixture::start().await;
+    let id = fixture.follower().await;
+    let data = fixture.cluster.node(id).data.clone();
     let copy = data.with_extension("older");
-    work.cluster.kill9(id).unwrap();
+    fixture.cluster.kill9(id).unwrap();
     let copied = std::process::Command::new("cp").arg("-r").args([&data, &copy]).status().unwrap();
     assert!(copied.success());
-    work.cluster.restart(id, SOON).await.unwrap();
-    work.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
+    fixture.cluster.restart(id, TIMEOUT).await.unwrap();
+    fixture.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
     // It answers when it has them too.
-    let client = Client::builder([work.cluster.node(id).api.as_str()]).build().unwrap();
+    let client = Client::builder([fixture.cluster.node(id).api.as_str()]).build().unwrap();
     client.list_tasks(&Default::default()).await.unwrap();
-    work.cluster.kill9(id).unwrap();
+    fixture.cluster.kill9(id).unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
-    work.cluster.spawn(id).unwrap();
-    let status = work.cluster.wait_exit(id, SOON).await.unwrap();
+    fixture.cluster.spawn(id).unwrap();
+    let status = fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
-    let log = work.cluster.node(id).log_tail();
+    let log = fixture.cluster.node(id).log_tail();
     assert!(log.contains("has acknowledged entries up to") && !log.contains("though the node goes on"), "{log}");
 }
 
 /// Deliveries that are not the first of their run.
-fn later_attempts(work: &Work) -> usize {
-    work.receiver.received().deliveries.iter().filter(|delivery| delivery.attempt > 1).count()
+fn later_attempts(fixture: &Fixture) -> usize {
+    fixture.receiver.received().deliveries.iter().filter(|delivery| delivery.attempt > 1).count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_hands_over_and_lets_attempts_finish() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
-    work.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(8), ..Behaviour::default() });
+    let mut fixture = Fixture::start().await;
+    fixture.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(8), ..Behaviour::default() });
     let from = now().saturating_add(Millis::from_secs(1));
-    work.submit_one_shots(90, from, Millis::from_secs(1)).await;
+    fixture.submit_one_shots(90, from, Millis::from_secs(1)).await;
     // Every one is on its way, and none is answered yet.
-    assert!(work.receiver.wait_occurrences(90, SOON).await);
-    let leader = work.leader().await;
-    work.cluster.terminate(leader).unwrap();
+    assert!(fixture.receiver.wait_occurrences(90, TIMEOUT).await);
+    let leader = fixture.leader().await;
+    fixture.cluster.terminate(leader).unwrap();
     // It says that it goes, and answers on.
-    let stops = Client::builder([work.cluster.node(leader).api.as_str()]).retries(0).build().unwrap();
+    let stopping = Client::builder([fixture.cluster.node(leader).api.as_str()]).retries(0).build().unwrap();
     let not_ready = async {
         loop {
-            match stops.ready().await {
+            match stopping.ready().await {
                 Ok(()) => sleep(Duration::from_millis(20)).await,
                 Err(error) => return error,
             }
         }
     };
-    let not_ready = tokio::time::timeout(SOON, not_ready).await.unwrap();
+    let not_ready = tokio::time::timeout(TIMEOUT, not_ready).await.unwrap();
     assert_eq!(not_ready.code().map(ToString::to_string).as_deref(), Some("shutting_down"), "{not_ready}");
-    assert_eq!(stops.cluster().await.unwrap().nodes.len(), 3);
+    assert_eq!(stopping.cluster().await.unwrap().nodes.len(), 3);
     // What comes due while it waits is the others', all shards of it.
-    work.submit_one_shots(60, now().saturating_add(Millis::from_secs(3)), Millis::from_secs(1)).await;
-    let status = work.cluster.wait_exit(leader, Duration::from_secs(35)).await.unwrap();
-    assert!(status.success(), "{status}: {}", work.cluster.node(leader).log_tail());
-    let log = work.cluster.node(leader).log_tail();
+    fixture.submit_one_shots(60, now().saturating_add(Millis::from_secs(3)), Millis::from_secs(1)).await;
+    let status = fixture.cluster.wait_exit(leader, Duration::from_secs(35)).await.unwrap();
+    assert!(status.success(), "{status}: {}", fixture.cluster.node(leader).log_tail());
+    let log = fixture.cluster.node(leader).log_tail();
     assert!(log.contains("leadership handed over"), "{log}");
-    work.settle().await;
-    assert_eq!(later_attempts(&work), 0, "nothing had to be tried again");
+    fixture.settle().await;
+    assert_eq!(later_attempts(&fixture), 0, "nothing had to be tried again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_told_to_stop_delivers_what_it_was_given() {
+async fn draining_node_delivers_its_queued_attempts() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start_with(&["--http-connections-per-host", "10"]).await;
-    work.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(1), ..Behaviour::default() });
+    let mut fixture = Fixture::start_with(&["--http-connections-per-host", "10"]).await;
+    fixture.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(1), ..Behaviour::default() });
     // Two in three wait for a connection, a third of them at the node that stops.
-    work.submit_one_shots(90, now().saturating_add(Millis::from_secs(1)), Millis(100)).await;
-    assert!(work.receiver.wait_occurrences(30, SOON).await);
-    let follower = work.follower().await;
-    work.cluster.terminate(follower).unwrap();
-    let status = work.cluster.wait_exit(follower, Duration::from_secs(35)).await.unwrap();
-    assert!(status.success(), "{status}: {}", work.cluster.node(follower).log_tail());
-    work.settle().await;
-    assert_eq!(later_attempts(&work), 0, "nothing had to be tried again");
+    fixture.submit_one_shots(90, now().saturating_add(Millis::from_secs(1)), Millis(100)).await;
+    assert!(fixture.receiver.wait_occurrences(30, TIMEOUT).await);
+    let follower = fixture.follower().await;
+    fixture.cluster.terminate(follower).unwrap();
+    let status = fixture.cluster.wait_exit(follower, Duration::from_secs(35)).await.unwrap();
+    assert!(status.success(), "{status}: {}", fixture.cluster.node(follower).log_tail());
+    fixture.settle().await;
+    assert_eq!(later_attempts(&fixture), 0, "nothing had to be tried again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_of_unknown_outcome_is_safe_to_repeat() {
     let _machine = MACHINE.lock().await;
-    let mut work = Work::start().await;
-    let leader = work.leader().await;
-    let others: Vec<NodeId> = work.cluster.ids().into_iter().filter(|id| *id != leader).collect();
+    let mut fixture = Fixture::start().await;
+    let leader = fixture.leader().await;
+    let others: Vec<NodeId> = fixture.cluster.ids().into_iter().filter(|id| *id != leader).collect();
     for id in &others {
-        work.cluster.pause(*id).unwrap();
+        fixture.cluster.pause(*id).unwrap();
     }
-    let spec = hook(&work.receiver, Schedule::Every(Millis::from_hours(1)));
+    let spec = webhook_task(&fixture.receiver, Schedule::Every(Millis::from_hours(1)));
     let task = NamedTask { name: Some("once".into()), state: None, decided_until: None, spec };
-    let api = [work.cluster.node(leader).api.as_str()];
+    let api = [fixture.cluster.node(leader).api.as_str()];
     let alone = Client::builder(api).retries(0).attempt_timeout(Duration::from_secs(40)).build().unwrap();
     let error = alone.create_task(&task, Some("key-1")).await.unwrap_err();
     let code = error.code().unwrap_or_default().to_owned();
     assert!(["outcome_unknown", "no_leader"].contains(&code.as_str()), "{error}");
     assert!(error.is_retryable());
     for id in &others {
-        work.cluster.cont(*id).unwrap();
+        fixture.cluster.cont(*id).unwrap();
     }
-    work.cluster.wait_all_ready(SOON).await.unwrap();
-    let first = work.client.create_task(&task, Some("key-1")).await.unwrap();
-    let again = work.client.create_task(&task, Some("key-1")).await.unwrap();
+    fixture.cluster.wait_all_ready(TIMEOUT).await.unwrap();
+    let first = fixture.client.create_task(&task, Some("key-1")).await.unwrap();
+    let again = fixture.client.create_task(&task, Some("key-1")).await.unwrap();
     assert_eq!(first.id, again.id);
-    work.client.delete_task("once", DeleteTask::default()).await.unwrap();
+    fixture.client.delete_task("once", DeleteTask::default()).await.unwrap();
 }
 
 /// Without a token, and without a word.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_opens_many_connections_leaves_a_node_its_files() {
+async fn idle_connections_do_not_exhaust_file_descriptors() {
     let _machine = MACHINE.lock().await;
     // The system allows it few files, and has it ask for most of them.
     let limited = "ulimit -Sn 64 && ulimit -Hn 256 && exec \"$@\"";
     let [.., high, low] = std::process::id().to_be_bytes();
-    let place = Place {
+    let place = NodeNetwork {
         address: Ipv4Addr::new(127, 77, high, low).into(),
-        enter: ["sh", "-c", limited, "sh"].map(str::to_owned).into(),
+        exec_prefix: ["sh", "-c", limited, "sh"].map(str::to_owned).into(),
     };
     let mut cluster = ProcessCluster::start(ClusterOptions {
         nodes: 1,
-        places: vec![place],
+        networks: vec![place],
         serve_args: vec!["--snapshot-interval=1s".into()],
         ..ClusterOptions::new(env!("CARGO_BIN_EXE_campanile"))
     })
@@ -553,5 +554,5 @@ async fn who_opens_many_connections_leaves_a_node_its_files() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(SOON, another).await.expect("it takes snapshots");
+    tokio::time::timeout(TIMEOUT, another).await.expect("it takes snapshots");
 }

@@ -5,6 +5,6 @@ mod crash;
 mod demo;
 mod offline;
 mod online;
-mod rights;
+mod permissions;
 mod secure;
 mod work;

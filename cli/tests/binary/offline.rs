@@ -43,23 +43,23 @@ fn succeeds_json(args: &[&str]) -> Value {
 
 /// Fails with this status and says this on standard error, and nothing on standard output.
 #[track_caller]
-fn fails(args: &[&str], status: i32, says: &[&str]) {
+fn fails(args: &[&str], status: i32, expected: &[&str]) {
     let output = run(args);
     assert_eq!(output.status.code(), Some(status), "{args:?}: {}", stderr(&output));
     assert_eq!(stdout(&output), "", "{args:?}");
-    for text in says {
+    for text in expected {
         assert!(stderr(&output).contains(text), "{args:?} does not say {text:?}:\n{}", stderr(&output));
     }
 }
 
 #[test]
-fn a_variable_that_is_set_to_nothing_says_nothing() {
+fn empty_variable_counts_as_unset() {
     let output = command(&["next", "@daily"]).env("CAMPANILE_CA", "").env("CAMPANILE_TOKEN", "").output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
 }
 
 #[test]
-fn init_makes_a_node_more_that_joins_the_others() {
+fn init_configures_an_additional_node_to_join() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     let init = |peers| succeeds(&["init", path, "--cluster", peers, "--listen", "1=0.0.0.0:7701"]);
@@ -82,7 +82,7 @@ fn init_makes_a_node_more_that_joins_the_others() {
 }
 
 #[test]
-fn init_goes_on_with_what_it_has_made_of_the_ca_and_the_token() {
+fn interrupted_init_reuses_the_ca_key_and_token() {
     let directory = tempfile::tempdir().unwrap();
     let init = || succeeds(&["init", directory.path().to_str().unwrap(), "--cluster", "1=node-1:7801"]);
     let files = || {
@@ -99,7 +99,7 @@ fn init_goes_on_with_what_it_has_made_of_the_ca_and_the_token() {
 }
 
 #[test]
-fn init_makes_another_certificate_for_a_node_whose_own_was_taken_away() {
+fn init_renews_a_deleted_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let init = || succeeds(&["init", directory.path().to_str().unwrap(), "--cluster", "1=node-1:7801"]);
     let files = || {
@@ -110,8 +110,8 @@ fn init_makes_another_certificate_for_a_node_whose_own_was_taken_away() {
     let [key, settings, cert] = files();
     assert!(init().contains("they were there already"));
     std::fs::remove_file(directory.path().join("node-1/node.pem")).unwrap();
-    let said = init();
-    assert!(said.contains("node-1/node.pem") && !said.contains("cluster add"), "{said}");
+    let printed = init();
+    assert!(printed.contains("node-1/node.pem") && !printed.contains("cluster add"), "{printed}");
     let [same_key, same_settings, new_cert] = files();
     assert_eq!((same_key, same_settings), (key, settings));
     assert_ne!(new_cert, cert);
@@ -122,7 +122,7 @@ fn example_crontab() -> String {
 }
 
 #[test]
-fn next_passes_the_night_when_clocks_go_forward() {
+fn next_handles_the_start_of_daylight_saving_time() {
     let args = ["next", "0 30 2 * * *", "--tz", "Europe/Berlin", "--after", "2026-03-28T12:00:00Z", "--count", "3"];
     let expected = json!([
         {"at": "2026-03-29T03:00:00+02:00", "utc": "2026-03-29T01:00:00.000Z"},
@@ -134,7 +134,7 @@ fn next_passes_the_night_when_clocks_go_forward() {
 }
 
 #[test]
-fn next_obeys_the_policy_on_clock_changes() {
+fn next_follows_the_dst_policy() {
     let next = |dst| {
         let args = ["next", "30 2 * * *", "--tz", "Europe/Berlin", "--after", "2026-10-24T12:00:00Z", "--count", "2"];
         succeeds(&[&args[..], &["--dst", dst]].concat())
@@ -153,7 +153,7 @@ fn next_reads_iso_8601_and_ends_where_the_repeat_ends() {
 }
 
 #[test]
-fn what_can_never_be_is_refused_with_its_reason() {
+fn invalid_schedule_is_rejected_with_its_reason() {
     fails(&["next", "30 2 31 2 *"], 1, &["error: never_occurs", "30 2 31 2 *", "hint:"]);
     fails(&["next", "@daily", "--tz", "Mars/Olympus"], 1, &["error: unknown_time_zone", "Mars/Olympus", "hint:"]);
     fails(&["next", "61 * * * *"], 1, &["error: invalid_schedule"]);
@@ -200,11 +200,11 @@ fn a_wrong_command_line_exits_with_2() {
 }
 
 #[test]
-fn what_belongs_to_the_other_kind_of_target_is_refused_in_words() {
+fn flag_of_another_target_kind_is_a_usage_error() {
     let create = |args: &[&'static str]| [&["task", "create", "a"], args].concat();
-    let refusal = |flag| ["error: usage: ", flag, "is a queue"];
-    fails(&create(&["--queue", "mail", "--method", "GET"]), 2, &refusal("--method belongs to a webhook"));
-    fails(&create(&["--queue", "mail", "--header", "X-A: 1"]), 2, &refusal("--header belongs to a webhook"));
+    let expected = |flag| ["error: usage: ", flag, "is a queue"];
+    fails(&create(&["--queue", "mail", "--method", "GET"]), 2, &expected("--method belongs to a webhook"));
+    fails(&create(&["--queue", "mail", "--header", "X-A: 1"]), 2, &expected("--header belongs to a webhook"));
     fails(&create(&["--exec", "/bin/true", "--fair-key", "a"]), 2, &["--fair-key belongs to a queue", "is a command"]);
     fails(&create(&["--url", "http://a/", "--fair-key", "a"]), 2, &["--fair-key belongs to a queue", "is a webhook"]);
     fails(&create(&["--every", "1m"]), 2, &["a task needs a target", "--url, --queue, --exec"]);
@@ -239,7 +239,7 @@ fn a_node_that_cannot_be_reached_exits_with_3() {
 }
 
 #[test]
-fn a_write_whose_answer_is_lost_exits_with_4() {
+fn a_write_whose_response_is_lost_exits_with_4() {
     // Reads a request and hangs up.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -253,7 +253,7 @@ fn a_write_whose_answer_is_lost_exits_with_4() {
 }
 
 #[test]
-fn the_configuration_in_effect_is_flags_over_environment_over_file() {
+fn flags_override_environment_which_overrides_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = write(&dir, "campanile.toml", "node = 1\nlog = \"file\"\nlisten = \"h:1\"\ncatch_up_rate = 7\n");
     let output = command(&["serve", "--config", &file, "--print-config", "--listen", "h:3"])
@@ -270,7 +270,7 @@ fn the_configuration_in_effect_is_flags_over_environment_over_file() {
 }
 
 #[test]
-fn the_issue_s_command_line_is_understood() {
+fn documented_serve_flags_are_accepted() {
     let cluster = "1=127.0.0.1:7801,2=127.0.0.1:7802,3=127.0.0.1:7803";
     let args = ["serve", "--node", "1", "--data", "d", "--listen", "127.0.0.1:7701", "--peer", "127.0.0.1:7801"];
     let printed = succeeds(&[&args[..], &["--cluster", cluster, "--print-config"]].concat());
@@ -308,15 +308,15 @@ fn a_crontab_is_checked_without_a_cluster() {
 
     // Each name draws a minute of its own.
     let dir = tempfile::tempdir().unwrap();
-    let drawn = ["a", "b", "c"].map(|name| format!("# name: {name}\n0~59 0~23 * * * http://127.0.0.1:9000/\n"));
-    let drawn = write(&dir, "drawn", &drawn.concat());
+    let random = ["a", "b", "c"].map(|name| format!("# name: {name}\n0~59 0~23 * * * http://127.0.0.1:9000/\n"));
+    let random = write(&dir, "drawn", &random.concat());
     let lines =
-        succeeds_json(&["import", "crontab", &drawn, "--dry-run", "--json", "--endpoint", "http://127.0.0.1:1"]);
+        succeeds_json(&["import", "crontab", &random, "--dry-run", "--json", "--endpoint", "http://127.0.0.1:1"]);
     assert!(lines[0]["next"] != lines[1]["next"] || lines[0]["next"] != lines[2]["next"], "{lines}");
 }
 
 #[test]
-fn a_crontab_with_faults_is_refused_whole_and_every_fault_named() {
+fn invalid_crontab_is_rejected_with_every_error() {
     let dir = tempfile::tempdir().unwrap();
     let crontab = write(
         &dir,
@@ -325,8 +325,8 @@ fn a_crontab_with_faults_is_refused_whole_and_every_fault_named() {
          # name: two words\n@daily http://h/\n# name: t123\n@daily http://h/\n@daily http://\n",
     );
     for dry_run in [&[][..], &["--dry-run"]] {
-        let faults = ["line 2: ", "line 3: ", "line 5: ", "line 7: ", "line 8: ", "nothing was imported"];
-        fails(&[&["import", "crontab", &crontab], dry_run].concat(), 1, &faults);
+        let errors = ["line 2: ", "line 3: ", "line 5: ", "line 7: ", "line 8: ", "nothing was imported"];
+        fails(&[&["import", "crontab", &crontab], dry_run].concat(), 1, &errors);
     }
     fails(&["import", "crontab", "/nonexistent"], 1, &["unreadable", "/nonexistent"]);
     let old = dir.path().join("latin1");
@@ -336,17 +336,17 @@ fn a_crontab_with_faults_is_refused_whole_and_every_fault_named() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_error() {
+fn closed_pipe_is_not_an_error() {
     let mut child = command(&["next", "* * * * *", "--count", "1000"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    let mut said = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    let mut errors = String::new();
+    child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
     assert!(child.wait().unwrap().success());
-    assert_eq!(said, "");
+    assert_eq!(errors, "");
 }
 
 #[test]

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 
 /// Answers each request with the next of its script and remembers them. One connection a request.
-struct Api {
+struct MockApi {
     endpoint: String,
-    seen: Arc<Mutex<Vec<Request>>>,
+    requests: Arc<Mutex<Vec<Request>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -22,18 +22,18 @@ struct Request {
     body: Value,
 }
 
-impl Api {
+impl MockApi {
     fn start(script: Vec<(u16, Value)>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let remember = seen.clone();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let recorded = requests.clone();
         let mut script: VecDeque<_> = script.into();
         std::thread::spawn(move || {
             for socket in listener.incoming() {
                 let mut socket = socket.unwrap();
-                let request = read(&mut socket);
-                remember.lock().unwrap().push(request);
+                let request = read_request(&mut socket);
+                recorded.lock().unwrap().push(request);
                 let (status, body) = script.pop_front().unwrap_or((500, json!("the script has ended")));
                 // A text is the answer as it is.
                 let body = body.as_str().map_or_else(|| body.to_string(), str::to_owned);
@@ -42,7 +42,7 @@ impl Api {
                     .unwrap();
             }
         });
-        Self { endpoint, seen }
+        Self { endpoint, requests }
     }
 
     fn run(&self, args: &[&str]) -> Output {
@@ -62,16 +62,16 @@ impl Api {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn seen(&self) -> Vec<Request> {
-        self.seen.lock().unwrap().clone()
+    fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
     }
 
-    fn lines(&self) -> Vec<String> {
-        self.seen().into_iter().map(|request| request.line).collect()
+    fn request_lines(&self) -> Vec<String> {
+        self.requests().into_iter().map(|request| request.line).collect()
     }
 }
 
-fn read(socket: &mut TcpStream) -> Request {
+fn read_request(socket: &mut TcpStream) -> Request {
     let mut reader = BufReader::new(socket);
     let mut line = String::new();
     reader.read_line(&mut line).unwrap();
@@ -89,7 +89,7 @@ fn read(socket: &mut TcpStream) -> Request {
     Request { line, headers, body }
 }
 
-fn view(name: &str, version: u32) -> Value {
+fn task_view(name: &str, version: u32) -> Value {
     json!({
         "id": "t65536", "namespace": "default", "name": name, "version": version, "state": "active",
         "created_at": "2026-01-01T00:00:00Z", "updated_at": "2026-01-01T00:00:00Z", "decided_until": null,
@@ -104,7 +104,7 @@ fn view(name: &str, version: u32) -> Value {
 
 /// The same of a task that has come from a crontab called `crontab`.
 fn imported(name: &str, version: u32) -> Value {
-    let mut view = view(name, version);
+    let mut view = task_view(name, version);
     view["labels"] = json!({"crontab": "crontab"});
     view
 }
@@ -125,104 +125,107 @@ fn problem(status: u16, code: &str) -> (u16, Value) {
 }
 
 #[test]
-fn create_posts_a_definition_with_a_key_of_its_own() {
-    let api = Api::start(vec![(201, written("a", "created"))]);
+fn create_posts_the_definition_with_an_idempotency_key() {
+    let api = MockApi::start(vec![(201, written("a", "created"))]);
     let output = api.run(&["task", "create", "a", "--every", "1m", "--url", "http://127.0.0.1:9000/", "-n", "ops"]);
     assert!(output.status.success());
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text, "created a (t65536), version 1, active, next at 2026-01-01T00:01:00.000Z\n");
     assert_eq!(String::from_utf8(output.stderr).unwrap(), "warning: past_at: fires at once\n");
-    let seen = &api.seen()[0];
-    assert_eq!(seen.line, "POST /v1/namespaces/ops/tasks");
-    assert!(seen.headers.contains("idempotency-key: cli-"), "{}", seen.headers);
-    assert_eq!((&seen.body["name"], &seen.body["schedules"]), (&json!("a"), &json!([{"every": "1m"}])));
+    let request = &api.requests()[0];
+    assert_eq!(request.line, "POST /v1/namespaces/ops/tasks");
+    assert!(request.headers.contains("idempotency-key: cli-"), "{}", request.headers);
+    assert_eq!((&request.body["name"], &request.body["schedules"]), (&json!("a"), &json!([{"every": "1m"}])));
 }
 
 /// The line of a batch's answer about a task that was created.
-fn made(line: usize, name: &str) -> Value {
+fn created_item(line: usize, name: &str) -> Value {
     json!({"line": line, "status": 201, "task": written(name, "created")})
 }
 
 #[test]
-fn what_list_has_written_is_created_again() {
+fn create_accepts_the_output_of_task_list() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tasks.json");
-    let tasks = ["a", "b", "c"].map(|name| view(name, 7));
+    let tasks = ["a", "b", "c"].map(|name| task_view(name, 7));
     std::fs::write(&file, json!({"items": tasks}).to_string()).unwrap();
-    let refused = |code| json!({"line": 2, "status": 409, "error": problem(409, code).1});
-    let mut passing = refused("overloaded");
-    passing["error"]["retryable"] = json!(true);
-    let answer = |second: Value| json!(format!("{}\n{second}\n{}\n", made(1, "a"), made(3, "c")));
-    let api = Api::start(vec![(200, answer(passing)), (200, answer(refused("task_exists")))]);
+    let rejected = |code| json!({"line": 2, "status": 409, "error": problem(409, code).1});
+    let mut transient = rejected("overloaded");
+    transient["error"]["retryable"] = json!(true);
+    let answer = |second: Value| json!(format!("{}\n{second}\n{}\n", created_item(1, "a"), created_item(3, "c")));
+    let api = MockApi::start(vec![(200, answer(transient)), (200, answer(rejected("task_exists")))]);
     let output = api.run(&["task", "create", "-f", file.to_str().unwrap()]);
     assert_eq!((output.status.code(), String::from_utf8(output.stdout).unwrap().lines().count()), (Some(1), 2));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("1 of 3 tasks were refused\n  b: schedules[0].cron: task_exists as scripted"), "{said}");
-    let seen = api.seen();
-    assert_eq!(seen[0].line, "POST /v1/namespaces/default/tasks:batch");
-    assert_eq!([0, 1, 2].map(|line| seen[0].body[line]["name"].clone()), ["a", "b", "c"]);
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        printed.contains("1 of 3 tasks were refused\n  b: schedules[0].cron: task_exists as scripted"),
+        "{printed}"
+    );
+    let requests = api.requests();
+    assert_eq!(requests[0].line, "POST /v1/namespaces/default/tasks:batch");
+    assert_eq!([0, 1, 2].map(|line| requests[0].body[line]["name"].clone()), ["a", "b", "c"]);
     // What was only too much for now is sent again, with all that was made.
-    let key = |place: usize| {
-        let mut headers = seen[place].headers.lines();
+    let key = |index: usize| {
+        let mut headers = requests[index].headers.lines();
         headers.find(|header| header.starts_with("idempotency-key: cli-")).unwrap().to_owned()
     };
-    assert_eq!((seen.len(), &seen[0].body, key(0)), (2, &seen[1].body, key(1)));
+    assert_eq!((requests.len(), &requests[0].body, key(0)), (2, &requests[1].body, key(1)));
     // Each part of the list has a key of its own, made of this one.
-    let (_, again) = said.split_once("--idempotency-key ").expect("how to send the rest");
-    assert_eq!(key(0), format!("idempotency-key: {}-0", again.trim()));
+    let (_, hinted_key) = printed.split_once("--idempotency-key ").expect("how to send the rest");
+    assert_eq!(key(0), format!("idempotency-key: {}-0", hinted_key.trim()));
 }
 
 #[test]
-fn what_is_created_of_a_list_is_one_document() {
+fn creating_a_list_prints_one_json_document() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tasks.json");
-    std::fs::write(&file, json!(["a", "b"].map(|name| view(name, 7))).to_string()).unwrap();
-    let api = Api::start(vec![(200, json!(format!("{}\n{}\n", made(1, "a"), made(2, "b"))))]);
+    std::fs::write(&file, json!(["a", "b"].map(|name| task_view(name, 7))).to_string()).unwrap();
+    let api = MockApi::start(vec![(200, json!(format!("{}\n{}\n", created_item(1, "a"), created_item(2, "b"))))]);
     let output = api.run(&["--json", "task", "create", "-f", file.to_str().unwrap()]);
     let document: Value = serde_json::from_slice(&output.stdout).expect("one document");
     assert_eq!((output.status.code(), document.as_array().map(Vec::len)), (Some(0), Some(2)));
 }
 
 #[test]
-fn an_empty_list_is_said_to_be_one() {
+fn creating_an_empty_list_prints_a_note() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tasks.json");
     std::fs::write(&file, "[]").unwrap();
-    let api = Api::start(Vec::new());
+    let api = MockApi::start(Vec::new());
     let output = api.run(&["task", "create", "-f", file.to_str().unwrap()]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && said.contains("nothing to create"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && printed.contains("nothing to create"), "{printed}");
     assert_eq!(api.succeeds(&["--json", "task", "create", "-f", file.to_str().unwrap()]), "[]\n");
-    assert!(api.seen().is_empty());
+    assert!(api.requests().is_empty());
 }
 
 #[test]
-fn update_changes_what_is_named_in_the_version_it_read() {
-    let api = Api::start(vec![(200, view("a", 7)), (200, written("a", "updated"))]);
+fn update_is_conditional_on_the_version_it_read() {
+    let api = MockApi::start(vec![(200, task_view("a", 7)), (200, written("a", "updated"))]);
     api.succeeds(&["task", "update", "a", "--priority", "9"]);
-    let seen = api.seen();
-    assert_eq!(seen[1].line, "PUT /v1/namespaces/default/tasks/a");
-    assert!(seen[1].headers.contains("if-match: \"7\""), "{}", seen[1].headers);
-    assert_eq!((&seen[1].body["priority"], &seen[1].body["payload"]), (&json!(9), &json!({"kept": true})));
-    assert_eq!(seen[1].body.get("version"), None);
+    let requests = api.requests();
+    assert_eq!(requests[1].line, "PUT /v1/namespaces/default/tasks/a");
+    assert!(requests[1].headers.contains("if-match: \"7\""), "{}", requests[1].headers);
+    assert_eq!((&requests[1].body["priority"], &requests[1].body["payload"]), (&json!(9), &json!({"kept": true})));
+    assert_eq!(requests[1].body.get("version"), None);
 }
 
 #[test]
-fn update_puts_a_target_of_another_kind_in_the_place_of_the_old_one() {
-    let api = Api::start(vec![(200, view("a", 7)), (200, written("a", "updated"))]);
+fn update_replaces_a_target_of_another_kind() {
+    let api = MockApi::start(vec![(200, task_view("a", 7)), (200, written("a", "updated"))]);
     let output = api.run(&["task", "update", "a", "--queue", "mail", "--fair-key", "b"]);
     assert!(output.status.success());
-    let body = &api.seen()[1].body;
+    let body = &api.requests()[1].body;
     assert_eq!(body["target"], json!({"queue": {"name": "mail", "fair_key": "b"}}));
     assert_eq!((&body["timeout"], &body["priority"]), (&json!("1d"), &json!(3)));
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     for difference in ["target.queue.name: (nothing) -> \"mail\"", "timeout: \"30s\" -> \"1d\""] {
-        assert!(said.contains(difference), "{said}");
+        assert!(printed.contains(difference), "{printed}");
     }
 }
 
 #[test]
-fn a_namespace_s_other_rules_stay_as_they_are() {
+fn namespace_update_keeps_other_settings() {
     let namespace = |quota: &Value, networks: &Value| {
         json!({"name": "a", "state": "active", "tasks": 0, "live_runs": 0, "idempotency_keys": 0, "quota": quota,
             "networks": networks})
@@ -252,26 +255,26 @@ fn a_namespace_s_other_rules_stay_as_they_are() {
         ),
     ] {
         let answer = || (200, namespace(&quota, &networks));
-        let api = Api::start(vec![answer(), answer()]);
+        let api = MockApi::start(vec![answer(), answer()]);
         assert!(api.succeeds(&[&["namespace"], args].concat()).contains("10.0.0.0/8"), "it is shown");
-        let asked: Vec<Value> = api.seen().into_iter().skip(1).map(|request| request.body).collect();
-        assert_eq!(asked, put.into_iter().collect::<Vec<_>>(), "{args:?}");
+        let bodies: Vec<Value> = api.requests().into_iter().skip(1).map(|request| request.body).collect();
+        assert_eq!(bodies, put.into_iter().collect::<Vec<_>>(), "{args:?}");
     }
-    let api = Api::start(vec![(200, namespace(&quota, &networks))]);
+    let api = MockApi::start(vec![(200, namespace(&quota, &networks))]);
     let output = api.run(&["namespace", "networks", "a", "--remove", "10.0.0.0/9"]);
-    assert_eq!((output.status.code(), api.lines().len()), (Some(2), 1), "it is in no list");
-    let api = Api::start(vec![problem(404, "namespace_not_found")]);
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(2), 1), "it is in no list");
+    let api = MockApi::start(vec![problem(404, "namespace_not_found")]);
     let output = api.run(&["namespace", "quota", "biling", "--tasks", "1"]);
-    assert_eq!((output.status.code(), api.lines().len()), (Some(1), 1), "a misspelt one is not made");
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 1), "a misspelt one is not made");
     assert!(String::from_utf8(output.stderr).unwrap().contains("`campanile namespace create`"));
 }
 
 #[test]
-fn what_is_set_is_shown_as_it_was_and_as_it_is() {
+fn updates_print_old_and_new_values() {
     let rules = |rules: Value| {
-        let mut one = namespace(json!({}));
-        one.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
-        one
+        let mut view = namespace(json!({}));
+        view.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
+        view
     };
     let role = |rights: &[&str]| json!({"name": "ci", "rights": rights, "built_in": false});
     for (args, before, after, change) in [
@@ -300,7 +303,7 @@ fn what_is_set_is_shown_as_it_was_and_as_it_is() {
             r#"rights: ["read"] -> ["read","write"]"#,
         ),
     ] {
-        let output = Api::start(vec![(200, before), (200, after)]).run(args);
+        let output = MockApi::start(vec![(200, before), (200, after)]).run(args);
         assert_eq!(String::from_utf8(output.stderr).unwrap(), format!("{change}\n"), "{args:?}");
     }
 }
@@ -313,7 +316,7 @@ fn queue(settings: Value) -> Value {
 }
 
 #[test]
-fn a_queue_s_other_settings_stay_as_they_are() {
+fn queue_update_keeps_other_settings() {
     let current = json!({"paused": true, "rate": "10/s", "concurrency": 5});
     for (args, settings) in [
         (&["set", "mail"][..], json!({"paused": true, "rate": "10/s", "concurrency": 5})),
@@ -331,41 +334,41 @@ fn a_queue_s_other_settings_stay_as_they_are() {
         (&["pause", "mail"], json!({"paused": true, "rate": "10/s", "concurrency": 5})),
         (&["resume", "mail"], json!({"paused": false, "rate": "10/s", "concurrency": 5})),
     ] {
-        let api = Api::start(vec![(200, queue(current.clone())), (200, queue(settings.clone()))]);
+        let api = MockApi::start(vec![(200, queue(current.clone())), (200, queue(settings.clone()))]);
         api.succeeds(&[&["queue"], args].concat());
         let path = "/v1/namespaces/default/queues/mail";
-        assert_eq!(api.lines(), [format!("GET {path}"), format!("PUT {path}")]);
-        assert_eq!(api.seen()[1].body, settings, "{args:?}");
+        assert_eq!(api.request_lines(), [format!("GET {path}"), format!("PUT {path}")]);
+        assert_eq!(api.requests()[1].body, settings, "{args:?}");
     }
 }
 
 #[test]
 fn only_set_creates_a_queue() {
-    let api = Api::start(vec![problem(404, "queue_not_found"), (200, queue(json!({"paused": true})))]);
+    let api = MockApi::start(vec![problem(404, "queue_not_found"), (200, queue(json!({"paused": true})))]);
     let table = api.succeeds(&["queue", "set", "mail", "--pause"]);
     assert_eq!(
         table,
         "NAME  STATE   WAITING  LEASED  RATE  CONCURRENCY  WEAK AFTER  LOST AFTER  RETENTION\n\
          mail  paused  3        1       -     -            -           -           -\n"
     );
-    assert_eq!(api.seen()[1].body, json!({"paused": true}));
+    assert_eq!(api.requests()[1].body, json!({"paused": true}));
 
-    let api = Api::start(vec![problem(404, "queue_not_found")]);
+    let api = MockApi::start(vec![problem(404, "queue_not_found")]);
     let output = api.run(&["queue", "pause", "mial"]);
-    assert_eq!((output.status.code(), api.lines().len()), (Some(1), 1));
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 1));
     assert!(String::from_utf8(output.stderr).unwrap().contains("`campanile queue list`"));
 }
 
 #[test]
-fn runs_of_a_queue_are_looked_for_until_there_are_some() {
-    let api = Api::start(vec![(200, json!({"items": [], "next_page_token": "two"})), (200, json!({"items": []}))]);
+fn queue_runs_skips_empty_pages() {
+    let api = MockApi::start(vec![(200, json!({"items": [], "next_page_token": "two"})), (200, json!({"items": []}))]);
     api.succeeds(&["queue", "runs", "mail"]);
-    let asked = ["", "?page_token=two"].map(|query| format!("GET /v1/namespaces/default/queues/mail/runs{query}"));
-    assert_eq!(api.lines(), asked);
+    let expected = ["", "?page_token=two"].map(|query| format!("GET /v1/namespaces/default/queues/mail/runs{query}"));
+    assert_eq!(api.request_lines(), expected);
 }
 
 #[test]
-fn workers_of_all_pages_are_in_one_list() {
+fn worker_list_fetches_all_pages() {
     let worker = |name: &str| {
         json!({"name": name, "state": "alive", "since": "2026-01-01T00:00:00Z", "heard_at": "2026-01-01T00:01:00Z",
             "capacity": 4, "labels": {"disk": "fast", "rack": "7"}})
@@ -373,12 +376,15 @@ fn workers_of_all_pages_are_in_one_list() {
     let pages = || {
         vec![(200, json!({"items": [worker("a")], "next_page_token": "two"})), (200, json!({"items": [worker("b")]}))]
     };
-    let api = Api::start(pages());
+    let api = MockApi::start(pages());
     let all: Value = serde_json::from_str(&api.succeeds(&["worker", "list", "--json"])).unwrap();
     assert_eq!((&all["items"][0]["name"], &all["items"][1]["name"]), (&json!("a"), &json!("b")));
     assert_eq!(all.get("next_page_token"), None);
-    assert_eq!(api.lines(), ["", "?page_token=two"].map(|query| format!("GET /v1/namespaces/default/workers{query}")));
-    let table = Api::start(pages()).succeeds(&["worker", "list"]);
+    assert_eq!(
+        api.request_lines(),
+        ["", "?page_token=two"].map(|query| format!("GET /v1/namespaces/default/workers{query}"))
+    );
+    let table = MockApi::start(pages()).succeeds(&["worker", "list"]);
     assert!(
         table.contains("b     alive  work   2026-01-01T00:01:00.000Z  4         -        -       disk=fast, rack=7"),
         "{table}"
@@ -386,53 +392,53 @@ fn workers_of_all_pages_are_in_one_list() {
 }
 
 #[test]
-fn all_follows_the_pages_into_one_document() {
+fn all_flag_merges_pages_into_one_document() {
     let pages = || {
         vec![
-            (200, json!({"items": [view("a", 1)], "next_page_token": "two"})),
+            (200, json!({"items": [task_view("a", 1)], "next_page_token": "two"})),
             (200, json!({"items": [], "next_page_token": "three"})),
-            (200, json!({"items": [view("b", 1)]})),
+            (200, json!({"items": [task_view("b", 1)]})),
         ]
     };
-    let api = Api::start(pages());
+    let api = MockApi::start(pages());
     let all: Value = serde_json::from_str(&api.succeeds(&["task", "list", "--all", "--json"])).unwrap();
     assert_eq!(all["items"].as_array().unwrap().len(), 2);
     assert_eq!(all.get("next_page_token"), None);
     assert_eq!(all["items"][0]["next"]["due_at"], "2026-01-01T00:01:00.000Z");
     assert_eq!(
-        api.lines(),
+        api.request_lines(),
         ["", "?page_token=two", "?page_token=three"].map(|query| format!("GET /v1/namespaces/default/tasks{query}"))
     );
 
-    let api = Api::start(pages());
+    let api = MockApi::start(pages());
     let output = api.run(&["task", "list"]);
     let table = String::from_utf8(output.stdout).unwrap();
     assert!(table.starts_with("NAME  STATE   SCHEDULE") && table.contains("* * * * * UTC"), "{table}");
     assert!(String::from_utf8(output.stderr).unwrap().contains("--page-token two"));
-    assert_eq!(api.lines().len(), 1);
+    assert_eq!(api.request_lines().len(), 1);
 }
 
 #[test]
-fn a_refusal_names_code_detail_field_and_hint() {
-    let api = Api::start(vec![problem(400, "never_occurs"), problem(404, "task_not_found")]);
+fn api_error_shows_code_detail_field_and_hint() {
+    let api = MockApi::start(vec![problem(400, "never_occurs"), problem(404, "task_not_found")]);
     let output = api.run(&["task", "create", "a", "--cron", "30 2 31 2 *", "--url", "http://127.0.0.1:9000/"]);
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     for text in ["error: never_occurs: never_occurs as scripted\n", "  field: schedules[0].cron\n", "  hint: "] {
-        assert!(said.contains(text), "{said}");
+        assert!(printed.contains(text), "{printed}");
     }
     assert_eq!(api.run(&["task", "get", "a"]).status.code(), Some(1));
 }
 
 #[test]
-fn an_outcome_the_cluster_does_not_know_exits_with_4() {
-    let api = Api::start(vec![problem(503, "outcome_unknown")]);
+fn unknown_outcome_exits_with_4() {
+    let api = MockApi::start(vec![problem(503, "outcome_unknown")]);
     assert_eq!(api.run(&["cluster", "add", "4", "127.0.0.1:7804"]).status.code(), Some(4));
-    assert_eq!(api.seen()[0].body, json!({"id": 4, "peer": "127.0.0.1:7804"}));
+    assert_eq!(api.requests()[0].body, json!({"id": 4, "peer": "127.0.0.1:7804"}));
 }
 
 #[test]
-fn an_import_creates_updates_and_leaves_alone() {
+fn import_creates_updates_skips_and_prunes() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     let crontab = "# name: new\n@daily http://127.0.0.1:9000/new\n\
@@ -440,7 +446,7 @@ fn an_import_creates_updates_and_leaves_alone() {
                    # name: moved\n0 * * * * GET http://127.0.0.1:9000/a\n\
                    # name: bad\n0 0 * * * http://127.0.0.1:9000/bad\n";
     std::fs::write(&file, crontab).unwrap();
-    let api = Api::start(vec![
+    let api = MockApi::start(vec![
         problem(404, "task_not_found"),
         (200, imported("same", 1)),
         (200, imported("moved", 5)),
@@ -457,32 +463,33 @@ fn an_import_creates_updates_and_leaves_alone() {
     assert_eq!(json!(results), json!([[2, "created"], [4, "unchanged"], [6, "updated"], [8, "failed"]]));
     assert_eq!(lines[3]["error"]["code"], "quota_exceeded");
 
-    let seen = api.seen();
-    assert_eq!(seen.len(), 8);
-    assert!(seen[5].headers.contains("if-none-match: *"));
-    assert!(seen[6].headers.contains("if-match: \"5\""));
+    let requests = api.requests();
+    assert_eq!(requests.len(), 8);
+    assert!(requests[5].headers.contains("if-none-match: *"));
+    assert!(requests[6].headers.contains("if-match: \"5\""));
     // What a crontab cannot say is kept.
-    assert_eq!((&seen[6].body["payload"], &seen[6].body["priority"]), (&json!({"kept": true}), &json!(3)));
-    assert_eq!(seen[6].body["schedules"][0]["cron"], "0 * * * *");
+    assert_eq!((&requests[6].body["payload"], &requests[6].body["priority"]), (&json!({"kept": true}), &json!(3)));
+    assert_eq!(requests[6].body["schedules"][0]["cron"], "0 * * * *");
 
     // The next time only one line is left.
     std::fs::write(&file, "# name: same\n* * * * * GET http://127.0.0.1:9000/a\n").unwrap();
     let page = json!({"items": [imported("same", 1), imported("gone", 1)]});
     let answers = || vec![(200, imported("same", 1)), (200, page.clone()), (200, written("gone", "deleted"))];
-    let left = Api::start(answers()).succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
+    let left =
+        MockApi::start(answers()).succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
     assert!(left.contains("1 unchanged, 1 left_over") && left.contains("--prune"), "{left}");
-    let api = Api::start(answers());
+    let api = MockApi::start(answers());
     assert!(
         api.succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--prune"])
             .contains("1 deleted")
     );
-    let asked =
+    let expected =
         ["GET /v1/namespaces/default/tasks?label=crontab%3Dcrontab", "DELETE /v1/namespaces/default/tasks/gone"];
-    assert_eq!(api.lines()[1..], asked);
+    assert_eq!(api.request_lines()[1..], expected);
 }
 
 #[test]
-fn a_dry_run_says_what_an_import_would_do_and_writes_nothing() {
+fn import_dry_run_reports_changes_and_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     let crontab = "# name: new\n@daily http://127.0.0.1:9000/new\n\
@@ -490,23 +497,23 @@ fn a_dry_run_says_what_an_import_would_do_and_writes_nothing() {
                    # name: moved\n0 * * * * GET http://127.0.0.1:9000/a\n";
     std::fs::write(&file, crontab).unwrap();
     let dry_run = ["import", "crontab", "--source", "crontab", file.to_str().unwrap(), "--dry-run", "--json"];
-    let there = || vec![problem(404, "task_not_found"), (200, imported("same", 1)), (200, imported("moved", 5))];
+    let existing = || vec![problem(404, "task_not_found"), (200, imported("same", 1)), (200, imported("moved", 5))];
     for (prune, gone) in [(&[][..], "left_over"), (&["--prune"][..], "would_delete")] {
-        let mut answers = there();
+        let mut answers = existing();
         answers.push((200, namespace(json!({}))));
         answers.push((200, json!({"items": [imported("same", 1), imported("gone", 1)]})));
-        let api = Api::start(answers);
+        let api = MockApi::start(answers);
         let lines: Value = serde_json::from_str(&api.succeeds(&[&dry_run[..], prune].concat())).unwrap();
         let results: Vec<_> = lines.as_array().unwrap().iter().map(|line| &line["result"]).collect();
         assert_eq!(json!(results), json!(["would_create", "unchanged", "would_update", gone]));
-        assert!(api.lines().iter().all(|line| line.starts_with("GET ")), "{:?}", api.lines());
+        assert!(api.request_lines().iter().all(|line| line.starts_with("GET ")), "{:?}", api.request_lines());
     }
     // A name that another task has is refused as the import would refuse it.
-    let mut answers = there();
-    answers[1] = (200, view("same", 1));
-    let output = Api::start(answers).run(&dry_run);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && said.contains("task_exists"), "{said}");
+    let mut answers = existing();
+    answers[1] = (200, task_view("same", 1));
+    let output = MockApi::start(answers).run(&dry_run);
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && printed.contains("task_exists"), "{printed}");
 }
 
 /// One with three tasks.
@@ -515,25 +522,25 @@ fn namespace(quota: Value) -> Value {
 }
 
 #[test]
-fn an_import_that_there_is_no_room_for_makes_nothing() {
+fn import_over_quota_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     std::fs::write(&file, "@daily http://127.0.0.1:9000/a\n@daily http://127.0.0.1:9000/b\n").unwrap();
     let new = || problem(404, "task_not_found");
-    let api = Api::start(vec![new(), new(), (200, namespace(json!({"tasks": 4})))]);
+    let api = MockApi::start(vec![new(), new(), (200, namespace(json!({"tasks": 4})))]);
     let output = api.run(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), api.lines().len()), (Some(1), 3), "nothing is written: {said}");
-    assert!(said.contains("nothing was imported") && said.contains("has 3 tasks, 2 more"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 3), "nothing is written: {printed}");
+    assert!(printed.contains("nothing was imported") && printed.contains("has 3 tasks, 2 more"), "{printed}");
 
     std::fs::write(&file, "* * * * * x\n* * * * * cat%long text\n* * * * * y\n").unwrap();
     for dry_run in [&[][..], &["--dry-run"]] {
-        let api = Api::start(vec![new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
+        let api = MockApi::start(vec![new(), new(), new(), (200, namespace(json!({"payload_bytes": 5})))]);
         let output = api
             .run(&[&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()], dry_run].concat());
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!((output.status.code(), api.lines().len()), (Some(1), 4), "nothing is written: {said}");
-        assert!(said.contains("nothing was imported") && said.contains("line 2: the payload has"), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 4), "nothing is written: {printed}");
+        assert!(printed.contains("nothing was imported") && printed.contains("line 2: the payload has"), "{printed}");
     }
 }
 
@@ -546,7 +553,7 @@ fn imported_command(exec: Value) -> Value {
 }
 
 #[test]
-fn a_dry_run_finds_no_change_where_an_import_makes_none() {
+fn import_dry_run_ignores_secrets_and_url_spelling() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     let crontab = "BACKUP_DIR=/srv\n# name: job\n* * * * * x\n# name: hook\n* * * * * GET http://A:80/\n";
@@ -557,97 +564,97 @@ fn a_dry_run_finds_no_change_where_an_import_makes_none() {
     let answers = || vec![(200, job.clone()), (200, hook.clone()), (200, json!({"items": []}))];
     let dry_run =
         ["import", "crontab", "--source", "crontab", "--tz", "UTC", "--exec", "--dry-run", file.to_str().unwrap()];
-    let lines = Api::start(answers()).succeeds(&[&dry_run[..], &["--json"]].concat());
+    let lines = MockApi::start(answers()).succeeds(&[&dry_run[..], &["--json"]].concat());
     let lines: Value = serde_json::from_str(&lines).unwrap();
     assert_eq!((&lines[0]["result"], &lines[1]["result"]), (&json!("unchanged"), &json!("unchanged")), "{lines}");
     assert!(lines[0]["warnings"][0].as_str().unwrap().starts_with("hidden values are not compared"), "{lines}");
     assert_eq!(lines[1].get("warnings"), None);
-    let said = Api::start(answers()).succeeds(&dry_run);
-    assert!(said.contains("2 unchanged") && said.contains("hidden values are not compared"), "{said}");
+    let printed = MockApi::start(answers()).succeeds(&dry_run);
+    assert!(printed.contains("2 unchanged") && printed.contains("hidden values are not compared"), "{printed}");
 }
 
 #[test]
-fn an_import_keeps_what_a_crontab_cannot_say_of_a_command() {
+fn import_keeps_command_fields_that_a_crontab_lacks() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     std::fs::write(&file, "HOME=/srv\n# name: job\n* * * * * new\n").unwrap();
-    let known = json!({"argv": ["old"], "shell": true, "env": {"A": "whsec_***"}, "umask": "027", "success": [0, 3],
+    let existing = json!({"argv": ["old"], "shell": true, "env": {"A": "whsec_***"}, "umask": "027", "success": [0, 3],
         "retry": [75], "limits": {"files": 9}, "labels": {"zone": "eu"}});
-    let api = Api::start(vec![
-        (200, imported_command(known.clone())),
+    let api = MockApi::start(vec![
+        (200, imported_command(existing.clone())),
         (200, namespace(json!({}))),
         (200, written("job", "updated")),
         (200, json!({"items": []})),
     ]);
     api.succeeds(&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()]);
-    let mut expected = known;
+    let mut expected = existing;
     (expected["argv"], expected["env"], expected["cwd"]) = (json!(["new"]), json!({"HOME": "/srv"}), json!("/srv"));
-    assert_eq!(api.seen()[2].body["target"]["exec"], expected);
+    assert_eq!(api.requests()[2].body["target"]["exec"], expected);
 }
 
 #[test]
-fn an_import_of_commands_that_the_caller_may_not_have_run_makes_nothing() {
+fn import_without_exec_permission_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     std::fs::write(&file, "@daily http://127.0.0.1:9000/a\n# name: b\n@daily /bin/true\n").unwrap();
     let new = || problem(404, "task_not_found");
-    let api = Api::start(vec![new(), new(), (200, namespace(json!({}))), problem(403, "forbidden")]);
+    let api = MockApi::start(vec![new(), new(), (200, namespace(json!({}))), problem(403, "forbidden")]);
     let output = api.run(&["import", "crontab", "--source", "crontab", "--exec", file.to_str().unwrap()]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert_eq!(api.lines()[3..], ["PUT /v1/namespaces/default/tasks/b"], "nothing is written");
-    assert!(said.contains("nothing was imported") && said.contains("line 3: forbidden as scripted"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{printed}");
+    assert_eq!(api.request_lines()[3..], ["PUT /v1/namespaces/default/tasks/b"], "nothing is written");
+    assert!(printed.contains("nothing was imported") && printed.contains("line 3: forbidden as scripted"), "{printed}");
 }
 
 #[test]
-fn an_import_makes_a_webhook_of_a_task_for_workers() {
+fn import_turns_a_queue_target_into_a_webhook() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     std::fs::write(&file, "# name: a\n@daily PUT http://127.0.0.1:9000/a\n").unwrap();
     let mut for_workers = imported("a", 5);
     for_workers["target"] = json!({"queue": {"name": "mail"}});
-    let api = Api::start(vec![
+    let api = MockApi::start(vec![
         (200, for_workers),
         (200, namespace(json!({}))),
         (200, written("a", "updated")),
         (200, json!({"items": []})),
     ]);
     api.succeeds(&["import", "crontab", "--source", "crontab", file.to_str().unwrap()]);
-    let body = &api.seen()[2].body;
+    let body = &api.requests()[2].body;
     assert_eq!(body["target"]["http"]["url"], "http://127.0.0.1:9000/a");
     assert_eq!((&body["target"]["http"]["method"], &body["timeout"]), (&json!("PUT"), &json!("30s")));
 }
 
 #[test]
-fn an_import_takes_no_task_from_others() {
+fn import_overwrites_other_tasks_only_with_take_over() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("crontab");
     std::fs::write(&file, "# name: new\n@daily http://127.0.0.1:9000/\n# name: a\n@daily http://127.0.0.1:9000/\n")
         .unwrap();
     let import = ["import", "crontab", "--source", "crontab", file.to_str().unwrap()];
-    let mut of_others = view("a", 5);
+    let mut foreign = task_view("a", 5);
     for labels in [json!({}), json!({"crontab": "of-another-host"})] {
-        of_others["labels"] = labels;
-        let api = Api::start(vec![problem(404, "task_not_found"), (200, of_others.clone())]);
+        foreign["labels"] = labels;
+        let api = MockApi::start(vec![problem(404, "task_not_found"), (200, foreign.clone())]);
         let output = api.run(&import);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!((output.status.code(), api.lines().len()), (Some(1), 2), "nothing is written: {said}");
-        assert!(said.contains("line 4: the task \"a\" is not") && said.contains("--take-over"), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), api.request_lines().len()), (Some(1), 2), "nothing is written: {printed}");
+        assert!(printed.contains("line 4: the task \"a\" is not") && printed.contains("--take-over"), "{printed}");
     }
-    let api = Api::start(vec![
+    let api = MockApi::start(vec![
         problem(404, "task_not_found"),
-        (200, of_others),
+        (200, foreign),
         (200, namespace(json!({}))),
         (201, written("new", "created")),
         (200, written("a", "updated")),
         (200, json!({"items": []})),
     ]);
     api.succeeds(&[&import[..], &["--take-over"]].concat());
-    assert_eq!(api.seen()[4].body["labels"], json!({"crontab": "crontab"}));
+    assert_eq!(api.requests()[4].body["labels"], json!({"crontab": "crontab"}));
 }
 
 #[test]
-fn crontabs_of_one_file_name_or_of_a_pipe_are_told_apart() {
+fn crontabs_with_the_same_file_name_or_piped_stay_distinct() {
     let dir = tempfile::tempdir().unwrap();
     let [one, other] = ["h1", "h2"].map(|host| {
         std::fs::create_dir(dir.path().join(host)).unwrap();
@@ -656,55 +663,59 @@ fn crontabs_of_one_file_name_or_of_a_pipe_are_told_apart() {
         file.to_str().unwrap().to_owned()
     });
     // Which tasks a `--prune` would delete.
-    let asked = |args: &[&str]| {
-        let api = Api::start(vec![(200, json!({"items": []}))]);
+    let requests_of = |args: &[&str]| {
+        let api = MockApi::start(vec![(200, json!({"items": []}))]);
         api.succeeds(&[&["import", "crontab", "--prune"][..], args].concat());
-        api.lines()
+        api.request_lines()
     };
-    assert_ne!(asked(&[&one]), asked(&[&other]));
+    assert_ne!(requests_of(&[&one]), requests_of(&[&other]));
     for file in ["-", "/dev/null"] {
-        let of_ann = asked(&[file, "--exec", "--user", "ann"]);
-        assert_eq!(of_ann, ["GET /v1/namespaces/default/tasks?label=crontab%3Dann"]);
-        let output = Api::start(Vec::new()).run(&["import", "crontab", file]);
+        let requests = requests_of(&[file, "--exec", "--user", "ann"]);
+        assert_eq!(requests, ["GET /v1/namespaces/default/tasks?label=crontab%3Dann"]);
+        let output = MockApi::start(Vec::new()).run(&["import", "crontab", file]);
         assert_eq!(output.status.code(), Some(2), "whose is it?");
     }
 }
 
 #[test]
-fn a_preview_shows_what_a_change_would_bring() {
+fn preview_applies_the_given_changes() {
     let next = json!({"items": [{"scheduled_at": "2026-01-01T05:00:00Z", "due_at": "2026-01-01T05:00:00Z"}]});
-    let api = Api::start(vec![(200, view("a", 7)), (200, next.clone())]);
+    let api = MockApi::start(vec![(200, task_view("a", 7)), (200, next.clone())]);
     api.succeeds(&["task", "preview", "a", "--cron", "0 5 * * *"]);
-    let asked = &api.seen()[1];
-    assert!(asked.line.starts_with("POST /v1/namespaces/default/preview?"), "{}", asked.line);
-    assert_eq!((&asked.body["name"], &asked.body["schedules"][0]["cron"]), (&json!("a"), &json!("0 5 * * *")));
-    let api = Api::start(vec![(200, view("a", 7)), (200, next.clone())]);
+    let request = &api.requests()[1];
+    assert!(request.line.starts_with("POST /v1/namespaces/default/preview?"), "{}", request.line);
+    assert_eq!((&request.body["name"], &request.body["schedules"][0]["cron"]), (&json!("a"), &json!("0 5 * * *")));
+    let api = MockApi::start(vec![(200, task_view("a", 7)), (200, next.clone())]);
     api.succeeds(&["task", "preview", "a"]);
-    assert!(api.lines()[1].starts_with("GET /v1/namespaces/default/tasks/a/preview?"), "{:?}", api.lines());
-    Api::start(vec![(200, next)]).succeeds(&["task", "preview", "--every", "1h", "--exec", "/bin/true"]);
+    assert!(
+        api.request_lines()[1].starts_with("GET /v1/namespaces/default/tasks/a/preview?"),
+        "{:?}",
+        api.request_lines()
+    );
+    MockApi::start(vec![(200, next)]).succeeds(&["task", "preview", "--every", "1h", "--exec", "/bin/true"]);
 }
 
 #[test]
-fn a_node_that_has_yet_to_listen_is_added_when_it_does() {
-    let refused = |detail: &str| {
+fn cluster_add_retries_an_unreachable_node() {
+    let rejected = |detail: &str| {
         let (status, mut problem) = problem(409, "members_refused");
         problem["detail"] = json!(detail);
         (status, problem)
     };
     let cluster = json!({"cluster_id": "c1", "node": 1, "leader": 1, "term": 1, "applied": 9, "tzdb": "2026a", "version": "0.1.0",
         "level": 2, "tasks": 0, "live_runs": 0, "nodes": []});
-    let deaf = refused("node 4 at p:4: unreachable: p:4: Connection refused (os error 111)");
-    let api = Api::start(vec![deaf.clone(), deaf, (200, cluster)]);
+    let unreachable = rejected("node 4 at p:4: unreachable: p:4: Connection refused (os error 111)");
+    let api = MockApi::start(vec![unreachable.clone(), unreachable, (200, cluster)]);
     let output = api.run(&["cluster", "add", "4", "p:4"]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), api.lines().len()), (Some(0), 3), "{said}");
-    assert_eq!(said.lines().count(), 1, "{said}");
-    let api = Api::start(vec![refused("node 4 is a member already")]);
-    assert_eq!((api.run(&["cluster", "add", "4", "p:4"]).status.code(), api.lines().len()), (Some(1), 1));
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!((output.status.code(), api.request_lines().len()), (Some(0), 3), "{printed}");
+    assert_eq!(printed.lines().count(), 1, "{printed}");
+    let api = MockApi::start(vec![rejected("node 4 is a member already")]);
+    assert_eq!((api.run(&["cluster", "add", "4", "p:4"]).status.code(), api.request_lines().len()), (Some(1), 1));
 }
 
 #[test]
-fn tasks_and_the_cluster_are_shown_to_people() {
+fn task_ledger_and_cluster_are_printed_as_text() {
     let cluster = json!({
         "cluster_id": "c1", "node": 1, "leader": 2, "term": 7, "applied": 1234, "tzdb": "2026a", "version": "0.1.0", "level": 2,
         "stands_until": "2026-01-01T00:07:00.000Z", "tasks": 5, "live_runs": 1, "nodes": [
@@ -712,8 +723,8 @@ fn tasks_and_the_cluster_are_shown_to_people() {
             {"id": 2, "role": "leader", "api": "a:2", "peer": "p:2", "lag": null, "clock_skew_ms": null, "up": false, "shards": 128}]
     });
     let ledger = json!({
-        "task_id": "t65536", "decided_until": "2026-01-01T00:00:00Z", "tally": view("a", 1)["tally"],
-        "folded": view("a", 1)["tally"], "items": [{"kind": "skipped", "reason": "overlap", "origin": "schedule",
+        "task_id": "t65536", "decided_until": "2026-01-01T00:00:00Z", "tally": task_view("a", 1)["tally"],
+        "folded": task_view("a", 1)["tally"], "items": [{"kind": "skipped", "reason": "overlap", "origin": "schedule",
             "scheduled_at": "2026-01-01T00:00:00Z", "last": "2026-01-01T00:05:00Z", "count": 6}]
     });
     let mut leaderless = cluster.clone();
@@ -721,7 +732,7 @@ fn tasks_and_the_cluster_are_shown_to_people() {
     for (node, answers) in [(0, true), (1, false)] {
         (leaderless["nodes"][node]["up"], leaderless["nodes"][node]["answers"]) = (json!(false), json!(answers));
     }
-    let api = Api::start(vec![(200, view("a", 1)), (200, cluster), (200, ledger), (200, leaderless)]);
+    let api = MockApi::start(vec![(200, task_view("a", 1)), (200, cluster), (200, ledger), (200, leaderless)]);
     let task = api.succeeds(&["task", "get", "a"]);
     for text in ["* * * * * UTC", "2 fired, 1 skipped by overlap", "GET http://127.0.0.1:9000/a", r#"{"kept":true}"#] {
         assert!(task.contains(text), "{task}");
@@ -746,10 +757,10 @@ fn tasks_and_the_cluster_are_shown_to_people() {
 }
 
 #[test]
-fn a_paused_task_is_not_said_to_fire() {
+fn paused_task_shows_no_next_time() {
     let mut paused = written("a", "paused");
     paused["state"] = json!("paused");
-    let text = Api::start(vec![(200, paused)]).succeeds(&["task", "pause", "a"]);
+    let text = MockApi::start(vec![(200, paused)]).succeeds(&["task", "pause", "a"]);
     assert_eq!(text, "paused a (t65536), version 1, paused, fires again when it is resumed\n");
 }
 
@@ -764,21 +775,21 @@ fn leaderless(apis: impl IntoIterator<Item = String>) -> Value {
 }
 
 #[test]
-fn a_node_whose_api_is_nowhere_is_a_finding() {
+fn doctor_reports_an_invalid_api_address() {
     let cluster = leaderless(["", "a b"].map(str::to_owned));
-    let found = Api::start(vec![(200, cluster)]).run(&["doctor"]);
-    let found = String::from_utf8_lossy(&found.stdout).into_owned();
-    assert!(found.contains("nobody leads") && found.matches("is not looked at").count() == 2, "{found}");
+    let report = MockApi::start(vec![(200, cluster)]).run(&["doctor"]);
+    let report = String::from_utf8_lossy(&report.stdout).into_owned();
+    assert!(report.contains("nobody leads") && report.matches("is not looked at").count() == 2, "{report}");
 }
 
 #[test]
-fn nodes_that_are_silent_are_waited_for_together() {
+fn doctor_queries_unresponsive_nodes_concurrently() {
     // They take connections, and say nothing.
     let silent = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let cluster = leaderless(silent.each_ref().map(|listener| listener.local_addr().unwrap().to_string()));
     let began = std::time::Instant::now();
-    let found = Api::start(vec![(200, cluster)]).run(&["doctor"]);
+    let report = MockApi::start(vec![(200, cluster)]).run(&["doctor"]);
     assert!(began.elapsed().as_secs() < 12, "four seconds are enough for all: {:?}", began.elapsed());
-    let found = String::from_utf8_lossy(&found.stdout).into_owned();
-    assert_eq!(found.matches("does not answer at 127.0.0.1:").count(), 4, "{found}");
+    let report = String::from_utf8_lossy(&report.stdout).into_owned();
+    assert_eq!(report.matches("does not answer at 127.0.0.1:").count(), 4, "{report}");
 }

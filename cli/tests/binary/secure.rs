@@ -13,9 +13,9 @@ use campanile_model::NodeId;
 use serde_json::Value;
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Nodes look at their files each second, and there is no other sign of it.
-const READ_AGAIN: Duration = Duration::from_secs(3);
+const RELOAD_WAIT: Duration = Duration::from_secs(3);
 
 /// The program with no variables but these.
 fn call(variables: &[(&str, &str)], args: &[&str]) -> Output {
@@ -26,108 +26,113 @@ fn call(variables: &[(&str, &str)], args: &[&str]) -> Output {
     command.args(args).envs(variables.iter().copied()).stdin(Stdio::null()).output().unwrap()
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
 /// Triggers a task, and answers its run.
 fn trigger(variables: &[(&str, &str)], task: &str) -> String {
     let triggered = call(variables, &["task", "trigger", task, "--json"]);
-    let told: Value = serde_json::from_slice(&triggered.stdout).unwrap_or_else(|_| panic!("{}", said(&triggered)));
-    told["run"].as_str().unwrap().to_owned()
+    let response: Value =
+        serde_json::from_slice(&triggered.stdout).unwrap_or_else(|_| panic!("{}", output_text(&triggered)));
+    response["run"].as_str().unwrap().to_owned()
 }
 
 /// Waits until a run is in this state, and answers what is said of it then.
-async fn becomes(variables: &[(&str, &str)], run: &str, state: &str) -> String {
+async fn wait_for_state(variables: &[(&str, &str)], run: &str, state: &str) -> String {
     let waits = async {
         loop {
-            let read = said(&call(variables, &["run", "get", run]));
+            let read = output_text(&call(variables, &["run", "get", run]));
             if read.contains(state) {
                 return read;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, waits).await;
-    waited.unwrap_or_else(|_| panic!("not {state}: {}", said(&call(variables, &["run", "get", run]))))
+    let waited = tokio::time::timeout(TIMEOUT, waits).await;
+    waited.unwrap_or_else(|_| panic!("not {state}: {}", output_text(&call(variables, &["run", "get", run]))))
 }
 
 /// Files of the nodes in which a text is to be read.
-fn call_grep(text: &str, directory: &Path) -> String {
+fn files_containing(text: &str, directory: &Path) -> String {
     let found = Command::new("grep").args(["-rlaF", text]).arg(directory).output().unwrap();
     String::from_utf8(found.stdout).unwrap()
 }
 
 #[test]
-fn a_node_does_not_listen_to_others_by_accident() {
+fn public_address_without_security_is_rejected() {
     let data = tempfile::tempdir().unwrap();
     let args =
         ["serve", "--node", "1", "--listen", "0.0.0.0:0", "--peer", "127.0.0.1:7891", "--cluster", "1=127.0.0.1:7891"];
     let output = call(&[], &[&args[..], &["--data", data.path().to_str().unwrap()]].concat());
-    assert_eq!(output.status.code(), Some(2), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
     for word in ["--tokens", "--tls-cert", "--insecure", "campanile init"] {
-        assert!(said(&output).contains(word), "{word}: {}", said(&output));
+        assert!(output_text(&output).contains(word), "{word}: {}", output_text(&output));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secured_cluster_knows_its_callers_and_its_nodes() {
+async fn secure_cluster_authenticates_callers_and_nodes() {
     let options = ClusterOptions {
         serve_args: vec!["--exec-allow=/bin/*".into()],
         secure: true,
         ..ClusterOptions::new(CAMPANILE)
     };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
-    let (keys, urls) = (cluster.keys().unwrap(), cluster.urls());
+    let (keys, urls) = (cluster.keys_dir().unwrap(), cluster.urls());
     let (ca, admin) = (keys.join("ca.pem"), std::fs::read_to_string(keys.join("admin.token")).unwrap());
     let (ca, all) = (ca.to_str().unwrap(), urls.join(","));
     let endpoint = ("CAMPANILE_ENDPOINT", all.as_str());
-    let stranger = call(&[endpoint], &["whoami"]);
-    assert_eq!(stranger.status.code(), Some(3), "the web does not know these nodes: {}", said(&stranger));
-    let nobody = call(&[endpoint, ("CAMPANILE_CA", ca)], &["whoami"]);
-    assert!(said(&nobody).contains("unauthenticated"), "{}", said(&nobody));
+    let without_ca = call(&[endpoint], &["whoami"]);
+    assert_eq!(without_ca.status.code(), Some(3), "the web does not know these nodes: {}", output_text(&without_ca));
+    let without_token = call(&[endpoint, ("CAMPANILE_CA", ca)], &["whoami"]);
+    assert!(output_text(&without_token).contains("unauthenticated"), "{}", output_text(&without_token));
     let as_admin = [endpoint, ("CAMPANILE_CA", ca), ("CAMPANILE_TOKEN", admin.trim()), ("CAMPANILE_REASON", "a test")];
-    let make = ["token", "create", "ci", "--role", "submitter", "--in", "default"];
-    let made = call(&as_admin, &make);
-    let ci = String::from_utf8(made.stdout.clone()).unwrap();
-    assert!(ci.starts_with("cmp_ci_") && ci.lines().count() == 1, "{}", said(&made));
-    assert!(said(&call(&as_admin, &make)).contains("token_exists"));
+    let create_args = ["token", "create", "ci", "--role", "submitter", "--in", "default"];
+    let created = call(&as_admin, &create_args);
+    let ci = String::from_utf8(created.stdout.clone()).unwrap();
+    assert!(ci.starts_with("cmp_ci_") && ci.lines().count() == 1, "{}", output_text(&created));
+    assert!(output_text(&call(&as_admin, &create_args)).contains("token_exists"));
     let as_ci = [endpoint, ("CAMPANILE_CA", ca), ("CAMPANILE_TOKEN", ci.trim())];
-    assert!(said(&call(&as_ci, &["whoami"])).contains("submitter in default"));
-    let refused = call(&as_ci, &["task", "create", "x", "--exec", "/bin/echo"]);
-    assert!(said(&refused).contains("this takes the right exec"), "{}", said(&refused));
+    assert!(output_text(&call(&as_ci, &["whoami"])).contains("submitter in default"));
+    let denied = call(&as_ci, &["task", "create", "x", "--exec", "/bin/echo"]);
+    assert!(output_text(&denied).contains("this takes the right exec"), "{}", output_text(&denied));
 
     // What a command prints is fetched from the node that ran it, whichever is asked.
     let created = call(&as_admin, &["task", "create", "greet", "--exec", "/bin/echo", "--arg", "hello"]);
-    assert!(created.status.success(), "{}", said(&created));
+    assert!(created.status.success(), "{}", output_text(&created));
     let run = trigger(&as_ci, "greet");
     let follow = call(&as_ci, &["run", "logs", &run, "-f"]);
-    assert!(said(&follow).contains("hello") || said(&follow).contains("log_not_found"), "{}", said(&follow));
-    becomes(&as_ci, &run, "succeeded").await;
+    assert!(
+        output_text(&follow).contains("hello") || output_text(&follow).contains("log_not_found"),
+        "{}",
+        output_text(&follow)
+    );
+    wait_for_state(&as_ci, &run, "succeeded").await;
     for url in &urls {
         let variables = [("CAMPANILE_ENDPOINT", url.as_str()), as_ci[1], as_ci[2]];
-        assert_eq!(said(&call(&variables, &["run", "logs", &run])).trim(), "hello", "{url}");
+        assert_eq!(output_text(&call(&variables, &["run", "logs", &run])).trim(), "hello", "{url}");
     }
     let found = call(&as_admin, &["doctor"]);
-    assert!(found.status.success() && said(&found).starts_with("nothing is wrong"), "{}", said(&found));
-    let audit = said(&call(&as_admin, &["audit", "--to", "greet"]));
+    assert!(found.status.success() && output_text(&found).starts_with("nothing is wrong"), "{}", output_text(&found));
+    let audit = output_text(&call(&as_admin, &["audit", "--to", "greet"]));
     assert!(audit.contains("trigger_task") && audit.contains("file:admin") && audit.contains("a test"), "{audit}");
-    let audit = said(&call(&as_admin, &["audit", "--to", "greet", "--export"]));
+    let audit = output_text(&call(&as_admin, &["audit", "--to", "greet", "--export"]));
     assert!(audit.lines().count() > 1 && audit.lines().all(|line| line.contains("\"request\":\"cli-")), "{audit}");
 
     // A node with another cluster's certificate is none, until it has its own again.
     let third = NodeId(3);
-    let place = keys.join("node-3");
+    let node_dir = keys.join("node-3");
     let init = |directory: &Path| {
         let node = cluster.node(third);
         let (peer, api) = (format!("3={}", node.peer), format!("3={}", node.api));
-        let made = call(&[], &["init", directory.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
-        assert!(made.status.success(), "{}", said(&made));
+        let created = call(&[], &["init", directory.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
+        assert!(created.status.success(), "{}", output_text(&created));
     };
     let foreign = tempfile::tempdir().unwrap();
     init(foreign.path());
     for file in ["node.pem", "node.key", "ca.pem"] {
-        std::fs::copy(foreign.path().join("node-3").join(file), place.join(file)).unwrap();
+        std::fs::copy(foreign.path().join("node-3").join(file), node_dir.join(file)).unwrap();
     }
     cluster.kill9(third).unwrap();
     cluster.spawn(third).unwrap();
@@ -135,30 +140,30 @@ async fn a_secured_cluster_knows_its_callers_and_its_nodes() {
     let logs: String = [1, 2].map(|id| std::fs::read_to_string(&cluster.node(NodeId(id)).log).unwrap()).concat();
     assert!(logs.contains("did not prove that it is a node of this cluster"), "{logs}");
     // Whose certificate it was, both sides say, and by which CA.
-    let theirs = std::fs::read_to_string(&cluster.node(third).log).unwrap();
-    for (side, logs) in [("the others", &logs), ("the third", &theirs)] {
-        for said in ["that is of another cluster, or its CA is missing", "CN=node-", "CN=Campanile cluster CA"] {
-            assert!(logs.contains(said), "{side}, {said:?}: {logs}");
+    let third_log = std::fs::read_to_string(&cluster.node(third).log).unwrap();
+    for (side, logs) in [("the others", &logs), ("the third", &third_log)] {
+        for expected in ["that is of another cluster, or its CA is missing", "CN=node-", "CN=Campanile cluster CA"] {
+            assert!(logs.contains(expected), "{side}, {expected:?}: {logs}");
         }
     }
-    let found = said(&call(&as_admin, &["doctor"]));
+    let found = output_text(&call(&as_admin, &["doctor"]));
     assert!(found.contains("and node 3 do not believe each other"), "{found}");
-    std::fs::remove_dir_all(&place).unwrap();
+    std::fs::remove_dir_all(&node_dir).unwrap();
     let node = cluster.node(third);
     let (peer, api) = (format!("3={}", node.peer), format!("3={}", node.api));
-    let made = call(&[], &["init", keys.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
-    assert!(said(&made).contains("node-3"), "{}", said(&made));
-    cluster.wait_ready(third, PATIENCE).await.expect("it has read its files again");
-    cluster.shutdown(PATIENCE).await.unwrap();
+    let created = call(&[], &["init", keys.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
+    assert!(output_text(&created).contains("node-3"), "{}", output_text(&created));
+    cluster.wait_ready(third, TIMEOUT).await.expect("it has read its files again");
+    cluster.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_are_used_and_nowhere_to_be_read() {
+async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     // Nodes say all that they can.
     let serve_args = ["--exec-allow=/bin/*", "--log=trace", "--snapshot-interval=1s"].map(str::to_owned).into();
     let options = ClusterOptions { serve_args, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
-    let (keys, urls) = (cluster.keys().unwrap(), cluster.urls());
+    let (keys, urls) = (cluster.keys_dir().unwrap(), cluster.urls());
     let [ca, token] = ["ca.pem", "admin.token"].map(|file| keys.join(file));
     let [ca_text, admin] = [&ca, &token].map(|file| std::fs::read_to_string(file).unwrap());
     let endpoint = urls.join(",");
@@ -178,19 +183,19 @@ async fn secrets_are_used_and_nowhere_to_be_read() {
     let own = format!("OWN={}", planted[2]);
     let env = ["--env", "KEY={{ secrets.hook }}", "--env", &own];
     let uses = [&["task", "create", "uses", "--exec", "/bin/sh", "--arg", "-c", "--arg", line][..], &env].concat();
-    assert!(call(&as_admin, &uses).status.success(), "{}", said(&call(&as_admin, &uses)));
+    assert!(call(&as_admin, &uses).status.success(), "{}", output_text(&call(&as_admin, &uses)));
     let run = trigger(&as_admin, "uses");
-    becomes(&as_admin, &run, "succeeded").await;
-    let printed = said(&call(&as_admin, &["run", "logs", &run]));
+    wait_for_state(&as_admin, &run, "succeeded").await;
+    let printed = output_text(&call(&as_admin, &["run", "logs", &run]));
     assert_eq!(printed.trim(), "with *** and ***", "what it prints is kept without them");
     let header = format!("Authorization: Bearer {}", planted[3]);
     let signed = ["task", "create", "signed", "--url", "http://169.254.169.254/latest", "--signing-secret", signing];
     assert!(call(&as_admin, &[&signed[..], &["--header", &header]].concat()).status.success());
     for (task, shown) in [("uses", "OWN=whsec_***"), ("signed", "Authorization: whsec_***")] {
-        let read = said(&call(&as_admin, &["task", "get", task]));
+        let read = output_text(&call(&as_admin, &["task", "get", task]));
         assert!(read.contains(shown) && !planted.iter().any(|text| read.contains(text)), "{read}");
     }
-    let denied = becomes(&as_admin, &trigger(&as_admin, "signed"), "failed").await;
+    let denied = wait_for_state(&as_admin, &trigger(&as_admin, "signed"), "failed").await;
     assert!(denied.contains("where webhooks may not go"), "{denied}");
 
     // All of it is in files of the databases when each node has taken two more snapshots: one may have begun before.
@@ -216,38 +221,38 @@ async fn secrets_are_used_and_nowhere_to_be_read() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, two_more).await.expect("they take snapshots");
+    tokio::time::timeout(TIMEOUT, two_more).await.expect("they take snapshots");
     for text in planted {
-        let found = call_grep(text, cluster.directory());
+        let found = files_containing(text, cluster.directory());
         assert_eq!(found, "", "{text} is in the clear");
     }
-    let found = call_grep(admin.trim(), cluster.directory());
+    let found = files_containing(admin.trim(), cluster.directory());
     assert_eq!(Path::new(found.trim()), token, "nor is the token that came with each request");
 }
 
 /// Files of each node, put in place of those that it has.
-fn give(keys: &Path, node: NodeId, files: &[(&str, &[u8])]) {
+fn replace_files(keys: &Path, node: NodeId, files: &[(&str, &[u8])]) {
     for (name, content) in files {
-        let place = keys.join(format!("node-{node}"));
+        let node_dir = keys.join(format!("node-{node}"));
         // As a whole: a node reads its files at any moment.
-        std::fs::write(place.join("new"), content).unwrap();
-        std::fs::rename(place.join("new"), place.join(name)).unwrap();
+        std::fs::write(node_dir.join("new"), content).unwrap();
+        std::fs::rename(node_dir.join("new"), node_dir.join(name)).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_ca_takes_over_while_the_cluster_works() {
+async fn ca_can_be_rotated_without_downtime() {
     let options = ClusterOptions { secure: true, ..ClusterOptions::new(CAMPANILE) };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
-    let keys = cluster.keys().unwrap();
+    let keys = cluster.keys_dir().unwrap();
     let nodes = [1, 2, 3].map(NodeId);
-    let addresses = |of: fn(&campanile_bench::cluster::NodeProcess) -> &String| {
-        nodes.map(|id| format!("{id}={}", of(cluster.node(id)))).join(",")
+    let addresses = |address_of: fn(&campanile_bench::cluster::NodeProcess) -> &String| {
+        nodes.map(|id| format!("{id}={}", address_of(cluster.node(id)))).join(",")
     };
     let (peers, apis) = (addresses(|node| &node.peer), addresses(|node| &node.api));
     let new = tempfile::tempdir().unwrap();
-    let made = call(&[], &["init", new.path().to_str().unwrap(), "--cluster", &peers, "--listen", &apis]);
-    assert!(made.status.success(), "{}", said(&made));
+    let created = call(&[], &["init", new.path().to_str().unwrap(), "--cluster", &peers, "--listen", &apis]);
+    assert!(created.status.success(), "{}", output_text(&created));
     let read = |path: std::path::PathBuf| std::fs::read(path).unwrap();
     let (old_ca, new_ca) = (read(keys.join("ca.pem")), read(new.path().join("ca.pem")));
     let both = [&old_ca[..], &new_ca[..]].concat();
@@ -271,28 +276,32 @@ async fn another_ca_takes_over_while_the_cluster_works() {
             }
             all.create_namespace("after").await
         };
-        let worked = tokio::time::timeout(PATIENCE, works).await;
+        let worked = tokio::time::timeout(TIMEOUT, works).await;
         worked.unwrap_or_else(|_| panic!("{step}: not in time")).unwrap_or_else(|error| panic!("{step}: {error}"));
     };
     for node in nodes {
-        give(&keys, node, &[("ca.pem", &both)]);
+        replace_files(&keys, node, &[("ca.pem", &both)]);
     }
-    tokio::time::sleep(READ_AGAIN).await;
+    tokio::time::sleep(RELOAD_WAIT).await;
     for node in nodes {
         let own = new.path().join(format!("node-{node}"));
-        give(&keys, node, &[("node.key", &read(own.join("node.key"))), ("node.pem", &read(own.join("node.pem")))]);
+        replace_files(
+            &keys,
+            node,
+            &[("node.key", &read(own.join("node.key"))), ("node.pem", &read(own.join("node.pem")))],
+        );
         is_working("a node has its new certificate").await;
     }
-    tokio::time::sleep(READ_AGAIN).await;
+    tokio::time::sleep(RELOAD_WAIT).await;
     for node in nodes {
-        give(&keys, node, &[("ca.pem", &new_ca)]);
+        replace_files(&keys, node, &[("ca.pem", &new_ca)]);
     }
-    tokio::time::sleep(READ_AGAIN).await;
+    tokio::time::sleep(RELOAD_WAIT).await;
     // Those that begin anew have nothing but the new ones.
     for node in nodes {
         cluster.kill9(node).unwrap();
         cluster.spawn(node).unwrap();
         is_working("a node has begun anew").await;
     }
-    cluster.shutdown(PATIENCE).await.unwrap();
+    cluster.shutdown(TIMEOUT).await.unwrap();
 }

@@ -8,9 +8,9 @@ use campanile_model::{Json, Ratio};
 use serde_json::{Value, json};
 
 /// What the command line prints about a cluster.
-struct Shell(String);
+struct Cli(String);
 
-impl Shell {
+impl Cli {
     #[track_caller]
     fn text(&self, args: &[&str]) -> String {
         let output = Command::new(env!("CARGO_BIN_EXE_campanile"))
@@ -31,7 +31,7 @@ impl Shell {
 
     /// All of it is in what is printed.
     #[track_caller]
-    fn says(&self, args: &[&str], texts: &[&str]) {
+    fn assert_prints(&self, args: &[&str], texts: &[&str]) {
         let printed = self.text(args);
         for text in texts {
             assert!(printed.contains(text), "{args:?} does not say {text:?}:\n{printed}");
@@ -43,32 +43,32 @@ impl Shell {
 async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     let options = ClusterOptions { nodes: 1, ..ClusterOptions::new(env!("CARGO_BIN_EXE_campanile")) };
     let cluster = ProcessCluster::start(options).await.unwrap();
-    let (client, shell) = (cluster.client().unwrap(), Shell(cluster.endpoints().join(",")));
+    let (client, cli) = (cluster.client().unwrap(), Cli(cluster.endpoints().join(",")));
 
-    shell.text(&["task", "create", "letter", "--queue", "mail", "--payload", r#"{"to":"a"}"#]);
-    shell.says(&["task", "get", "letter"], &["queue mail", "1d"]);
-    shell.says(&["task", "list"], &["queue mail"]);
-    shell.text(&["queue", "set", "mail", "--rate", "100/s", "--pause"]);
-    let run = shell.json(&["task", "trigger", "letter"])["run"].as_str().unwrap().to_owned();
-    let why = || shell.json(&["run", "why", &run])["why"].clone();
+    cli.text(&["task", "create", "letter", "--queue", "mail", "--payload", r#"{"to":"a"}"#]);
+    cli.assert_prints(&["task", "get", "letter"], &["queue mail", "1d"]);
+    cli.assert_prints(&["task", "list"], &["queue mail"]);
+    cli.text(&["queue", "set", "mail", "--rate", "100/s", "--pause"]);
+    let run = cli.json(&["task", "trigger", "letter"])["run"].as_str().unwrap().to_owned();
+    let why = || cli.json(&["run", "why", &run])["why"].clone();
     assert_eq!(why(), "queue_paused");
-    assert_eq!(shell.json(&["queue", "list"])["items"][0]["waiting"], 1);
-    shell.text(&["queue", "resume", "mail"]);
+    assert_eq!(cli.json(&["queue", "list"])["items"][0]["waiting"], 1);
+    cli.text(&["queue", "resume", "mail"]);
     assert_eq!(why(), "no_workers");
 
     let claimed = client.claim(&ClaimRequest::new("postman", vec!["mail".into()])).await.unwrap();
-    let [mine] = &claimed.runs[..] else { panic!("{claimed:?}") };
-    assert_eq!((mine.run.to_string(), mine.payload.as_ref().map(Json::as_str)), (run.clone(), Some(r#"{"to":"a"}"#)));
-    let beat = BeatRun { run: mine.run, token: mine.token, progress: Some(Ratio(400)), checkpoint: None };
-    client.beat(&BeatRequest { worker: "postman".into(), runs: vec![beat] }).await.unwrap();
-    shell.says(&["run", "why", &run], &["running", "postman"]);
-    shell.says(&["run", "get", &run], &["queue         mail", "worker        postman", "progress      40 %"]);
-    shell.says(&["queue", "show", "mail"], &["mail  active  0        1       100/s  -"]);
-    shell.says(&["worker", "list"], &["postman  alive"]);
+    let [lease] = &claimed.runs[..] else { panic!("{claimed:?}") };
+    assert_eq!((lease.run.to_string(), lease.payload.as_ref().map(Json::as_str)), (run.clone(), Some(r#"{"to":"a"}"#)));
+    let heartbeat = BeatRun { run: lease.run, token: lease.token, progress: Some(Ratio(400)), checkpoint: None };
+    client.beat(&BeatRequest { worker: "postman".into(), runs: vec![heartbeat] }).await.unwrap();
+    cli.assert_prints(&["run", "why", &run], &["running", "postman"]);
+    cli.assert_prints(&["run", "get", &run], &["queue         mail", "worker        postman", "progress      40 %"]);
+    cli.assert_prints(&["queue", "show", "mail"], &["mail  active  0        1       100/s  -"]);
+    cli.assert_prints(&["worker", "list"], &["postman  alive"]);
 
     let done = CompleteRun {
-        run: mine.run,
-        token: mine.token,
+        run: lease.run,
+        token: lease.token,
         result: WorkResult::Succeed,
         output: Some(Json::from_value(&json!({"sent": true}))),
         error: None,
@@ -76,28 +76,31 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     };
     let completed = client.complete(&CompleteRequest { worker: "postman".into(), runs: vec![done] }).await.unwrap();
     assert_eq!(completed.runs[0].status, 200, "{completed:?}");
-    shell.says(&["run", "get", &run], &["succeeded", r#"output        {"sent":true}"#]);
-    shell.says(&["task", "runs", "letter"], &["succeeded", "postman"]);
+    cli.assert_prints(&["run", "get", &run], &["succeeded", r#"output        {"sent":true}"#]);
+    cli.assert_prints(&["task", "runs", "letter"], &["succeeded", "postman"]);
     assert_eq!(why(), "finished");
 
-    let again = shell.json(&["run", "retry", &run, "--payload", r#"{"to":"b"}"#])["run"].as_str().unwrap().to_owned();
-    shell.says(&["queue", "runs", "mail"], &[&again, "letter", "pending"]);
-    shell.says(&["worker", "pause", "postman"], &["pause"]);
+    let again = cli.json(&["run", "retry", &run, "--payload", r#"{"to":"b"}"#])["run"].as_str().unwrap().to_owned();
+    cli.assert_prints(&["queue", "runs", "mail"], &[&again, "letter", "pending"]);
+    cli.assert_prints(&["worker", "pause", "postman"], &["pause"]);
     assert_eq!(client.claim(&ClaimRequest::new("postman", vec!["mail".into()])).await.unwrap().runs, []);
-    shell.says(&["run", "why", &again], &["no_workers", "paused or drained: postman"]);
-    shell.says(&["worker", "resume", "postman"], &["work"]);
+    cli.assert_prints(&["run", "why", &again], &["no_workers", "paused or drained: postman"]);
+    cli.assert_prints(&["worker", "resume", "postman"], &["work"]);
     let claimed = client.claim(&ClaimRequest::new("postman", vec!["mail".into()])).await.unwrap();
-    let mine = &claimed.runs[0];
-    assert_eq!((mine.run.to_string(), mine.payload.as_ref().map(Json::as_str)), (again.clone(), Some(r#"{"to":"b"}"#)));
+    let lease = &claimed.runs[0];
+    assert_eq!(
+        (lease.run.to_string(), lease.payload.as_ref().map(Json::as_str)),
+        (again.clone(), Some(r#"{"to":"b"}"#))
+    );
     let (result, error, retry) = (WorkResult::Fail, Some("no such street".into()), Some(RetryAsked::Never));
-    let failed = CompleteRun { run: mine.run, token: mine.token, result, output: None, error, retry };
+    let failed = CompleteRun { run: lease.run, token: lease.token, result, output: None, error, retry };
     client.complete(&CompleteRequest { worker: "postman".into(), runs: vec![failed] }).await.unwrap();
-    shell.says(&["queue", "dead", "mail"], &[&again, "letter", "no such street"]);
-    shell.says(&["queue", "replay", "mail", "--dry-run"], &[&again]);
-    let replayed = shell.json(&["queue", "replay", "mail"])["runs"][0]["replayed_as"].as_str().unwrap().to_owned();
-    shell.says(&["queue", "purge", "mail"], &["RUN"]);
-    assert_eq!(shell.json(&["queue", "dead", "mail"])["items"], json!([]));
-    shell.text(&["run", "cancel", &replayed]);
-    shell.text(&["queue", "delete", "mail"]);
-    assert_eq!(shell.json(&["queue", "list"]), json!({"items": []}));
+    cli.assert_prints(&["queue", "dead", "mail"], &[&again, "letter", "no such street"]);
+    cli.assert_prints(&["queue", "replay", "mail", "--dry-run"], &[&again]);
+    let replayed = cli.json(&["queue", "replay", "mail"])["runs"][0]["replayed_as"].as_str().unwrap().to_owned();
+    cli.assert_prints(&["queue", "purge", "mail"], &["RUN"]);
+    assert_eq!(cli.json(&["queue", "dead", "mail"])["items"], json!([]));
+    cli.text(&["run", "cancel", &replayed]);
+    cli.text(&["queue", "delete", "mail"]);
+    assert_eq!(cli.json(&["queue", "list"]), json!({"items": []}));
 }

@@ -16,25 +16,30 @@ use super::lease::Lease;
 
 pub(super) type Outcome = std::result::Result<Option<Json>, JobError>;
 /// A handler at work.
-pub(super) type Work = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+pub(super) type HandlerFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// A handler has ended; without an outcome, because it was dropped.
-pub(super) type Ending = (Held, Option<Outcome>);
+pub(super) type HandlerExit = (Held, Option<Outcome>);
 
 /// Lets a handler work until it ends, is to be dropped, or the worker is gone.
-pub(super) async fn attend(held: Held, mut work: Work, lease: watch::Receiver<Lease>, endings: mpsc::Sender<Ending>) {
-    let outcome = outcome(&mut work, lease).await;
+pub(super) async fn run_handler(
+    held: Held,
+    mut work: HandlerFuture,
+    lease: watch::Receiver<Lease>,
+    exits: mpsc::Sender<HandlerExit>,
+) {
+    let outcome = drive_handler(&mut work, lease).await;
     // Its place is free when nothing of it is left. That what it had can panic, too, is nobody's concern any more.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(work)));
-    let _ = endings.send((held, outcome)).await;
+    let _ = exits.send((held, outcome)).await;
 }
 
-async fn outcome(work: &mut Work, mut lease: watch::Receiver<Lease>) -> Option<Outcome> {
-    let leased = lease.clone();
+async fn drive_handler(work: &mut HandlerFuture, mut lease: watch::Receiver<Lease>) -> Option<Outcome> {
+    let current_lease = lease.clone();
     // Caught here and not where the task is joined: in the simulator a task that panics takes all others with it.
     let mut outcome = std::future::poll_fn(|cx| {
         // When the process has stood still, what the handler waits for may be there before the timer has rung.
-        if leased.borrow().drop_at() <= Instant::now() {
+        if current_lease.borrow().drop_at() <= Instant::now() {
             return Poll::Pending;
         }
         let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
@@ -62,22 +67,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_handler_does_not_go_on_when_the_process_stood_still_beyond_its_lease() {
-        let lasts = Duration::from_millis(100);
-        let (_renewals, lease) = watch::channel(Lease::new(Instant::now(), lasts));
-        let went_on = Arc::new(AtomicBool::new(false));
-        let (goes_on, mut has_stood) = (went_on.clone(), false);
-        let mut work: Work = Box::pin(std::future::poll_fn(move |cx| {
-            if std::mem::replace(&mut has_stood, true) {
-                goes_on.store(true, Ordering::SeqCst);
+    async fn a_handler_is_not_resumed_after_a_stall_that_outlasts_its_lease() {
+        let duration = Duration::from_millis(100);
+        let (_renewals, lease) = watch::channel(Lease::new(Instant::now(), duration));
+        let resumed = Arc::new(AtomicBool::new(false));
+        let (resumed_flag, mut has_stalled) = (resumed.clone(), false);
+        let mut work: HandlerFuture = Box::pin(std::future::poll_fn(move |cx| {
+            if std::mem::replace(&mut has_stalled, true) {
+                resumed_flag.store(true, Ordering::SeqCst);
                 return Poll::Ready(Outcome::Ok(None));
             }
-            std::thread::sleep(2 * lasts);
+            std::thread::sleep(2 * duration);
             cx.waker().wake_by_ref();
             Poll::Pending
         }));
         // In a task of its own: that goes on before anybody looks at timers.
-        let ended = tokio::spawn(async move { outcome(&mut work, lease).await }).await.unwrap();
-        assert!(ended.is_none() && !went_on.load(Ordering::SeqCst));
+        let ended = tokio::spawn(async move { drive_handler(&mut work, lease).await }).await.unwrap();
+        assert!(ended.is_none() && !resumed.load(Ordering::SeqCst));
     }
 }

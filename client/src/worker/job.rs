@@ -1,6 +1,6 @@
 //! What a handler is given, and what it gives back.
 //!
-//! Nothing here talks to the cluster: what a handler has to say of its run waits in [`Notes`] for the worker's next
+//! Nothing here talks to the cluster: what a handler has to say of its run waits in [`PendingUpdate`] for the worker's next
 //! beat.
 
 use std::any::Any;
@@ -19,21 +19,21 @@ use super::lease::Lease;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The cluster refuses a longer time until the next attempt.
-const LONGEST_RETRY: Millis = Millis::from_days(7);
+const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
 /// What a run leaves stands so deep in the request that takes it along: in a line, of a list, of the body.
-const LEVELS_AROUND: usize = 3;
+const ENVELOPE_LEVELS: usize = 3;
 
 /// A run that a handler is to do. Clones are the same job, for parts of the handler that run by themselves.
 #[derive(Clone, Debug)]
 pub struct Job {
     run: Arc<ClaimedRun>,
     lease: watch::Receiver<Lease>,
-    notes: Arc<Notes>,
+    update: Arc<PendingUpdate>,
 }
 
 impl Job {
-    pub(super) fn new(run: ClaimedRun, lease: watch::Receiver<Lease>, notes: Arc<Notes>) -> Self {
-        Self { run: Arc::new(run), lease, notes }
+    pub(super) fn new(run: ClaimedRun, lease: watch::Receiver<Lease>, update: Arc<PendingUpdate>) -> Self {
+        Self { run: Arc::new(run), lease, update }
     }
 
     pub fn run(&self) -> RunId {
@@ -94,13 +94,13 @@ impl Job {
     /// handler waiting for it; of several the last one stays. Fails on what is no JSON, on more than 64 KiB of it, and on
     /// more than 124 arrays and objects in each other.
     pub fn save_checkpoint(&self, value: &impl Serialize) -> Result<()> {
-        self.notes.save(to_json(value)?);
+        self.update.save(to_json(value)?);
         Ok(())
     }
 
     /// Says how much is done, from 0 to 1. It goes with the next beat.
     pub fn set_progress(&self, done: f64) {
-        self.notes.said().progress = Some(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32));
+        self.update.lock().progress = Some(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32));
     }
 
     /// Waits until the handler is to stop: the run was cancelled, is not this worker's any more, or the worker shuts
@@ -114,57 +114,57 @@ impl Job {
     /// Whether the handler is to stop, or should have by now: for parts of it that cannot be dropped, such as a thread.
     pub fn is_cancelled(&self) -> bool {
         let lease = *self.lease.borrow();
-        lease.is_cancelled() || lease.over_at() <= Instant::now() || self.lease.has_changed().is_err()
+        lease.is_cancelled() || lease.expires_at() <= Instant::now() || self.lease.has_changed().is_err()
     }
 }
 
 /// What a handler has said of its run, until the cluster knows it.
 #[derive(Debug)]
-pub(super) struct Notes {
-    said: Mutex<Said>,
+pub(super) struct PendingUpdate {
+    state: Mutex<UpdateState>,
     /// Calls the worker when there is a checkpoint for the cluster. However often handlers save one, it is one call until it is heard.
-    checkpoints: Arc<Notify>,
+    checkpoint_saved: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct UpdateState {
     progress: Option<Ratio>,
     checkpoint: Option<Json>,
 }
 
-impl Notes {
-    pub fn new(checkpoints: Arc<Notify>) -> Self {
-        Self { said: Mutex::default(), checkpoints }
+impl PendingUpdate {
+    pub fn new(checkpoint_saved: Arc<Notify>) -> Self {
+        Self { state: Mutex::default(), checkpoint_saved }
     }
 
-    fn said(&self) -> MutexGuard<'_, Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, UpdateState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn save(&self, checkpoint: Json) {
-        let is_first = self.said().checkpoint.replace(checkpoint).is_none();
+        let is_first = self.lock().checkpoint.replace(checkpoint).is_none();
         if is_first {
-            self.checkpoints.notify_one();
+            self.checkpoint_saved.notify_one();
         }
     }
 
     /// Whether there is a checkpoint that the cluster does not have yet.
     pub fn has_checkpoint(&self) -> bool {
-        self.said().checkpoint.is_some()
+        self.lock().checkpoint.is_some()
     }
 
     /// The run's line of a beat, with its checkpoint if that is no longer than what is left of `room`.
-    pub fn line(&self, Held { run, token }: Held, room: &mut usize) -> BeatRun {
-        let said = self.said();
-        let checkpoint = said.checkpoint.clone().filter(|checkpoint| checkpoint.len() <= *room);
-        *room -= checkpoint.as_ref().map_or(0, Json::len);
-        BeatRun { run, token, progress: said.progress, checkpoint }
+    pub fn heartbeat_item(&self, Held { run, token }: Held, budget: &mut usize) -> BeatRun {
+        let state = self.lock();
+        let checkpoint = state.checkpoint.clone().filter(|checkpoint| checkpoint.len() <= *budget);
+        *budget -= checkpoint.as_ref().map_or(0, Json::len);
+        BeatRun { run, token, progress: state.progress, checkpoint }
     }
 
     /// The cluster has this checkpoint. There may be a newer one.
-    pub fn told(&self, checkpoint: &Json) {
-        let mut said = self.said();
-        said.checkpoint = said.checkpoint.take().filter(|newer| newer != checkpoint);
+    pub fn clear_checkpoint(&self, checkpoint: &Json) {
+        let mut state = self.lock();
+        state.checkpoint = state.checkpoint.take().filter(|newer| newer != checkpoint);
     }
 }
 
@@ -197,7 +197,7 @@ impl JobError {
 
     /// The same, to be tried again after this time, a week at most, if the task's policy leaves an attempt.
     pub fn after(self, pause: Duration) -> Self {
-        Self { retry: RetryAsked::After(Millis::from(pause).min(LONGEST_RETRY)), ..self }
+        Self { retry: RetryAsked::After(Millis::from(pause).min(MAX_RETRY_DELAY)), ..self }
     }
 
     pub(super) fn panicked(panic: &(dyn Any + Send)) -> Self {
@@ -220,13 +220,14 @@ impl<E: std::error::Error> From<E> for JobError {
 
 /// What a run leaves: an output, or a checkpoint.
 fn to_json(value: &impl Serialize) -> Result<Json> {
-    let invalid = |why: String| Error::new(ErrorKind::InvalidRequest, why);
+    let invalid = |reason: String| Error::new(ErrorKind::InvalidRequest, reason);
     let json = Json::of(value).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
     if json.len() > limits::OUTPUT_BYTES {
         return Err(invalid(format!("it has {} bytes as JSON, the limit is {}", json.len(), limits::OUTPUT_BYTES)));
     }
     // The cluster would refuse the line that carried it.
-    json::check(json.as_str().as_bytes(), json::LEVELS - LEVELS_AROUND).map_err(|unfit| invalid(unfit.to_string()))?;
+    json::check(json.as_str().as_bytes(), json::MAX_DEPTH - ENVELOPE_LEVELS)
+        .map_err(|error| invalid(error.to_string()))?;
     Ok(json)
 }
 
@@ -242,28 +243,28 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_checkpoint_waits_until_the_cluster_has_it_and_the_last_one_stays() {
-        let calls = Arc::new(Notify::new());
-        let notes = Notes::new(calls.clone());
+    async fn the_latest_checkpoint_stays_pending_until_acknowledged() {
+        let notify = Arc::new(Notify::new());
+        let update = PendingUpdate::new(notify.clone());
         let held = Held { run: RunId(65536), token: Token(1) };
         let json = |text: &str| Json::from_value(&text.into());
-        notes.save(json("one"));
-        assert_eq!(notes.line(held, &mut 4).checkpoint, None, "there is no room for it");
-        let mut room = 100;
-        assert_eq!((notes.line(held, &mut room).checkpoint, room), (Some(json("one")), 95));
-        notes.save(json("two"));
-        notes.told(&json("one"));
-        assert!(notes.has_checkpoint(), "the newer one");
-        notes.told(&json("two"));
-        assert!(!notes.has_checkpoint());
-        notes.save(json("three"));
-        calls.notified().await;
-        let again = tokio::time::timeout(Duration::from_millis(1), calls.notified()).await;
+        update.save(json("one"));
+        assert_eq!(update.heartbeat_item(held, &mut 4).checkpoint, None, "there is no room for it");
+        let mut budget = 100;
+        assert_eq!((update.heartbeat_item(held, &mut budget).checkpoint, budget), (Some(json("one")), 95));
+        update.save(json("two"));
+        update.clear_checkpoint(&json("one"));
+        assert!(update.has_checkpoint(), "the newer one");
+        update.clear_checkpoint(&json("two"));
+        assert!(!update.has_checkpoint());
+        update.save(json("three"));
+        notify.notified().await;
+        let again = tokio::time::timeout(Duration::from_millis(1), notify.notified()).await;
         assert!(again.is_err(), "a worker that is busy is called once");
     }
 
     #[test]
-    fn an_output_is_json_of_some_size() {
+    fn outputs_are_limited_in_size_and_depth() {
         assert_eq!(to_output(&()), Ok(None));
         assert_eq!(to_output(&None::<u32>), Ok(None));
         assert_eq!(to_output(&[1, 2]), Ok(Some(Json::from_value(&vec![1, 2].into()))));
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_what_caused_it() {
+    fn a_job_error_includes_the_chain_of_causes() {
         let inner = "five".parse::<u32>().unwrap_err();
         let error = Error::new(ErrorKind::InvalidRequest, "not a number").with_source(inner);
         let error: JobError = error.into();

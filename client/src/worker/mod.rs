@@ -5,10 +5,10 @@
 //! `attempt` a handler at work, `rounds` the loop that has them all.
 
 mod attempt;
+mod claim;
+mod event_loop;
 mod job;
 mod lease;
-mod rounds;
-mod take;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub use job::{Job, JobError};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 
-type Handler = Arc<dyn Fn(Job) -> attempt::Work + Send + Sync>;
+type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// Does the runs of queues, a bounded number at one time.
@@ -80,7 +80,7 @@ impl Worker {
     /// Works until it has drained. Dropped before that, it drops its handlers, and their runs are tried again when
     /// their leases have ended.
     pub async fn run(self) {
-        rounds::Rounds::new(self).run().await;
+        event_loop::EventLoop::new(self).run().await;
     }
 
     fn capacity(&self) -> u32 {
@@ -197,7 +197,7 @@ impl WorkerBuilder {
         let (capacity, lease) = (self.worker.capacity(), *lease);
         // The cluster takes longer ones, and cuts them to this.
         let leases = limits::LEASE_MIN..=limits::WORKER_LOST_AFTER;
-        let wrong = if queues.is_empty() || queues.len() > limits::CLAIM_QUEUES {
+        let message = if queues.is_empty() || queues.len() > limits::CLAIM_QUEUES {
             format!("a worker claims from 1 to {} queues, and not {}", limits::CLAIM_QUEUES, queues.len())
         } else if !(1..=limits::CLAIM_RUNS).contains(&capacity) {
             format!("a worker has from 1 to {} places, and not {capacity}", limits::CLAIM_RUNS)
@@ -206,7 +206,7 @@ impl WorkerBuilder {
         } else {
             return Ok(self.worker);
         };
-        Err(Error::new(ErrorKind::InvalidRequest, wrong))
+        Err(Error::new(ErrorKind::InvalidRequest, message))
     }
 }
 

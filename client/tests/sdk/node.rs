@@ -13,19 +13,19 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Step {
     Reply {
         status: u16,
         body: String,
         retry_after_secs: Option<u64>,
     },
     /// The connection breaks after the request was read.
-    Cut,
+    Disconnect,
     /// The request is read and nothing comes back.
-    Never,
+    Hang,
 }
 
-impl Answer {
+impl Step {
     pub fn new(status: u16, body: &str) -> Self {
         Self::Reply { status, body: body.into(), retry_after_secs: None }
     }
@@ -38,23 +38,23 @@ impl Answer {
     }
 }
 
-pub fn problem(status: u16, code: &str) -> Answer {
+pub fn problem(status: u16, code: &str) -> Step {
     let body = serde_json::json!({
         "type": format!("/v1/errors/{code}"), "title": code, "status": status, "code": code, "detail": "as scripted",
         "retryable": status != 412,
     });
-    Answer::new(status, &body.to_string())
+    Step::new(status, &body.to_string())
 }
 
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RecordedRequest {
     /// Method, path and query.
     pub line: String,
     pub body: String,
     headers: http::HeaderMap,
 }
 
-impl Seen {
+impl RecordedRequest {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -62,8 +62,8 @@ impl Seen {
 
 #[derive(Default)]
 struct Shared {
-    script: Mutex<VecDeque<Answer>>,
-    seen: Mutex<Vec<Seen>>,
+    script: Mutex<VecDeque<Step>>,
+    requests: Mutex<Vec<RecordedRequest>>,
     connections: AtomicUsize,
 }
 
@@ -73,7 +73,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub async fn start(script: Vec<Answer>) -> Self {
+    pub async fn start(script: Vec<Step>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let shared = Arc::new(Shared { script: Mutex::new(script.into()), ..Shared::default() });
@@ -83,7 +83,7 @@ impl Node {
                 shared.connections.fetch_add(1, Ordering::SeqCst);
                 let shared = shared.clone();
                 tokio::spawn(async move {
-                    let service = service_fn(move |request| answer(shared.clone(), request));
+                    let service = service_fn(move |request| respond(shared.clone(), request));
                     // A cut connection ends in an error here, which is what the script wants.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(socket), service)
@@ -104,8 +104,8 @@ impl Node {
         self.endpoint.clone()
     }
 
-    pub fn seen(&self) -> Vec<Seen> {
-        self.shared.seen.lock().unwrap().clone()
+    pub fn requests(&self) -> Vec<RecordedRequest> {
+        self.shared.requests.lock().unwrap().clone()
     }
 
     pub fn connections(&self) -> usize {
@@ -113,22 +113,22 @@ impl Node {
     }
 }
 
-async fn answer(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn respond(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(|_| "the request broke off")?.to_bytes();
-    shared.seen.lock().unwrap().push(Seen {
+    shared.requests.lock().unwrap().push(RecordedRequest {
         line: format!("{} {}", head.method, head.uri),
         body: String::from_utf8_lossy(&body).into_owned(),
         headers: head.headers,
     });
     let next = shared.script.lock().unwrap().pop_front();
-    match next.unwrap_or_else(|| Answer::new(500, "the script has ended")) {
-        Answer::Cut => Err("cut by the script"),
-        Answer::Never => {
+    match next.unwrap_or_else(|| Step::new(500, "the script has ended")) {
+        Step::Disconnect => Err("cut by the script"),
+        Step::Hang => {
             let never: Infallible = std::future::pending().await;
             match never {}
         }
-        Answer::Reply { status, body, retry_after_secs } => {
+        Step::Reply { status, body, retry_after_secs } => {
             let mut response = Response::builder().status(status);
             if let Some(secs) = retry_after_secs {
                 response = response.header("retry-after", secs);

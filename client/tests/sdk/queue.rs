@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// What all runs came from.
 pub const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct State {
@@ -34,24 +34,24 @@ pub struct State {
     pub waiting: VecDeque<ClaimedRun>,
     pub leased: BTreeMap<RunId, ClaimedRun>,
     /// What was said of runs that a worker had, in order.
-    pub ends: Vec<CompleteRun>,
+    pub completions: Vec<CompleteRun>,
     /// Claims, and how many runs were leased when they came.
     pub claims: Vec<(ClaimRequest, usize)>,
     pub cancelled: BTreeSet<RunId>,
     /// When the last beat came that was answered.
-    pub beaten_at: Option<Instant>,
+    pub last_heartbeat_at: Option<Instant>,
     /// Beats get no answer.
-    pub is_silent: bool,
+    pub heartbeats_hang: bool,
     /// So many answers to claims that bring runs are lost.
-    pub lost_answers: usize,
+    pub responses_to_lose: usize,
     /// A request with this text in it is too large.
-    pub refused: Option<&'static str>,
+    pub too_large_marker: Option<&'static str>,
     /// There is no such queue.
-    pub absent: Option<&'static str>,
+    pub missing_queue: Option<&'static str>,
     /// What an operator wants of the worker.
     pub order: WorkerOrder,
     /// The runs of each claim, by its id.
-    answered: BTreeMap<Option<String>, Vec<RunId>>,
+    runs_by_claim: BTreeMap<Option<String>, Vec<RunId>>,
     tokens: u64,
 }
 
@@ -70,7 +70,7 @@ impl Queue {
             while let Ok((socket, _)) = listener.accept().await {
                 let state = state.clone();
                 tokio::spawn(async move {
-                    let service = service_fn(move |request| answer(state.clone(), request));
+                    let service = service_fn(move |request| respond(state.clone(), request));
                     // A lost answer ends the connection with an error.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(socket), service)
@@ -112,26 +112,26 @@ impl Queue {
         id
     }
 
-    pub async fn until(&self, what: &str, is_so: impl FnMut(&State) -> bool) {
+    pub async fn wait_until(&self, what: &str, condition: impl FnMut(&State) -> bool) {
         let mut state = self.state.subscribe();
-        let waited = tokio::time::timeout(PATIENCE, state.wait_for(is_so)).await;
+        let waited = tokio::time::timeout(TIMEOUT, state.wait_for(condition)).await;
         assert!(waited.is_ok(), "it never came to this: {what}");
     }
 }
 
-async fn answer(
+async fn respond(
     state: watch::Sender<State>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, &'static str> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.map_err(|_| "the request broke off")?.to_bytes();
-    let refused = state.borrow().refused;
-    if refused.is_some_and(|text| String::from_utf8_lossy(&body).contains(text)) {
+    let marker = state.borrow().too_large_marker;
+    if marker.is_some_and(|text| String::from_utf8_lossy(&body).contains(text)) {
         return Ok(problem(413, "body_too_large"));
     }
     match path.as_str() {
         "/v1/namespaces/default/claims" => claim(state, serde_json::from_slice(&body).unwrap()).await,
-        "/v1/namespaces/default/beats" => beat(state, serde_json::from_slice(&body).unwrap()).await,
+        "/v1/namespaces/default/beats" => heartbeat(state, serde_json::from_slice(&body).unwrap()).await,
         "/v1/namespaces/default/completions" => Ok(json(&complete(&state, serde_json::from_slice(&body).unwrap()))),
         other => panic!("a worker asks for {other}"),
     }
@@ -152,7 +152,7 @@ fn problem(status: u16, code: &str) -> Response<Full<Bytes>> {
 }
 
 async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Response<Full<Bytes>>, &'static str> {
-    let absent = state.borrow().absent;
+    let absent = state.borrow().missing_queue;
     let refused = request.queues.iter().filter(|queue| Some(queue.as_str()) == absent).map(|queue| RefusedQueue {
         queue: queue.clone(),
         code: "queue_not_found".into(),
@@ -161,58 +161,58 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
     let refused = refused.collect();
     state.send_modify(|state| state.claims.push((request.clone(), state.leased.len())));
     let mut waiting = state.subscribe();
-    let has_some = |state: &State| {
-        let is_known = state.answered.contains_key(&request.claim_id);
+    let can_respond = |state: &State| {
+        let is_known = state.runs_by_claim.contains_key(&request.claim_id);
         !state.waiting.is_empty() || is_known || state.order == WorkerOrder::Drain
     };
-    let _ = tokio::time::timeout(request.wait.to_std(), waiting.wait_for(has_some)).await;
+    let _ = tokio::time::timeout(request.wait.to_std(), waiting.wait_for(can_respond)).await;
     let (mut runs, mut is_lost, mut order) = (Vec::new(), false, WorkerOrder::Work);
     state.send_modify(|state| {
-        let ids = state.answered.get(&request.claim_id).cloned().unwrap_or_else(|| {
+        let ids = state.runs_by_claim.get(&request.claim_id).cloned().unwrap_or_else(|| {
             order = state.order;
             let is_to_work = order == WorkerOrder::Work;
             let count = state.waiting.len().min(request.max as usize * usize::from(is_to_work));
             let taken: Vec<ClaimedRun> = state.waiting.drain(..count).collect();
-            let lease_out = |run: ClaimedRun| {
+            let grant_lease = |run: ClaimedRun| {
                 state.tokens += 1;
                 let run = ClaimedRun { token: Token(state.tokens), attempt: run.attempt + 1, ..run };
                 let id = run.run;
                 state.leased.insert(id, run);
                 id
             };
-            taken.into_iter().map(lease_out).collect()
+            taken.into_iter().map(grant_lease).collect()
         });
         runs = ids.iter().filter_map(|id| state.leased.get(id).cloned()).collect();
         if !ids.is_empty() {
-            state.answered.insert(request.claim_id.clone(), ids);
-            is_lost = state.lost_answers > 0;
-            state.lost_answers -= usize::from(is_lost);
+            state.runs_by_claim.insert(request.claim_id.clone(), ids);
+            is_lost = state.responses_to_lose > 0;
+            state.responses_to_lose -= usize::from(is_lost);
         }
     });
     let claimed = Claimed { runs, beat_within: Millis::from_secs(5), cancelled: Vec::new(), order, refused };
     if is_lost { Err("lost by the script") } else { Ok(json(&claimed)) }
 }
 
-async fn beat(state: watch::Sender<State>, request: BeatRequest) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn heartbeat(state: watch::Sender<State>, request: BeatRequest) -> Result<Response<Full<Bytes>>, &'static str> {
     let came_at = Instant::now();
-    if state.borrow().is_silent {
+    if state.borrow().heartbeats_hang {
         std::future::pending::<()>().await;
     }
     let mut runs = Vec::new();
     state.send_modify(|state| {
-        state.beaten_at = Some(came_at);
-        for line in request.runs {
-            let leased = state.leased.get_mut(&line.run).filter(|run| run.token == line.token);
+        state.last_heartbeat_at = Some(came_at);
+        for item in request.runs {
+            let leased = state.leased.get_mut(&item.run).filter(|run| run.token == item.token);
             let holding = match leased {
-                _ if state.cancelled.contains(&line.run) => Holding::Cancel,
+                _ if state.cancelled.contains(&item.run) => Holding::Cancel,
                 None => Holding::Lost,
                 Some(run) => {
-                    run.checkpoint = line.checkpoint.or(run.checkpoint.take());
+                    run.checkpoint = item.checkpoint.or(run.checkpoint.take());
                     Holding::Ok
                 }
             };
             let expires_in = (holding == Holding::Ok).then_some(state.lease);
-            runs.push(BeatenRun { run: line.run, state: holding, expires_in, reason: None, code: None });
+            runs.push(BeatenRun { run: item.run, state: holding, expires_in, reason: None, code: None });
         }
     });
     Ok(json(&Beaten { runs }))
@@ -222,21 +222,21 @@ async fn beat(state: watch::Sender<State>, request: BeatRequest) -> Result<Respo
 fn complete(state: &watch::Sender<State>, request: CompleteRequest) -> Completed {
     let mut runs = Vec::new();
     state.send_modify(|state| {
-        for end in request.runs {
-            let Some(run) = state.leased.remove(&end.run).filter(|run| run.token == end.token) else {
-                runs.push(CompletedRun::refused(end.run, 409, Code::LeaseLost, "as scripted".into()));
+        for completion in request.runs {
+            let Some(run) = state.leased.remove(&completion.run).filter(|run| run.token == completion.token) else {
+                runs.push(CompletedRun::refused(completion.run, 409, Code::LeaseLost, "as scripted".into()));
                 continue;
             };
-            let now = match end.result {
+            let run_state = match completion.result {
                 WorkResult::Succeed => RunState::Succeeded,
                 WorkResult::Fail | WorkResult::Release | WorkResult::Decline => {
-                    let attempt = run.attempt - u32::from(end.result != WorkResult::Fail);
+                    let attempt = run.attempt - u32::from(completion.result != WorkResult::Fail);
                     state.waiting.push_back(ClaimedRun { attempt, ..run });
                     RunState::Pending
                 }
             };
-            runs.push(CompletedRun::accepted(end.run, now));
-            state.ends.push(end);
+            runs.push(CompletedRun::accepted(completion.run, run_state));
+            state.completions.push(completion);
         }
     });
     Completed { runs }

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-const LONG: Millis = Millis::from_secs(30);
+const LONG_LEASE: Millis = Millis::from_secs(30);
 
 fn start(worker: WorkerBuilder) -> (WorkerHandle, JoinHandle<()>) {
     let worker = worker.on_error(|error| eprintln!("{error}")).build().unwrap();
@@ -29,8 +29,8 @@ fn text(text: &str) -> Option<Json> {
 }
 
 #[tokio::test]
-async fn every_run_is_done_once_and_no_more_are_claimed_than_there_are_places() {
-    let queue = Queue::start(LONG).await;
+async fn each_run_is_handled_once_within_the_capacity() {
+    let queue = Queue::start(LONG_LEASE).await;
     for n in 0..7 {
         queue.add(n.to_string());
     }
@@ -41,34 +41,41 @@ async fn every_run_is_done_once_and_no_more_are_claimed_than_there_are_places() 
         async move { Ok(job.payload::<String>()?) }
     });
     let (handle, running) = start(worker);
-    queue.until("all have ended", |state| state.ends.len() == 7).await;
+    queue.wait_until("all have ended", |state| state.completions.len() == 7).await;
     handle.drain(Duration::ZERO);
     running.await.unwrap();
     assert_eq!(begun.load(Ordering::SeqCst), 7);
     let state = queue.state.borrow();
-    assert!(state.ends.iter().all(|end| end.result == WorkResult::Succeed && end.output.is_some()), "{:?}", state.ends);
+    assert!(
+        state
+            .completions
+            .iter()
+            .all(|completion| completion.result == WorkResult::Succeed && completion.output.is_some()),
+        "{:?}",
+        state.completions
+    );
     assert!(state.claims.iter().all(|(claim, leased)| claim.max as usize + leased <= 2), "never more than two");
     let ids: std::collections::BTreeSet<_> = state.claims.iter().map(|(claim, _)| &claim.claim_id).collect();
     assert_eq!(ids.len(), state.claims.len(), "each claim has its own id");
 }
 
 #[tokio::test]
-async fn a_claim_whose_answer_is_lost_is_made_again_and_not_another_one() {
-    let queue = Queue::start(LONG).await;
-    queue.state.send_modify(|state| state.lost_answers = 1);
+async fn a_claim_with_a_lost_response_is_retried_with_the_same_id() {
+    let queue = Queue::start(LONG_LEASE).await;
+    queue.state.send_modify(|state| state.responses_to_lose = 1);
     queue.add("a");
     queue.add("b");
     let (_handle, _running) = start(Worker::builder(queue.client(), "w").on_queue("mail", |_| async { Ok(()) }));
-    queue.until("both have ended", |state| state.ends.len() == 2).await;
+    queue.wait_until("both have ended", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
     assert_eq!(state.claims[0].0.claim_id, state.claims[1].0.claim_id);
     assert_ne!(state.claims[1].0.claim_id, state.claims[2].0.claim_id);
 }
 
 #[tokio::test]
-async fn a_worker_that_no_node_answers_lets_go_before_its_lease_ends() {
-    struct TellsWhenDropped(Option<oneshot::Sender<Instant>>);
-    impl Drop for TellsWhenDropped {
+async fn a_cut_off_worker_drops_its_handler_before_the_lease_ends() {
+    struct DropSignal(Option<oneshot::Sender<Instant>>);
+    impl Drop for DropSignal {
         fn drop(&mut self) {
             let _ = self.0.take().unwrap().send(Instant::now());
         }
@@ -81,7 +88,7 @@ async fn a_worker_that_no_node_answers_lets_go_before_its_lease_ends() {
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", move |_| {
         let (dropped, is_dropped) = oneshot::channel();
         begun.send(is_dropped).unwrap();
-        let alive = TellsWhenDropped(Some(dropped));
+        let alive = DropSignal(Some(dropped));
         async move {
             let _alive = alive;
             std::future::pending::<Result<(), JobError>>().await
@@ -89,38 +96,42 @@ async fn a_worker_that_no_node_answers_lets_go_before_its_lease_ends() {
     });
     let (_handle, _running) = start(worker);
     let is_dropped = has_begun.recv().await.unwrap();
-    queue.state.send_modify(|state| state.is_silent = true);
+    queue.state.send_modify(|state| state.heartbeats_hang = true);
     let dropped_at = is_dropped.await.unwrap();
     let state = queue.state.borrow();
-    let beaten_at = state.beaten_at.unwrap();
-    assert!(dropped_at < beaten_at + lease.to_std(), "{:?} after the last beat", dropped_at - beaten_at);
-    assert!(state.ends.is_empty(), "there is nothing to say of it");
+    let last_heartbeat_at = state.last_heartbeat_at.unwrap();
+    assert!(
+        dropped_at < last_heartbeat_at + lease.to_std(),
+        "{:?} after the last beat",
+        dropped_at - last_heartbeat_at
+    );
+    assert!(state.completions.is_empty(), "there is nothing to say of it");
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_costs_no_run_when_the_lease_is_shorter_than_was_asked_for() {
+async fn a_shortened_lease_survives_a_hung_heartbeat() {
     let queue = Queue::start(Millis::from_secs(3)).await;
     let run = queue.add("a");
     let (hangs, given_up) = (queue.state.clone(), queue.state.clone());
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", move |_| {
         let mut state = hangs.subscribe();
-        hangs.send_modify(|state| state.is_silent = true);
+        hangs.send_modify(|state| state.heartbeats_hang = true);
         async move {
-            let _ = state.wait_for(|state| !state.is_silent).await;
+            let _ = state.wait_for(|state| !state.heartbeats_hang).await;
             Ok(())
         }
     });
     // The next one that is asked answers.
-    let worker = worker.on_error(move |_| given_up.send_modify(|state| state.is_silent = false)).build().unwrap();
+    let worker = worker.on_error(move |_| given_up.send_modify(|state| state.heartbeats_hang = false)).build().unwrap();
     tokio::spawn(worker.run());
-    queue.until("its handler has ended", |state| !state.ends.is_empty()).await;
+    queue.wait_until("its handler has ended", |state| !state.completions.is_empty()).await;
     let state = queue.state.borrow();
-    assert_eq!((state.ends[0].run, state.ends[0].result), (run, WorkResult::Succeed));
+    assert_eq!((state.completions[0].run, state.completions[0].result), (run, WorkResult::Succeed));
 }
 
 #[tokio::test]
-async fn who_drains_lets_handlers_end_and_gives_back_the_rest() {
-    let queue = Queue::start(LONG).await;
+async fn drain_lets_handlers_finish_and_releases_the_rest() {
+    let queue = Queue::start(LONG_LEASE).await;
     let (quick, slow) = (queue.add("quick"), queue.add("slow"));
     let (finish, may_finish) = watch::channel(false);
     let (begun, mut has_begun) = mpsc::unbounded_channel();
@@ -142,18 +153,19 @@ async fn who_drains_lets_handlers_end_and_gives_back_the_rest() {
     }
     handle.drain(Duration::from_secs(3600));
     finish.send_replace(true);
-    queue.until("the quick one has ended", |state| state.ends.len() == 1).await;
+    queue.wait_until("the quick one has ended", |state| state.completions.len() == 1).await;
     handle.drain(Duration::ZERO);
     running.await.unwrap();
-    let ends: Vec<_> = queue.state.borrow().ends.iter().map(|end| (end.run, end.result)).collect();
-    assert_eq!(ends, [(quick, WorkResult::Succeed), (slow, WorkResult::Release)]);
+    let completions: Vec<_> =
+        queue.state.borrow().completions.iter().map(|completion| (completion.run, completion.result)).collect();
+    assert_eq!(completions, [(quick, WorkResult::Succeed), (slow, WorkResult::Release)]);
 }
 
 #[tokio::test]
-async fn what_comes_when_a_worker_is_to_stop_goes_back_as_it_came() {
-    let queue = Queue::start(LONG).await;
+async fn a_run_confirmed_during_a_drain_is_declined() {
+    let queue = Queue::start(LONG_LEASE).await;
     let run = queue.add("a");
-    queue.state.send_modify(|state| state.is_silent = true);
+    queue.state.send_modify(|state| state.heartbeats_hang = true);
     let (failed, mut has_failed) = mpsc::unbounded_channel();
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", |_| async { Ok(()) });
     let worker = worker
@@ -166,16 +178,17 @@ async fn what_comes_when_a_worker_is_to_stop_goes_back_as_it_came() {
     // It has the run, and no answer to its first beat.
     has_failed.recv().await.unwrap();
     handle.drain(Duration::ZERO);
-    queue.state.send_modify(|state| state.is_silent = false);
+    queue.state.send_modify(|state| state.heartbeats_hang = false);
     running.await.unwrap();
-    let ends: Vec<_> = queue.state.borrow().ends.iter().map(|end| (end.run, end.result)).collect();
-    assert_eq!(ends, [(run, WorkResult::Decline)]);
+    let completions: Vec<_> =
+        queue.state.borrow().completions.iter().map(|completion| (completion.run, completion.result)).collect();
+    assert_eq!(completions, [(run, WorkResult::Decline)]);
 }
 
 #[tokio::test]
-async fn what_is_too_large_costs_no_other_run() {
-    let queue = Queue::start(LONG).await;
-    queue.state.send_modify(|state| state.refused = Some("poison"));
+async fn an_oversized_output_fails_only_its_own_run() {
+    let queue = Queue::start(LONG_LEASE).await;
+    queue.state.send_modify(|state| state.too_large_marker = Some("poison"));
     let runs = ["a", "poison", "b"].map(|payload| queue.add(payload));
     let worker = Worker::builder(queue.client(), "w").capacity(3).on_queue("mail", |job: Job| async move {
         let payload: String = job.payload()?;
@@ -183,52 +196,55 @@ async fn what_is_too_large_costs_no_other_run() {
         Ok(payload)
     });
     let (_handle, _running) = start(worker);
-    let have_ended = |state: &crate::queue::State| runs.iter().all(|run| state.ends.iter().any(|end| end.run == *run));
-    queue.until("all have ended", have_ended).await;
-    for end in &queue.state.borrow().ends {
-        let (result, retry) = match end.run == runs[1] {
+    let have_ended = |state: &crate::queue::State| {
+        runs.iter().all(|run| state.completions.iter().any(|completion| completion.run == *run))
+    };
+    queue.wait_until("all have ended", have_ended).await;
+    for completion in &queue.state.borrow().completions {
+        let (result, retry) = match completion.run == runs[1] {
             true => (WorkResult::Fail, Some(RetryAsked::Never)),
             false => (WorkResult::Succeed, None),
         };
-        assert_eq!((end.result, end.retry), (result, retry), "{end:?}");
+        assert_eq!((completion.result, completion.retry), (result, retry), "{completion:?}");
     }
 }
 
 #[tokio::test]
-async fn a_queue_that_is_not_there_keeps_no_other_waiting() {
-    let queue = Queue::start(LONG).await;
-    queue.state.send_modify(|state| state.absent = Some("mial"));
+async fn a_missing_queue_does_not_block_other_queues() {
+    let queue = Queue::start(LONG_LEASE).await;
+    queue.state.send_modify(|state| state.missing_queue = Some("mial"));
     queue.add("a");
-    let (told, mut is_told) = mpsc::unbounded_channel();
+    let (error_sender, mut errors) = mpsc::unbounded_channel();
     let worker = Worker::builder(queue.client(), "w").queues(["mial"]).on_queue("mail", |_| async { Ok(()) });
-    let worker = worker.on_error(move |error| drop(told.send(error.to_string()))).build().unwrap();
+    let worker = worker.on_error(move |error| drop(error_sender.send(error.to_string()))).build().unwrap();
     tokio::spawn(worker.run());
-    queue.until("its run has ended", |state| state.ends.len() == 1).await;
-    assert_eq!(is_told.recv().await.unwrap(), r#"queue "mial" is not served: as scripted"#);
+    queue.wait_until("its run has ended", |state| state.completions.len() == 1).await;
+    assert_eq!(errors.recv().await.unwrap(), r#"queue "mial" is not served: as scripted"#);
     queue.add("b");
-    queue.until("the next one has, too", |state| state.ends.len() == 2).await;
-    assert!(is_told.try_recv().is_err(), "it is told once");
+    queue.wait_until("the next one has, too", |state| state.completions.len() == 2).await;
+    assert!(errors.try_recv().is_err(), "it is told once");
 }
 
 #[tokio::test]
-async fn the_example_finishes_what_it_can_when_its_process_is_told_to_end_and_gives_back_the_rest() {
-    let queue = Queue::start(LONG).await;
+async fn the_example_worker_drains_on_sigterm() {
+    let queue = Queue::start(LONG_LEASE).await;
     let (short, long) = (queue.add(vec!["ann"; 3]), queue.add(vec!["bob"; 1000]));
-    let tell_to_end = async {
+    let send_sigterm = async {
         let is_sent = |state: &crate::queue::State| state.leased.values().any(|run| run.checkpoint.is_some());
-        queue.until("a mail was sent", is_sent).await;
+        queue.wait_until("a mail was sent", is_sent).await;
         let line = format!("kill -TERM {}", std::process::id());
         assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
     };
-    let (worked, ()) = tokio::join!(example::work(queue.client(), Duration::from_secs(2)), tell_to_end);
+    let (worked, ()) = tokio::join!(example::work(queue.client(), Duration::from_secs(2)), send_sigterm);
     worked.unwrap();
-    let ends: Vec<_> = queue.state.borrow().ends.iter().map(|end| (end.run, end.result)).collect();
-    assert_eq!(ends, [(short, WorkResult::Succeed), (long, WorkResult::Release)]);
+    let completions: Vec<_> =
+        queue.state.borrow().completions.iter().map(|completion| (completion.run, completion.result)).collect();
+    assert_eq!(completions, [(short, WorkResult::Succeed), (long, WorkResult::Release)]);
 }
 
 #[tokio::test]
-async fn a_worker_that_is_drained_from_afar_ends_when_its_runs_are_done() {
-    let queue = Queue::start(LONG).await;
+async fn a_worker_drained_by_an_operator_stops_after_its_runs() {
+    let queue = Queue::start(LONG_LEASE).await;
     queue.add("a");
     let (begun, mut has_begun) = mpsc::unbounded_channel();
     let (finish, may_finish) = watch::channel(false);
@@ -247,41 +263,47 @@ async fn a_worker_that_is_drained_from_afar_ends_when_its_runs_are_done() {
     finish.send_replace(true);
     running.await.unwrap();
     let state = queue.state.borrow();
-    assert_eq!((state.ends.len(), state.ends[0].result, state.waiting.len()), (1, WorkResult::Succeed, 1));
+    assert_eq!(
+        (state.completions.len(), state.completions[0].result, state.waiting.len()),
+        (1, WorkResult::Succeed, 1)
+    );
 }
 
 #[tokio::test]
-async fn a_handler_knows_the_trace_that_its_run_belongs_to() {
-    let queue = Queue::start(LONG).await;
+async fn a_handler_gets_the_traceparent_of_its_run() {
+    let queue = Queue::start(LONG_LEASE).await;
     queue.add("a");
     let worker = Worker::builder(queue.client(), "w").zone("eu-1").on_queue("mail", |job: Job| async move {
         assert_eq!(job.part(), None);
         Ok(job.traceparent().map(str::to_owned))
     });
     let (_handle, _running) = start(worker);
-    queue.until("it has ended", |state| state.ends.len() == 1).await;
+    queue.wait_until("it has ended", |state| state.completions.len() == 1).await;
     let state = queue.state.borrow();
-    assert_eq!((&state.ends[0].output, state.claims[0].0.zone.as_deref()), (&text(TRACE), Some("eu-1")));
+    assert_eq!((&state.completions[0].output, state.claims[0].0.zone.as_deref()), (&text(TRACE), Some("eu-1")));
 }
 
 #[tokio::test]
-async fn a_panic_is_the_end_of_an_attempt_and_not_of_the_worker() {
-    let queue = Queue::start(LONG).await;
+async fn a_panic_fails_the_attempt_but_not_the_worker() {
+    let queue = Queue::start(LONG_LEASE).await;
     queue.add("a");
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", |job: Job| async move {
         assert!(job.attempt() > 1, "not the first time");
         Ok(())
     });
     let (_handle, _running) = start(worker);
-    queue.until("it was tried again", |state| state.ends.len() == 2).await;
+    queue.wait_until("it was tried again", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
-    assert_eq!(state.ends[0].error.as_deref(), Some("the handler panicked: not the first time"));
-    assert_eq!((state.ends[0].retry, state.ends[1].result), (Some(RetryAsked::Auto), WorkResult::Succeed));
+    assert_eq!(state.completions[0].error.as_deref(), Some("the handler panicked: not the first time"));
+    assert_eq!(
+        (state.completions[0].retry, state.completions[1].result),
+        (Some(RetryAsked::Auto), WorkResult::Succeed)
+    );
 }
 
 #[tokio::test]
-async fn what_an_attempt_saves_last_is_there_for_the_next() {
-    let queue = Queue::start(LONG).await;
+async fn the_next_attempt_gets_the_last_checkpoint() {
+    let queue = Queue::start(LONG_LEASE).await;
     queue.add("a");
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", |job: Job| async move {
         if let Some(page) = job.checkpoint::<String>()? {
@@ -292,15 +314,15 @@ async fn what_an_attempt_saves_last_is_there_for_the_next() {
         Err(JobError::new("the printer is out of paper").after(Duration::from_secs(5)))
     });
     let (_handle, _running) = start(worker);
-    queue.until("it was tried again", |state| state.ends.len() == 2).await;
+    queue.wait_until("it was tried again", |state| state.completions.len() == 2).await;
     let state = queue.state.borrow();
-    assert_eq!(state.ends[0].retry, Some(RetryAsked::After(Millis::from_secs(5))));
-    assert_eq!(state.ends[1].output, text("page 2"));
+    assert_eq!(state.completions[0].retry, Some(RetryAsked::After(Millis::from_secs(5))));
+    assert_eq!(state.completions[1].output, text("page 2"));
 }
 
 #[tokio::test]
-async fn a_handler_hears_that_its_run_is_cancelled() {
-    let queue = Queue::start(LONG).await;
+async fn a_handler_is_notified_of_cancellation() {
+    let queue = Queue::start(LONG_LEASE).await;
     let run = queue.add("a");
     let (begun, mut has_begun) = mpsc::unbounded_channel();
     let (stopped, mut has_stopped) = mpsc::unbounded_channel();
@@ -321,6 +343,6 @@ async fn a_handler_hears_that_its_run_is_cancelled() {
     job.save_checkpoint(&1).unwrap();
     assert_eq!(has_stopped.recv().await, Some(true));
     queue.add("b");
-    queue.until("the place is free", |state| state.leased.len() == 2).await;
-    assert!(queue.state.borrow().ends.is_empty(), "there is nothing to say of it");
+    queue.wait_until("the place is free", |state| state.leased.len() == 2).await;
+    assert!(queue.state.borrow().completions.is_empty(), "there is nothing to say of it");
 }

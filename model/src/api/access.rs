@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessToken, AuditRow, Code, Grant, Millis, Right, Role, Secret, Timestamp, known_role};
+use crate::{AccessToken, AuditRow, Code, Grant, Millis, Right, Role, Secret, Timestamp, built_in_role};
 
 /// `POST /v1/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ pub struct RoleView {
 
 impl RoleView {
     pub fn new(name: String, Role { rights, tokens_expire_with_maker }: Role) -> Self {
-        Self { built_in: known_role(&name).is_some(), name, rights, tokens_expire_with_maker }
+        Self { built_in: built_in_role(&name).is_some(), name, rights, tokens_expire_with_maker }
     }
 }
 
@@ -197,7 +197,7 @@ pub struct AuditView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
     /// How often, one soon after the other.
-    #[serde(default = "once", skip_serializing_if = "is_once")]
+    #[serde(default = "default_count", skip_serializing_if = "is_default_count")]
     pub count: u32,
     /// What `Campanile-Reason` said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -207,12 +207,12 @@ pub struct AuditView {
     pub request: Option<String>,
 }
 
-fn once() -> u32 {
+fn default_count() -> u32 {
     1
 }
 
-fn is_once(count: &u32) -> bool {
-    *count == once()
+fn is_default_count(count: &u32) -> bool {
+    *count == default_count()
 }
 
 impl AuditView {

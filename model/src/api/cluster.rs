@@ -99,16 +99,16 @@ pub struct AddNode {
     /// `host:port` of its peer listener.
     pub peer: String,
     /// Without a vote, it has all the data and delivers, and the others do not wait for it when they write.
-    #[serde(default = "yes", skip_serializing_if = "is_yes")]
+    #[serde(default = "default_votes", skip_serializing_if = "is_default_votes")]
     pub votes: bool,
 }
 
-fn yes() -> bool {
+fn default_votes() -> bool {
     true
 }
 
 /// What a build says that knows no others.
-fn is_yes(votes: &bool) -> bool {
+fn is_default_votes(votes: &bool) -> bool {
     *votes
 }
 

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_read_back_what_they_print() {
+    fn event_ids_round_trip() {
         for (text, index, number) in [("12-0", 12, 0), ("12", 12, u32::MAX), ("0-7", 0, 7)] {
             assert_eq!(text.parse(), Ok(EventId { index, number }));
             assert_eq!(EventId { index, number }.to_string(), text);

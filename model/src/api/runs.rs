@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AttemptRecord, Json, Kind, Level, NodeId, OccurrenceId, Part, Ratio, Reason, RunId, RunState, Stage, Tally, TaskId,
-    Timestamp, Token,
+    AttemptRecord, Json, Kind, Level, NodeId, OccurrenceId, Part, QueueStage, Ratio, Reason, RunId, RunState, Tally,
+    TaskId, Timestamp, Token,
 };
 
 /// A run as it is read.
@@ -103,12 +103,12 @@ pub struct PartsView {
 impl RunView {
     pub fn new(run: crate::Run, task: Option<String>) -> Self {
         let lease = run.work.as_ref().and_then(|work| match &work.stage {
-            Stage::Leased(lease) => Some(lease),
-            Stage::Outside | Stage::Waiting { .. } => None,
+            QueueStage::Leased(lease) => Some(lease),
+            QueueStage::Outside | QueueStage::Waiting { .. } => None,
         });
         let flow = run.flow.as_deref();
         let (followed_by, callback) = match flow.map(|flow| &flow.followed) {
-            Some(crate::Followed::Done { runs, callback }) => (runs.clone(), *callback),
+            Some(crate::OnEndState::Done { runs, callback }) => (runs.clone(), *callback),
             _ => (Vec::new(), None),
         };
         let parts = run.shards().zip(run.parts()).map(|((total, needed), parts)| {
@@ -191,7 +191,7 @@ impl EndedRun {
             error: last
                 .map(|last| last.error.clone())
                 .filter(|error| !error.is_empty())
-                .or_else(|| run.not_begun().map(str::to_owned)),
+                .or_else(|| run.no_attempt_reason().map(str::to_owned)),
             output,
             payload: None,
         }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AboutWorker, Code, Json, Labels, Millis, OTHER_THAN, OccurrenceId, Part, Ratio, RunId, RunState, Timestamp, Token,
-    WorkerOrder,
+    AboutWorker, Code, EXCLUDED_NODES_LABEL, Json, Labels, Millis, OccurrenceId, Part, Ratio, RunId, RunState,
+    Timestamp, Token, WorkerOrder,
 };
 
 /// `POST …/claims`: a worker asks for runs.
@@ -20,7 +20,7 @@ pub struct ClaimRequest {
     /// Where to look, in this order.
     pub queues: Vec<String>,
     /// Runs, at most.
-    #[serde(default = "one")]
+    #[serde(default = "default_max")]
     pub max: u32,
     /// How long to wait if there are none.
     #[serde(default)]
@@ -40,7 +40,7 @@ pub struct ClaimRequest {
     pub version: Option<String>,
 }
 
-fn one() -> u32 {
+fn default_max() -> u32 {
     1
 }
 
@@ -55,7 +55,7 @@ impl ClaimRequest {
             worker: worker.into(),
             claim_id: None,
             queues,
-            max: one(),
+            max: default_max(),
             wait: Millis(0),
             lease: default_lease(),
             capacity: None,
@@ -65,7 +65,7 @@ impl ClaimRequest {
         }
     }
 
-    pub fn about(&self) -> AboutWorker {
+    pub fn worker_info(&self) -> AboutWorker {
         let Self { capacity, labels, zone, version, queues, .. } = self.clone();
         AboutWorker { capacity, labels, zone, version, queues }
     }
@@ -82,7 +82,7 @@ pub struct Claimed {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancelled: Vec<Held>,
     /// `pause` or `drain`, if an operator has said so: then there are no runs for this worker.
-    #[serde(default, skip_serializing_if = "is_to_work")]
+    #[serde(default, skip_serializing_if = "is_default_order")]
     pub order: WorkerOrder,
     /// Queues of the request that were left out: those that are not there, and those for which the caller may not work.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -98,7 +98,7 @@ pub struct RefusedQueue {
     pub detail: String,
 }
 
-fn is_to_work(order: &WorkerOrder) -> bool {
+fn is_default_order(order: &WorkerOrder) -> bool {
     *order == WorkerOrder::Work
 }
 
@@ -195,11 +195,11 @@ impl BeatenRun {
     }
 
     /// The same answer to a line of which a part was not taken.
-    pub fn but(self, code: Code, wrong: String) -> Self {
+    pub fn with_error(self, code: Code, message: String) -> Self {
         // Why the worker is to stop, it has to hear all the same.
         let reason = match self.reason {
-            Some(reason) => format!("{reason}; {wrong}"),
-            None => wrong,
+            Some(reason) => format!("{reason}; {message}"),
+            None => message,
         };
         Self { reason: Some(reason), code: Some(code.as_str().to_owned()), ..self }
     }
@@ -419,7 +419,7 @@ pub struct WorkerView {
     /// When it was last heard, to within some seconds.
     pub heard_at: Timestamp,
     /// `pause` or `drain`, if an operator has said so.
-    #[serde(default, skip_serializing_if = "is_to_work")]
+    #[serde(default, skip_serializing_if = "is_default_order")]
     pub order: WorkerOrder,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<u32>,
@@ -455,7 +455,7 @@ impl WorkerView {
         };
         let AboutWorker { capacity, mut labels, zone, version, queues } = row.about;
         // What nodes cannot do is between them and the log.
-        labels.remove(OTHER_THAN);
+        labels.remove(EXCLUDED_NODES_LABEL);
         let crate::WorkerState { since, heard_at, order, .. } = row;
         Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues }
     }

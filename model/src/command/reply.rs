@@ -5,7 +5,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
-use crate::codec::Grown;
+use crate::codec::Extended;
 use crate::{Millis, Next, Rejection, RunId, RunState, TaskId, TaskStatus, Token};
 
 /// The answer to one command.
@@ -24,14 +24,14 @@ pub enum Reply {
     Done,
     Rejected(Rejection),
     Namespace(NamespaceChange),
-    Claimed(Claiming),
+    Claimed(ClaimReply),
     /// Beats line by line.
     Beaten {
-        lines: Vec<Beating>,
+        lines: Vec<HeartbeatReply>,
     },
     /// Completions line by line.
     Completed {
-        lines: Vec<Completing>,
+        lines: Vec<CompleteReply>,
     },
     /// No run was started: this one has the dedup key.
     Deduplicated(RunReply),
@@ -39,14 +39,14 @@ pub enum Reply {
 
 /// What a worker got.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Claiming {
-    pub runs: Vec<Claimed>,
+pub struct ClaimReply {
+    pub runs: Vec<LeasedRun>,
     /// There is more, and a queue's rate allows none of it for this long.
     pub again_in: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Claimed {
+pub struct LeasedRun {
     pub run: RunId,
     pub token: Token,
     pub task: TaskId,
@@ -55,7 +55,7 @@ pub struct Claimed {
 
 /// What a completion came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Completing {
+pub enum CompleteReply {
     /// It counts, or did so before; the run's state by now.
     Taken(RunState),
     /// The worker has said before that the attempt ended in another way.
@@ -65,7 +65,7 @@ pub enum Completing {
 
 /// What a beat came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Beating {
+pub enum HeartbeatReply {
     /// The run is the worker's for this long.
     Leased(Millis),
     /// It has ended so, and not by the worker.
@@ -99,13 +99,13 @@ pub struct TaskReply {
 impl Encode for TaskReply {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { id, version, change, status, next, cancelled } = self;
-        (id, version, change, status, Grown(next, (*cancelled > 0).then_some(cancelled))).encode(encoder)
+        (id, version, change, status, Extended(next, (*cancelled > 0).then_some(cancelled))).encode(encoder)
     }
 }
 
 impl<Context> Decode<Context> for TaskReply {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (id, version, change, status, Grown(next, cancelled)) = Decode::decode(decoder)?;
+        let (id, version, change, status, Extended(next, cancelled)) = Decode::decode(decoder)?;
         Ok(Self { id, version, change, status, next, cancelled: cancelled.unwrap_or(0) })
     }
 }

@@ -4,22 +4,22 @@ use bincode::{Decode, Encode};
 
 use super::{Idempotency, Outcome};
 use crate::api::RetryAsked;
-use crate::{AboutWorker, Carried, Json, Millis, RunId, Token, WorkerName};
+use crate::{AboutWorker, Json, Millis, RunContext, RunId, Token, WorkerName};
 
 /// Somebody starts a run by hand, and gives it something: a payload, or a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StartRun {
     pub namespace: String,
-    pub what: Started,
+    pub what: RunSource,
     /// In the place of the task's.
     pub payload: Option<Json>,
     /// The leader adds the keys that the payload makes.
-    pub carried: Carried,
+    pub carried: RunContext,
     pub idempotency: Option<Idempotency>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Started {
+pub enum RunSource {
     /// A run of this task.
     Task(String),
     /// Another run in the place of this one, which has finished: of its task as it is now.
@@ -55,11 +55,11 @@ pub struct Claim {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Beat {
     pub worker: WorkerName,
-    pub lines: Vec<BeatLine>,
+    pub lines: Vec<HeartbeatItem>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct BeatLine {
+pub struct HeartbeatItem {
     pub run: RunId,
     pub token: Token,
     /// See [`crate::Lease::progress`].
@@ -71,11 +71,11 @@ pub struct BeatLine {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Complete {
     pub worker: WorkerName,
-    pub lines: Vec<CompleteLine>,
+    pub lines: Vec<CompleteItem>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct CompleteLine {
+pub struct CompleteItem {
     pub run: RunId,
     pub token: Token,
     pub result: Completion,
@@ -106,7 +106,7 @@ impl Completion {
     }
 
     /// A node cannot do the run.
-    pub(super) fn is_refusal(&self) -> bool {
+    pub(super) fn is_unrunnable(&self) -> bool {
         matches!(self, Self::Failed { retry: RetryAsked::Elsewhere, .. })
     }
 }

@@ -1,18 +1,18 @@
 //! Numbers as they are written in a JSON text.
 
 /// A text with something else in the place of each number.
-pub fn with_numbers(text: &str, instead: impl Fn(&str) -> String) -> String {
+pub fn map_numbers(text: &str, replace: impl Fn(&str) -> String) -> String {
     let bytes = text.as_bytes();
-    let (mut written, mut from, mut at, mut in_string) = (String::with_capacity(text.len()), 0, 0, false);
+    let (mut out, mut from, mut at, mut in_string) = (String::with_capacity(text.len()), 0, 0, false);
     while let Some(byte) = bytes.get(at) {
         match byte {
             b'\\' if in_string => at += 1,
             b'"' => in_string = !in_string,
             b'-' | b'0'..=b'9' if !in_string => {
-                let is_part = |byte: &&u8| matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E' | b'0'..=b'9');
-                let end = at + bytes[at..].iter().take_while(is_part).count();
-                written.push_str(&text[from..at]);
-                written.push_str(&instead(&text[at..end]));
+                let is_number_byte = |byte: &&u8| matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E' | b'0'..=b'9');
+                let end = at + bytes[at..].iter().take_while(is_number_byte).count();
+                out.push_str(&text[from..at]);
+                out.push_str(&replace(&text[at..end]));
                 (from, at) = (end, end);
                 continue;
             }
@@ -20,18 +20,18 @@ pub fn with_numbers(text: &str, instead: impl Fn(&str) -> String) -> String {
         }
         at += 1;
     }
-    written.push_str(&text[from..]);
-    written
+    out.push_str(&text[from..]);
+    out
 }
 
 /// Whether a number is the same after it has been read and written: a double-precision float or a 64-bit integer holds it
 /// (RFC 8259, section 6).
 pub fn is_exact(number: &str) -> bool {
     /// So many digits every double holds, if no exponent makes the number too small.
-    const ALWAYS: usize = 15;
-    (number.len() <= ALWAYS && !number.contains(['e', 'E']))
+    const SAFE_DIGITS: usize = 15;
+    (number.len() <= SAFE_DIGITS && !number.contains(['e', 'E']))
         || serde_json::from_str::<serde_json::Number>(number)
-            .is_ok_and(|kept| decimal(&kept.to_string()) == decimal(number))
+            .is_ok_and(|parsed| decimal(&parsed.to_string()) == decimal(number))
 }
 
 /// Sign, digits without zeros at either end, and the power of ten that they are multiplied with.
@@ -58,15 +58,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found_where_they_stand() {
+    fn only_numbers_outside_strings_are_replaced() {
         let text = r#"{"a1": [-1.5E+3, "2 \" 3"], "b\\": 4, "é": true}"#;
-        let quoted = with_numbers(text, |number| format!("<{number}>"));
+        let quoted = map_numbers(text, |number| format!("<{number}>"));
         assert_eq!(quoted, r#"{"a1": [<-1.5E+3>, "2 \" 3"], "b\\": <4>, "é": true}"#);
-        assert_eq!(with_numbers("7", |_| "8".into()), "8");
+        assert_eq!(map_numbers("7", |_| "8".into()), "8");
     }
 
     #[test]
-    fn a_number_that_is_not_kept_is_found() {
+    fn inexact_numbers_are_detected() {
         for exact in [
             "0.1 -0.0 1e3 6.02e23 1E-30 0e-400 100000000000000000000 18446744073709551615 1.50000000000000000000",
             // As other programs write doubles.

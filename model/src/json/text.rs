@@ -48,19 +48,21 @@ impl<'a> Text<'a> {
     }
 
     /// What is neither an object nor an array.
-    fn value(self) -> serde_json::Result<Value> {
+    fn scalar(self) -> serde_json::Result<Value> {
         if self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()) && !is_exact(self.0) {
             return Err(Error::custom(format_args!("the number {} cannot be kept exactly", self.0)));
         }
         let value: Value = serde_json::from_str(self.0)?;
         // In JSON there is one kind of numbers: 3.0 is 3, and some programs write it so.
-        let whole = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0 && number.abs() < WHOLE);
-        Ok(whole.map_or(value, |whole| (whole as i64).into()))
+        let integer = value
+            .as_f64()
+            .filter(|number| value.is_f64() && number.fract() == 0.0 && number.abs() < EXACT_INTEGER_LIMIT);
+        Ok(integer.map_or(value, |integer| (integer as i64).into()))
     }
 }
 
 /// Below it a double holds every whole number.
-const WHOLE: f64 = 9_007_199_254_740_992.0;
+const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
 
 impl<'a> From<&'a Json> for Text<'a> {
     fn from(json: &'a Json) -> Self {
@@ -92,7 +94,7 @@ impl<'de> Deserializer<'de> for Text<'de> {
         }
         match self.items() {
             Some(items) => SeqDeserializer::<_, Error>::new(items.into_iter()).deserialize_any(visitor),
-            None => self.value()?.deserialize_any(visitor),
+            None => self.scalar()?.deserialize_any(visitor),
         }
     }
 
@@ -129,7 +131,7 @@ impl<'de> Deserializer<'de> for Text<'de> {
         match self.fields() {
             Some(fields) if fields.len() == 1 => visitor.visit_enum(MapAccessDeserializer::new(object(fields))),
             Some(_) => Err(Error::invalid_value(Unexpected::Map, &"map with a single key")),
-            None => self.value()?.deserialize_enum(name, variants, visitor),
+            None => self.scalar()?.deserialize_enum(name, variants, visitor),
         }
     }
 
@@ -149,37 +151,37 @@ mod tests {
 
     #[derive(Debug, PartialEq, Deserialize)]
     #[serde(rename_all = "snake_case")]
-    enum What {
+    enum Choice {
         Nothing,
         Much { more: Json, factor: f64 },
     }
 
     #[derive(Debug, PartialEq, Deserialize)]
-    struct Whole {
-        what: Vec<What>,
+    struct Document {
+        what: Vec<Choice>,
         json: Option<Json>,
         none: Option<Json>,
     }
 
     #[test]
-    fn a_document_gets_its_text_and_the_rest_its_value() {
+    fn json_fields_keep_their_text_and_others_are_parsed() {
         let text = r#" {"none": null, "json": 1E+2, "other": 0.12345678901234567890,
             "what": ["nothing", {"much": {"more": [ -0 ], "factor": 1.5}}]} "#;
         let json = |text: &str| text.parse::<Json>().unwrap();
-        let what = vec![What::Nothing, What::Much { more: json("[-0]"), factor: 1.5 }];
-        assert_eq!(Text::of(text).read::<Whole>().unwrap(), Whole { what, json: Some(json("1E+2")), none: None });
+        let what = vec![Choice::Nothing, Choice::Much { more: json("[-0]"), factor: 1.5 }];
+        assert_eq!(Text::of(text).read::<Document>().unwrap(), Document { what, json: Some(json("1E+2")), none: None });
     }
 
     #[test]
-    fn a_whole_number_is_one_however_it_is_written() {
+    fn integers_are_accepted_in_any_notation() {
         let read = |text| Text::of(text).read::<i8>().ok();
         assert_eq!([read("3.0"), read("-1E+2"), read("3.5"), read("1e3")], [Some(3), Some(-100), None, None]);
         assert_eq!(Text::of("2.0").read::<f64>().unwrap(), 2.0);
     }
 
     #[test]
-    fn what_does_not_fit_is_said() {
-        for (text, wrong) in [
+    fn errors_describe_the_mismatch() {
+        for (text, expected) in [
             ("[]", "an array stands where"),
             (r#"{"what": [[]]}"#, "expected string or map"),
             (r#"{"what": [{}]}"#, "expected map with a single key"),
@@ -188,8 +190,8 @@ mod tests {
             (r#"{"what": 7}"#, "invalid type: integer `7`, expected a sequence"),
             (r#"{"json": 7}"#, "missing field `what`"),
         ] {
-            let error = Text::of(text).read::<Whole>().unwrap_err().to_string();
-            assert!(error.contains(wrong) && !error.contains(" at line "), "{text}: {error}");
+            let error = Text::of(text).read::<Document>().unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains(" at line "), "{text}: {error}");
         }
     }
 }

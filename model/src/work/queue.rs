@@ -8,8 +8,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Bucket, Labels, Rate, Share, suits, weak_before};
-use crate::codec::{Grown, Later, Versioned, decode_grown, encode_grown};
+use super::{Bucket, FairnessBucket, Labels, Rate, default_weak_after, labels_match};
+use crate::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Millis, Timestamp, limits};
 
 /// A queue, where runs wait for workers.
@@ -23,14 +23,14 @@ pub struct Queue {
     pub leased: u64,
     pub bucket: Bucket,
     /// Of each priority that runs have: the share that was served last.
-    pub turns: BTreeMap<i8, Share>,
+    pub turns: BTreeMap<i8, FairnessBucket>,
     /// The labels that tasks want of workers, and who has refused runs: a set's place does not change while a run wants it.
-    pub wanted: Later<Vec<Wanted>>,
+    pub wanted: Trailing<Vec<LabelSelector>>,
 }
 
 /// Labels that some tasks want of workers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Wanted {
+pub struct LabelSelector {
     pub labels: Labels,
     /// Runs in the queue that want just these.
     pub waiting: u64,
@@ -43,23 +43,23 @@ impl Versioned for Queue {
 impl Queue {
     pub fn new(now: Timestamp, settings: QueueSettings) -> Self {
         let (bucket, turns) = (Bucket { millionths: 0, at: Timestamp::MIN }, BTreeMap::new());
-        Self { created_at: now, settings, waiting: 0, leased: 0, bucket, turns, wanted: Later(None) }
+        Self { created_at: now, settings, waiting: 0, leased: 0, bucket, turns, wanted: Trailing(None) }
     }
 
     /// What waits in it, for one worker alone, under the limits of the queue that it is beside.
-    pub fn under(self, shared: &Self) -> Self {
+    pub fn with_limits_of(self, shared: &Self) -> Self {
         Self { settings: shared.settings, leased: shared.leased, bucket: shared.bucket, ..self }
     }
 
     /// Sets of labels that its tasks want, and how many runs wait for each.
-    pub fn wanted(&self) -> &[Wanted] {
-        self.wanted.as_ref().map_or(&[], |wanted| wanted.as_slice())
+    pub fn selectors(&self) -> &[LabelSelector] {
+        self.wanted.as_ref().map_or(&[], |selectors| selectors.as_slice())
     }
 
     /// Runs in it that a worker with these labels may have.
     pub fn waiting_for(&self, labels: &Labels) -> u64 {
-        let others = self.wanted().iter().filter(|wanted| !suits(&wanted.labels, labels));
-        self.waiting - others.map(|wanted| wanted.waiting).sum::<u64>()
+        let unmatched = self.selectors().iter().filter(|selector| !labels_match(&selector.labels, labels));
+        self.waiting - unmatched.map(|selector| selector.waiting).sum::<u64>()
     }
 
     /// How many runs may be claimed now, by rate and concurrency.
@@ -67,15 +67,15 @@ impl Queue {
         if self.settings.paused {
             return 0;
         }
-        let free = self.settings.concurrency.map_or(u64::MAX, |most| u64::from(most).saturating_sub(self.leased));
-        let rated = self.settings.rate.map_or(u64::MAX, |rate| self.bucket.filled(rate, now).gives(rate));
-        free.min(rated)
+        let free = self.settings.concurrency.map_or(u64::MAX, |max| u64::from(max).saturating_sub(self.leased));
+        let by_rate = self.settings.rate.map_or(u64::MAX, |rate| self.bucket.filled(rate, now).available(rate));
+        free.min(by_rate)
     }
 
     /// How long until its rate allows a run, if nothing but that holds them back.
     pub fn opens_in(&self, now: Timestamp) -> Option<Millis> {
         let rate = self.settings.rate?;
-        let is_full = self.settings.concurrency.is_some_and(|most| self.leased >= u64::from(most));
+        let is_full = self.settings.concurrency.is_some_and(|max| self.leased >= u64::from(max));
         self.bucket.filled(rate, now).wait(rate).filter(|_| !self.settings.paused && !is_full)
     }
 }
@@ -108,19 +108,19 @@ impl Encode for QueueSettings {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { paused, rate, concurrency, lost_after, weak_after, retention } = self;
         // Nothing stands for none: nobody may be silent for no time at all, and nothing is kept for none.
-        let last = Grown(retention.unwrap_or_default(), weak_after.as_ref());
+        let last = Extended(retention.unwrap_or_default(), weak_after.as_ref());
         let has_last = retention.is_some() || weak_after.is_some();
-        let more = Grown(lost_after.unwrap_or_default(), has_last.then_some(last));
-        let has_more = lost_after.is_some() || has_last;
-        encode_grown(encoder, &(paused, rate, concurrency), has_more.then_some(&more))
+        let extra = Extended(lost_after.unwrap_or_default(), has_last.then_some(last));
+        let has_extra = lost_after.is_some() || has_last;
+        encode_extended(encoder, &(paused, rate, concurrency), has_extra.then_some(&extra))
     }
 }
 
 impl<Context> Decode<Context> for QueueSettings {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((paused, rate, concurrency), more) = decode_grown(decoder)?;
-        let Grown(lost_after, last): Grown<Millis, Grown<Millis, Millis>> = more.unwrap_or_default();
-        let Grown(retention, weak_after) = last.unwrap_or_default();
+        let ((paused, rate, concurrency), extra) = decode_extended(decoder)?;
+        let Extended(lost_after, last): Extended<Millis, Extended<Millis, Millis>> = extra.unwrap_or_default();
+        let Extended(retention, weak_after) = last.unwrap_or_default();
         let [lost_after, retention] = [lost_after, retention].map(|span| Some(span).filter(|span| *span > Millis(0)));
         Ok(Self { paused, rate, concurrency, lost_after, weak_after, retention })
     }
@@ -136,7 +136,7 @@ impl QueueSettings {
 
     /// See [`QueueSettings::weak_after`].
     pub fn weak_after(&self) -> Millis {
-        self.weak_after.unwrap_or(weak_before(self.lost_after()))
+        self.weak_after.unwrap_or(default_weak_after(self.lost_after()))
     }
 }
 
@@ -146,40 +146,40 @@ mod tests {
     use crate::codec::{decode_body, encode_body};
 
     #[test]
-    fn settings_that_came_later_are_written_if_they_are_set() {
-        let written = |settings: QueueSettings| {
+    fn newer_settings_are_encoded_only_when_set() {
+        let encode = |settings: QueueSettings| {
             let mut bytes = Vec::new();
             encode_body(&settings, &mut bytes);
             assert_eq!(decode_body::<QueueSettings>("settings", &bytes).unwrap(), settings);
             bytes
         };
-        let (first, span) = (QueueSettings::default(), Some(Millis::from_secs(9)));
-        assert_eq!(written(first), [0, 0, 0]);
-        assert_eq!(written(QueueSettings { lost_after: span, ..first }), [255, 0, 0, 0, 251, 35, 40]);
-        assert_eq!(written(QueueSettings { retention: span, ..first }), [255, 0, 0, 0, 255, 0, 251, 35, 40]);
-        written(QueueSettings { lost_after: span, retention: span, ..first });
-        let weak = written(QueueSettings { weak_after: span, ..first });
+        let (defaults, span) = (QueueSettings::default(), Some(Millis::from_secs(9)));
+        assert_eq!(encode(defaults), [0, 0, 0]);
+        assert_eq!(encode(QueueSettings { lost_after: span, ..defaults }), [255, 0, 0, 0, 251, 35, 40]);
+        assert_eq!(encode(QueueSettings { retention: span, ..defaults }), [255, 0, 0, 0, 255, 0, 251, 35, 40]);
+        encode(QueueSettings { lost_after: span, retention: span, ..defaults });
+        let weak = encode(QueueSettings { weak_after: span, ..defaults });
         assert_eq!(weak, [255, 0, 0, 0, 255, 0, 255, 0, 251, 35, 40]);
-        written(QueueSettings { lost_after: span, weak_after: Some(Millis(7)), retention: span, ..first });
+        encode(QueueSettings { lost_after: span, weak_after: Some(Millis(7)), retention: span, ..defaults });
     }
 
     #[test]
-    fn a_bucket_gives_out_its_rate_and_saves_up_little() {
+    fn the_token_bucket_keeps_its_rate_with_a_small_burst() {
         let rate: Rate = "1000/s".parse().unwrap();
         let at = Timestamp::from_millis;
         let mut queue = Queue::new(at(0), QueueSettings { rate: Some(rate), ..QueueSettings::default() });
         assert_eq!(queue.allows(at(0)), 250, "as much as is ever saved up");
-        for most in [1, u64::MAX] {
+        for max in [1, u64::MAX] {
             let (mut claimed, mut claims) = (0, 0);
             for now in 0..10_000 {
                 queue.bucket = queue.bucket.filled(rate, at(now));
-                let taken = queue.allows(at(now)).min(most);
-                queue.bucket = queue.bucket.less(taken);
+                let taken = queue.allows(at(now)).min(max);
+                queue.bucket = queue.bucket.take(taken);
                 claimed += taken;
                 claims += u64::from(taken > 0);
             }
             assert!((9_870..=10_250).contains(&claimed), "{claimed} in ten seconds");
-            assert!(most == 1 || claims <= 81, "{claims} claims in ten seconds");
+            assert!(max == 1 || claims <= 81, "{claims} claims in ten seconds");
             queue.bucket.at = at(0);
         }
         let slow: Rate = "3/m".parse().unwrap();

@@ -69,16 +69,16 @@ const MILLION: u64 = 1_000_000;
 const BURST: Millis = Millis(250);
 /// It gives out nothing before it holds what comes in this time, and one at least: many who claim would else get one run
 /// each, and every claim is written.
-const TOGETHER: Millis = Millis(125);
+const MIN_BATCH: Millis = Millis(125);
 
 impl Rate {
     /// How far they lie apart, in nanoseconds: a million in a second are a thousand of them apart.
-    pub fn apart(self) -> u128 {
+    pub fn interval_nanos(self) -> u128 {
         (u128::from(self.per.0) * u128::from(MILLION) / u128::from(self.count)).max(1)
     }
 
     /// What comes in a time, in millionths of a run.
-    fn in_time(self, span: Millis) -> u64 {
+    fn refill_over(self, span: Millis) -> u64 {
         let millionths = u128::from(span.0) * u128::from(self.count) * u128::from(MILLION) / u128::from(self.per.0);
         u64::try_from(millionths).unwrap_or(u64::MAX)
     }
@@ -95,25 +95,25 @@ pub struct Bucket {
 
 impl Bucket {
     pub fn filled(self, rate: Rate, now: Timestamp) -> Self {
-        let most = rate.in_time(BURST).max(MILLION);
-        let filled = self.millionths.saturating_add(rate.in_time(now.since(self.at)));
-        Self { millionths: filled.min(most), at: now.max(self.at) }
+        let capacity = rate.refill_over(BURST).max(MILLION);
+        let filled = self.millionths.saturating_add(rate.refill_over(now.since(self.at)));
+        Self { millionths: filled.min(capacity), at: now.max(self.at) }
     }
 
     /// How many runs may be claimed now.
-    pub(super) fn gives(self, rate: Rate) -> u64 {
+    pub(super) fn available(self, rate: Rate) -> u64 {
         if self.wait(rate).is_some() { 0 } else { self.millionths / MILLION }
     }
 
     /// After so many were claimed.
-    pub fn less(self, claimed: u64) -> Self {
+    pub fn take(self, claimed: u64) -> Self {
         Self { millionths: self.millionths.saturating_sub(claimed.saturating_mul(MILLION)), ..self }
     }
 
     /// How long to wait until there are some to be claimed, if there are none.
     pub fn wait(self, rate: Rate) -> Option<Millis> {
-        let least = rate.in_time(TOGETHER).max(MILLION);
-        let missing = least.checked_sub(self.millionths).filter(|missing| *missing > 0)?;
+        let minimum = rate.refill_over(MIN_BATCH).max(MILLION);
+        let missing = minimum.checked_sub(self.millionths).filter(|missing| *missing > 0)?;
         let millis =
             (u128::from(missing) * u128::from(rate.per.0)).div_ceil(u128::from(rate.count) * u128::from(MILLION));
         Some(Millis(u64::try_from(millis).unwrap_or(u64::MAX)))
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_read_back_what_they_print() {
+    fn rates_round_trip() {
         for (text, count, per, printed) in [
             ("1000/s", 1000, 1000, "1000/s"),
             ("10/60s", 10, 60_000, "10/m"),

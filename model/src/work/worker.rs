@@ -8,8 +8,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, weak_before};
-use crate::codec::{Later, Versioned, decode_grown, encode_grown};
+use super::{Labels, default_weak_after};
+use crate::codec::{Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Millis, RunId, Timestamp, Token, limits};
 
 /// A worker, as clients name it.
@@ -40,7 +40,7 @@ pub struct AboutWorker {
 
 impl AboutWorker {
     /// Whether who knows this of a worker learns nothing new from the other, which may be about some of its queues only.
-    pub fn says(&self, other: &Self) -> bool {
+    pub fn includes(&self, other: &Self) -> bool {
         let Self { capacity, labels, zone, version, queues } = other;
         (&self.capacity, &self.labels, &self.zone, &self.version) == (capacity, labels, zone, version)
             && queues.iter().all(|queue| self.queues.contains(queue))
@@ -50,13 +50,13 @@ impl AboutWorker {
 impl Encode for AboutWorker {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { capacity, labels, zone, version, queues } = self;
-        encode_grown(encoder, &(capacity, labels, zone, version), (!queues.is_empty()).then_some(queues))
+        encode_extended(encoder, &(capacity, labels, zone, version), (!queues.is_empty()).then_some(queues))
     }
 }
 
 impl<Context> Decode<Context> for AboutWorker {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let ((capacity, labels, zone, version), queues) = decode_grown(decoder)?;
+        let ((capacity, labels, zone, version), queues) = decode_extended(decoder)?;
         Ok(Self { capacity, labels, zone, version, queues: queues.unwrap_or_default() })
     }
 }
@@ -90,11 +90,11 @@ pub struct WorkerState {
     /// The place that is taken next.
     pub next_claim: u8,
     /// How long it may be silent: the shortest such time of the queues that it claims from, where one is set.
-    pub lost_after: Later<Millis>,
+    pub lost_after: Trailing<Millis>,
     /// The same of when it is weak. It is only there beside the other.
-    pub weak_after: Later<Millis>,
+    pub weak_after: Trailing<Millis>,
     /// Those of its queues that its last claim did not name, and until when they count. They are only there beside both.
-    pub other_queues: Later<Vec<(String, Timestamp)>>,
+    pub other_queues: Trailing<Vec<(String, Timestamp)>>,
 }
 
 impl WorkerState {
@@ -104,18 +104,18 @@ impl WorkerState {
     }
 
     /// It takes runs, and was heard in the last minute: what waits for it alone will not wait in vain.
-    pub fn is_at_work(&self, now: Timestamp) -> bool {
+    pub fn is_accepting_runs(&self, now: Timestamp) -> bool {
         self.order == WorkerOrder::Work && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
     }
 
     /// It was heard in the last minute, and is not to end: it may take runs again that it does not take just now.
-    pub fn is_there(&self, now: Timestamp) -> bool {
+    pub fn is_present(&self, now: Timestamp) -> bool {
         self.order != WorkerOrder::Drain && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
     }
 
     /// How long it may be silent with its runs before it gets little more.
     pub fn weak_after(&self) -> Millis {
-        self.weak_after.as_deref().copied().unwrap_or(weak_before(self.lost_after()))
+        self.weak_after.as_deref().copied().unwrap_or(default_weak_after(self.lost_after()))
     }
 
     pub fn is_weak(&self, now: Timestamp) -> bool {
@@ -132,13 +132,13 @@ impl Versioned for WorkerState {
 pub struct ClaimRow {
     pub runs: Vec<(RunId, Token)>,
     /// When it was answered first.
-    pub since: Later<Timestamp>,
+    pub since: Trailing<Timestamp>,
 }
 
 impl ClaimRow {
     /// Who asks for a claim again is given runs again that it has not begun, for so many times as long as they wait for their first
     /// beat.
-    pub const ASKED_AGAIN: u64 = 3;
+    pub const REPEAT_WINDOW_FACTOR: u64 = 3;
 }
 
 impl Versioned for ClaimRow {

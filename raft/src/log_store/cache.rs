@@ -105,7 +105,7 @@ impl Cache {
     }
 
     /// Keeps nothing that can be read from disk.
-    pub fn forget_written(&mut self) {
+    pub fn evict_written(&mut self) {
         self.evict(0);
         self.tail.shrink_to_fit();
     }
@@ -176,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn forgets_all_that_is_written_and_nothing_else() {
+    fn evict_written_keeps_only_unwritten_entries() {
         let mut cache = cache();
         let first = cache.append(&blanks(1, 0, 2));
         cache.set_written(first);
         assert_eq!(cache.cached().0, 2);
         cache.append(&blanks(1, 2, 4));
-        cache.forget_written();
+        cache.evict_written();
         assert_eq!((cache.cached_from(), cache.cached().0, cache.next()), (2, 2, 4));
     }
 

@@ -18,15 +18,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use campanile_model::{NodeId, Partition, codec};
-use campanile_seam::{self as seam, Supervisor, bound, clock, planted, sometimes};
+use campanile_seam::{self as seam, Supervisor, clock, knob, planted, sometimes};
 use campanile_store::engine::{Batch, Disk, Engine, Family, Purpose, Statistic};
 use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::elections::Elections;
-use crate::encoding::{self, LogIdForm, OwnerForm, VoteForm};
+use crate::election_timeout::ElectionTimeout;
+use crate::encoding::{self, StoredLogId, StoredOwner, StoredVote};
 use crate::identity::Build;
 use crate::levels::Levels;
 use crate::metrics::Metrics;
@@ -46,7 +46,7 @@ const READ_BYTES: usize = 2 << 20;
 
 /// Changes that wait for the writer. A disk that does not keep up holds up openraft then, and by it the leader that sends entries. The
 /// proposer's lanes bound their bytes.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// The log. Clones share it.
 #[derive(Clone)]
@@ -64,7 +64,7 @@ struct Shared {
     cache: Mutex<Cache>,
     /// See [`LogStore::synced`].
     synced: AtomicU64,
-    elections: Elections,
+    election_timeout: ElectionTimeout,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
 }
@@ -92,16 +92,16 @@ impl LogStore {
     ) -> io::Result<Self> {
         let engine = disk.open("log", Purpose::Log, &[ENTRIES, META])?;
         let Build { partition, levels, .. } = build.clone();
-        let read_id = |word: &[u8]| -> io::Result<Option<LogId>> {
-            let Some(bytes) = engine.get(META, &meta_key(partition, word))? else { return Ok(None) };
-            Ok(Some(codec::decode::<LogIdForm>(&unseal(&bytes)?).map_err(corrupt)?.into()))
+        let read_id = |name: &[u8]| -> io::Result<Option<LogId>> {
+            let Some(bytes) = engine.get(META, &meta_key(partition, name))? else { return Ok(None) };
+            Ok(Some(codec::decode::<StoredLogId>(&strip_checksum(&bytes)?).map_err(corrupt)?.into()))
         };
         let purged = read_id(KEY_PURGED)?;
         let committed = read_id(KEY_COMMITTED)?;
         let vote = match engine.get(META, &meta_key(partition, KEY_VOTE))? {
             None => None,
             Some(bytes) => {
-                let mut vote: VoteForm = codec::decode(&unseal(&bytes)?).map_err(corrupt)?;
+                let mut vote: StoredVote = codec::decode(&strip_checksum(&bytes)?).map_err(corrupt)?;
                 if planted!(VoteForgotten) {
                     (vote.node, vote.committed) = (0, false);
                 }
@@ -129,11 +129,11 @@ impl LogStore {
             engine,
             cache: Mutex::new(cache),
             synced: AtomicU64::new(0),
-            elections: Elections::default(),
+            election_timeout: ElectionTimeout::default(),
             metrics,
             supervisor: supervisor.clone(),
         });
-        let (queue, jobs) = mpsc::channel(QUEUE);
+        let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
         let writer = supervisor.watch("the log's writer", writer::run(shared.clone(), jobs));
         let thread = seam::spawn_dedicated("campanile-log", writer)?;
         Ok(Self { shared, queue, _thread: Arc::new(thread) })
@@ -143,10 +143,10 @@ impl LogStore {
     pub fn owner(&self, node: NodeId) -> io::Result<NodeId> {
         let (engine, key) = (&self.shared.engine, meta_key(self.shared.partition, KEY_OWNER));
         if let Some(bytes) = engine.get(META, &key)? {
-            return Ok(NodeId(codec::decode::<OwnerForm>(&unseal(&bytes)?).map_err(corrupt)?.node));
+            return Ok(NodeId(codec::decode::<StoredOwner>(&strip_checksum(&bytes)?).map_err(corrupt)?.node));
         }
         let mut batch = Batch::default();
-        batch.put(META, key, seal(codec::encode(&OwnerForm { node: node.0 }, self.shared.levels.current())));
+        batch.put(META, key, add_checksum(codec::encode(&StoredOwner { node: node.0 }, self.shared.levels.current())));
         engine.write(batch)?;
         Ok(node)
     }
@@ -158,7 +158,7 @@ impl LogStore {
     }
 
     /// Makes sure that this disk is found with a log when it is opened next. False while nothing was written.
-    pub async fn make_lasting(&self) -> io::Result<bool> {
+    pub async fn make_durable(&self) -> io::Result<bool> {
         let shared = self.shared.clone();
         let flush = move || {
             // A node that has entries has voted or been asked to: the vote is written first.
@@ -181,9 +181,9 @@ impl LogStore {
     }
 
     /// Where the log ends, and the term of the last vote, both at one moment.
-    pub fn place(&self) -> (u64, u64) {
+    pub fn last_index_and_term(&self) -> (u64, u64) {
         let cache = self.shared.cache();
-        let term = cache.vote.as_ref().map_or(0, |vote| VoteForm::from(vote).term);
+        let term = cache.vote.as_ref().map_or(0, |vote| StoredVote::from(vote).term);
         (cache.last.map_or(0, |last| last.index), term)
     }
 
@@ -198,14 +198,14 @@ impl LogStore {
     }
 
     /// The elections in which it has written a vote down.
-    pub fn elections(&self) -> Elections {
-        self.shared.elections.clone()
+    pub fn election_timeout(&self) -> ElectionTimeout {
+        self.shared.election_timeout.clone()
     }
 
     /// Whether a leader's log is another than what is committed here, by the ids of some of its entries. A leader has all
     /// that was ever committed: where it has not, the cluster has lost writes that this node still has. openraft takes what
     /// is committed for equal, and would never notice.
-    pub async fn is_contradicted(&self, leader: &Vote, theirs: Vec<LogId>) -> io::Result<bool> {
+    pub async fn conflicts_with_committed(&self, leader: &Vote, theirs: Vec<LogId>) -> io::Result<bool> {
         let (committed, first) = {
             let cache = self.shared.cache();
             // One that leads no more may have what nobody committed.
@@ -213,33 +213,33 @@ impl LogStore {
             let Some(committed) = cache.committed.filter(|_| !is_old) else { return Ok(false) };
             (committed, cache.first())
         };
-        let known = |id: &LogId| id.index >= first && id.index <= committed.index;
-        let theirs: Vec<LogId> = theirs.into_iter().filter(known).collect();
+        let is_comparable = |id: &LogId| id.index >= first && id.index <= committed.index;
+        let theirs: Vec<LogId> = theirs.into_iter().filter(is_comparable).collect();
         let (Some(from), Some(to)) = (theirs.first(), theirs.last()) else { return Ok(false) };
         if theirs == [committed] {
             return Ok(false);
         }
         let ours = self.read_all(from.index, to.index + 1).await?;
         // What has been purged meanwhile is not compared.
-        let other =
+        let conflict =
             theirs.iter().find(|id| ours.iter().any(|entry| entry.log_id.index == id.index && entry.log_id != **id));
-        if let Some(other) = other {
+        if let Some(conflict) = conflict {
             let message = format!(
                 "the leader has another entry {} than was committed here: the cluster has lost writes that this node has",
-                other.index
+                conflict.index
             );
             self.shared.fail(io::Error::new(io::ErrorKind::InvalidData, message));
         }
-        Ok(other.is_some())
+        Ok(conflict.is_some())
     }
 
     /// Gives back the memory of what is on disk. For when nobody is about to read it.
-    pub fn forget_written(&self) {
-        self.shared.cache().forget_written();
+    pub fn evict_written(&self) {
+        self.shared.cache().evict_written();
     }
 
     /// Moves rows out of the database's memory into files. For when nothing is being written.
-    pub async fn write_out(&self) -> io::Result<()> {
+    pub async fn flush(&self) -> io::Result<()> {
         let shared = self.shared.clone();
         seam::run_blocking(move || shared.engine.flush().map_err(|error| shared.fail(error))).await?
     }
@@ -287,10 +287,10 @@ impl LogStore {
         let mut entries: Vec<Entry> = Vec::new();
         let mut next = start;
         loop {
-            let part = self.read(next, end, bound!(LogRead, READ_BYTES)).await?;
-            let Some(last) = part.last() else { return Ok(entries) };
+            let chunk = self.read(next, end, knob!(LogRead, READ_BYTES)).await?;
+            let Some(last) = chunk.last() else { return Ok(entries) };
             next = last.log_id.index + 1;
-            entries.extend(part);
+            entries.extend(chunk);
         }
     }
 }
@@ -341,7 +341,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, bound!(LogRead, READ_BYTES)).await
+        self.read(start, end, knob!(LogRead, READ_BYTES)).await
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -351,16 +351,16 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let (start, end) = bounds(&range);
         let state = (self.clone(), start, Vec::new().into_iter());
         stream::unfold(Some(state), move |state| async move {
-            let (log, mut next, mut part) = state?;
-            if let Some(entry) = part.next() {
-                return Some((Ok(entry), Some((log, next, part))));
+            let (log, mut next, mut chunk) = state?;
+            if let Some(entry) = chunk.next() {
+                return Some((Ok(entry), Some((log, next, chunk))));
             }
-            match log.read(next, end, bound!(LogRead, READ_BYTES)).await {
+            match log.read(next, end, knob!(LogRead, READ_BYTES)).await {
                 Err(error) => Some((Err(error), None)),
                 Ok(entries) => {
                     next = entries.last()?.log_id.index + 1;
-                    let mut part = entries.into_iter();
-                    part.next().map(|entry| (Ok(entry), Some((log, next, part))))
+                    let mut chunk = entries.into_iter();
+                    chunk.next().map(|entry| (Ok(entry), Some((log, next, chunk))))
                 }
             }
         })
@@ -384,9 +384,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (vote, form) = (*vote, VoteForm::from(vote));
-        self.shared.elections.vote(form.committed, clock::instant());
-        self.submit_and_wait(|done| Job::Vote { vote: form, done }).await?;
+        let (vote, stored) = (*vote, StoredVote::from(vote));
+        self.shared.election_timeout.record_vote(stored.committed, clock::instant());
+        self.submit_and_wait(|done| Job::Vote { vote: stored, done }).await?;
         self.shared.cache().vote = Some(vote);
         Ok(())
     }
@@ -453,8 +453,8 @@ fn entry_key(partition: Partition, index: u64) -> [u8; 9] {
 }
 
 /// The key of a row beside the entries.
-fn meta_key(partition: Partition, word: &[u8]) -> Vec<u8> {
-    [&[partition.0], word].concat()
+fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
+    [&[partition.0], name].concat()
 }
 
 fn decode_row(partition: Partition, key: &[u8], record: Vec<u8>) -> io::Result<Entry> {
@@ -469,14 +469,14 @@ fn decode_row(partition: Partition, key: &[u8], record: Vec<u8>) -> io::Result<E
 }
 
 /// Puts a checksum in front of a small row.
-fn seal(body: Vec<u8>) -> Vec<u8> {
+fn add_checksum(body: Vec<u8>) -> Vec<u8> {
     let mut row = crc32fast::hash(&body).to_be_bytes().to_vec();
     row.extend(body);
     row
 }
 
 /// Checks and removes the checksum.
-fn unseal(row: &[u8]) -> io::Result<Vec<u8>> {
+fn strip_checksum(row: &[u8]) -> io::Result<Vec<u8>> {
     match row.split_first_chunk::<4>() {
         Some((crc, body)) if crc32fast::hash(body) == u32::from_be_bytes(*crc) => Ok(body.to_vec()),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "log metadata does not match its checksum")),

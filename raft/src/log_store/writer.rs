@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 
 use campanile_model::codec::{self, Versioned};
 use campanile_model::{Level, Partition};
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{knob, planted, sometimes};
 use campanile_store::engine::Batch;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{ENTRIES, KEY_COMMITTED, KEY_PURGED, KEY_VOTE, META, Shared, entry_key, meta_key, seal};
-use crate::encoding::{self, LogIdForm, VoteForm};
+use super::{ENTRIES, KEY_COMMITTED, KEY_PURGED, KEY_VOTE, META, Shared, add_checksum, entry_key, meta_key};
+use crate::encoding::{self, StoredLogId, StoredVote};
 use crate::types::{Entry, TypeConfig};
 
 /// One batch takes about this much; what is left over goes into the next.
@@ -28,11 +28,11 @@ pub enum Job {
         entries: Vec<Entry>,
         /// How far the log was committed, at or before what is in front of these entries. A hint for the next start: it
         /// is not worth a write of its own, and what it says can be learned again.
-        committed: Option<LogIdForm>,
+        committed: Option<StoredLogId>,
         callback: IOFlushed<TypeConfig>,
     },
     Vote {
-        vote: VoteForm,
+        vote: StoredVote,
         done: oneshot::Sender<io::Result<()>>,
     },
     /// Removes entries from this index on.
@@ -42,7 +42,7 @@ pub enum Job {
     },
     /// Removes entries up to this one. Needs no sync: what comes back after a power failure is purged again.
     Purge {
-        upto: LogIdForm,
+        upto: StoredLogId,
         done: oneshot::Sender<io::Result<()>>,
     },
 }
@@ -63,7 +63,7 @@ struct Group {
     /// Where the log ends after it, if it says so.
     end: Option<u64>,
     sequence: u64,
-    committed: Option<LogIdForm>,
+    committed: Option<StoredLogId>,
     waiters: Vec<Waiter>,
 }
 
@@ -84,8 +84,8 @@ impl Group {
     }
 
     /// Puts a small row beside the entries.
-    fn put_meta<T: Versioned>(&mut self, word: &[u8], row: &T) {
-        self.batch.put(META, meta_key(self.partition, word), seal(codec::encode(row, self.level)));
+    fn put_meta<T: Versioned>(&mut self, name: &[u8], row: &T) {
+        self.batch.put(META, meta_key(self.partition, name), add_checksum(codec::encode(row, self.level)));
     }
 
     fn add(&mut self, job: Job) {
@@ -129,7 +129,7 @@ impl Group {
         self.batch.delete_range(ENTRIES, key(from), key(end));
     }
 
-    fn answer(self, result: &io::Result<()>) {
+    fn notify_waiters(self, result: &io::Result<()>) {
         let result = || match result {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -150,7 +150,7 @@ pub async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>) {
     while let Some(job) = jobs.recv().await {
         let mut group = Group::new(&shared);
         group.add(job);
-        while group.bytes < bound!(LogBatch, BATCH_BYTES) {
+        while group.bytes < knob!(LogBatch, BATCH_BYTES) {
             match jobs.try_recv() {
                 Ok(job) => group.add(job),
                 Err(_) => break,
@@ -162,7 +162,7 @@ pub async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>) {
                 sometimes!(LogFailed);
             }
         }
-        group.answer(&failed);
+        group.notify_waiters(&failed);
     }
 }
 

@@ -28,10 +28,10 @@ use super::channel::{CallError, Channel};
 use super::empty_appends::EmptyAppends;
 use super::snapshot::send_snapshot;
 use super::stream::{self as frames, AppendRequest, AppendResult, FrameReader};
-use super::wire::{self, Call, TransferAnswer, TransferMessage, VoteAnswer, VoteMessage};
+use super::wire::{self, Call, PeerVoteRequest, PeerVoteResponse, TransferRequest, TransferResponse};
 use crate::config::Timing;
-use crate::elections::Elections;
-use crate::encoding::VoteForm;
+use crate::election_timeout::ElectionTimeout;
+use crate::encoding::StoredVote;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::runtime;
@@ -41,9 +41,9 @@ use crate::types::{PeerNode, TypeConfig, Vote};
 type Rpc = RPCError<TypeConfig>;
 
 /// Between two attempts to open an append stream to a node that cannot be reached.
-const APPEND_AGAIN: Duration = Duration::from_millis(50);
+const APPEND_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A follower that has been sent entries and acknowledges none for this long is given up on and tried anew.
-const APPEND_SILENCE: Duration = Duration::from_secs(2);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,13 +66,13 @@ struct Inner {
     identity: Identity,
     metrics: Arc<Metrics>,
     timing: Timing,
-    elections: Elections,
+    election_timeout: ElectionTimeout,
     channels: Mutex<BTreeMap<(NodeId, Traffic), Channel>>,
 }
 
 impl Peers {
-    pub fn new(identity: Identity, metrics: Arc<Metrics>, timing: Timing, elections: Elections) -> Self {
-        Self { inner: Arc::new(Inner { identity, metrics, timing, elections, channels: Mutex::default() }) }
+    pub fn new(identity: Identity, metrics: Arc<Metrics>, timing: Timing, election_timeout: ElectionTimeout) -> Self {
+        Self { inner: Arc::new(Inner { identity, metrics, timing, election_timeout, channels: Mutex::default() }) }
     }
 
     /// The connection to a node at an address; one for each kind of traffic, shared by all who ask.
@@ -89,18 +89,18 @@ impl Peers {
     }
 
     /// Why this node and another one do not believe each other, if they do not.
-    pub fn distrust(&self, node: NodeId) -> Option<String> {
-        self.channels().get(&(node, Traffic::Control))?.distrust()
+    pub fn tls_error(&self, node: NodeId) -> Option<String> {
+        self.channels().get(&(node, Traffic::Control))?.tls_error()
     }
 
     /// Whether another node asks callers who they are, as it said last.
-    pub fn asks_callers(&self, node: NodeId) -> Option<bool> {
-        self.channels().get(&(node, Traffic::Control))?.asks_callers()
+    pub fn auth_enabled(&self, node: NodeId) -> Option<bool> {
+        self.channels().get(&(node, Traffic::Control))?.auth_enabled()
     }
 
     /// Lets go of connections to nodes that are no longer members.
-    pub fn keep_only(&self, wanted: impl Fn(NodeId) -> bool) {
-        self.channels().retain(|(node, _), _| wanted(*node));
+    pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.channels().retain(|(node, _), _| is_member(*node));
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<(NodeId, Traffic), Channel>> {
@@ -131,8 +131,8 @@ impl Peers {
             channel: self.channel(NodeId(target), &node.peer, traffic),
             control: self.channel(NodeId(target), &node.peer, Traffic::Control),
             heartbeats: None,
-            elections: self.inner.elections.clone(),
-            election: self.inner.timing.election_max,
+            election_timeout: self.inner.election_timeout.clone(),
+            base_timeout: self.inner.timing.election_max,
             metrics: self.inner.metrics.clone(),
         }
     }
@@ -145,9 +145,9 @@ pub struct Peer {
     control: Channel,
     /// Where this is what sends heartbeats: each is, to openraft, a stream of one append request.
     heartbeats: Option<EmptyAppends>,
-    elections: Elections,
+    election_timeout: ElectionTimeout,
     /// How long the first of them has, if there are several in a row.
-    election: Duration,
+    base_timeout: Duration,
     metrics: Arc<Metrics>,
 }
 
@@ -158,24 +158,24 @@ fn rpc_error(error: CallError) -> Rpc {
     }
 }
 
-fn lost(error: io::Error) -> Rpc {
+fn network_error(error: io::Error) -> Rpc {
     RPCError::Network(NetworkError::new(&error))
 }
 
 impl Peer {
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         call: Call,
         request: VoteRequest<TypeConfig>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let message = VoteMessage {
-            vote: VoteForm::from(&request.vote),
+        let message = PeerVoteRequest {
+            vote: StoredVote::from(&request.vote),
             last: request.last_log_id.map(Into::into),
             leadership_transfer: request.leadership_transfer,
         };
-        let answer: VoteAnswer = self.control.call(call, &message, within).await.map_err(rpc_error)?;
-        Ok(VoteResponse::new(Vote::from(answer.vote), answer.last.map(Into::into), answer.granted))
+        let response: PeerVoteResponse = self.control.call(call, &message, timeout).await.map_err(rpc_error)?;
+        Ok(VoteResponse::new(Vote::from(response.vote), response.last.map(Into::into), response.granted))
     }
 }
 
@@ -188,10 +188,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
-        let mut answers = self.stream_append(stream::iter([request]), option).await?;
-        match answers.next().await {
+        let mut responses = self.stream_append(stream::iter([request]), option).await?;
+        match responses.next().await {
             Some(result) => result.map(AppendEntriesResponse::from),
-            None => Err(lost(io::ErrorKind::UnexpectedEof.into())),
+            None => Err(network_error(io::ErrorKind::UnexpectedEof.into())),
         }
     }
 
@@ -205,12 +205,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         if let Some(heartbeats) = &mut self.heartbeats {
-            let answers = stream::unfold((heartbeats, input), |(heartbeats, mut input)| async move {
+            let responses = stream::unfold((heartbeats, input), |(heartbeats, mut input)| async move {
                 let request = input.next().await?;
-                let answer = heartbeats.send(&request).await.map_err(rpc_error);
-                Some((answer, (heartbeats, input)))
+                let response = heartbeats.send(&request).await.map_err(rpc_error);
+                Some((response, (heartbeats, input)))
             });
-            return Box::pin(async move { Ok(answers.boxed()) });
+            return Box::pin(async move { Ok(responses.boxed()) });
         }
         let channel = self.channel.clone();
         Box::pin(async move {
@@ -220,45 +220,46 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             #[cfg(madsim)]
             let address = channel.address().to_owned();
             // hyper goes on with the requests of a call that is given up, and would take what the next one is to send.
-            let (wanted, given_up) = oneshot::channel::<()>();
+            let (cancel_on_drop, cancelled) = oneshot::channel::<()>();
             let has_ended = Arc::new(AtomicBool::new(false));
             let ends = has_ended.clone();
             let end = stream::poll_fn(move |_| {
                 ends.store(true, Ordering::Release);
                 Poll::Ready(None)
             });
-            let requests = input.chain(end).take_until(given_up).map(move |request| {
+            let requests = input.chain(end).take_until(cancelled).map(move |request| {
                 counter.fetch_add(1, Ordering::AcqRel);
                 #[cfg(madsim)]
-                campanile_seam::links::sent(&address, wire::APPEND.path);
-                if frames::leaves_a_hole(&request) {
+                campanile_seam::links::record_call(&address, wire::APPEND.path);
+                if frames::has_gap(&request) {
                     // The call fails, and openraft looks anew at what the follower needs: a snapshot.
                     tracing::info!("entries that a follower needs have been purged");
                     return Err(io::Error::new(io::ErrorKind::NotFound, "entries have been purged"));
                 }
                 Ok(frames::encode_append(&request, level))
             });
-            let opening = seam::timeout(APPEND_SILENCE, channel.send(wire::APPEND, frames::body(requests))).await;
-            let response = match opening.unwrap_or(Err(CallError::TimedOut(APPEND_SILENCE))) {
+            let opening = seam::timeout(APPEND_TIMEOUT, channel.send(wire::APPEND, frames::body(requests))).await;
+            let response = match opening.unwrap_or(Err(CallError::TimedOut(APPEND_TIMEOUT))) {
                 Ok(response) => response,
                 Err(error) => {
                     // openraft backs off where it makes requests, and none was asked for: without a pause here it
                     // would try again at once, and a dead follower would cost its leader a core.
-                    clock::sleep(APPEND_AGAIN).await;
+                    clock::sleep(APPEND_RETRY_DELAY).await;
                     return Err(rpc_error(error));
                 }
             };
             let frames = FrameReader::new(response.into_body());
-            let answers = Answers { channel, frames, sent, has_ended, received: 0, _wanted: wanted };
-            let answers = stream::unfold(Some(answers), |answers| async move {
-                let mut answers = answers?;
-                match answers.next().await {
+            let responses =
+                AppendResponses { channel, frames, sent, has_ended, received: 0, _cancel_on_drop: cancel_on_drop };
+            let responses = stream::unfold(Some(responses), |responses| async move {
+                let mut responses = responses?;
+                match responses.next().await {
                     Ok(None) => None,
-                    Ok(Some(answer)) => Some((Ok(answer), Some(answers))),
-                    Err(error) => Some((Err(lost(error)), None)),
+                    Ok(Some(response)) => Some((Ok(response), Some(responses))),
+                    Err(error) => Some((Err(network_error(error)), None)),
                 }
             });
-            Ok(answers.boxed())
+            Ok(responses.boxed())
         })
     }
 
@@ -268,8 +269,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let now = clock::instant();
-        let within = self.elections.time_left(self.election, now).max(option.hard_ttl());
-        runtime::until(now + within, self.ask_for_vote(wire::VOTE, request, within)).await
+        let timeout = self.election_timeout.time_left(self.base_timeout, now).max(option.hard_ttl());
+        runtime::with_deadline(now + timeout, self.request_vote(wire::VOTE, request, timeout)).await
     }
 
     async fn pre_vote(
@@ -277,12 +278,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        if self.elections.must_wait(self.election, clock::instant()) {
+        if self.election_timeout.must_wait(self.base_timeout, clock::instant()) {
             // Refused before anybody is asked, and nothing is said of votes and logs.
-            let none = Vote::from(VoteForm { term: 0, node: 0, committed: false });
+            let none = Vote::from(StoredVote { term: 0, node: 0, committed: false });
             return Ok(VoteResponse::new(none, None, false));
         }
-        self.ask_for_vote(wire::PRE_VOTE, request, option.soft_ttl()).await
+        self.request_vote(wire::PRE_VOTE, request, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -308,18 +309,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
-        let message = TransferMessage {
-            from_leader: VoteForm::from(request.from_leader()),
+        let message = TransferRequest {
+            from_leader: StoredVote::from(request.from_leader()),
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(Into::into),
         };
-        let answer = self.control.call(wire::TRANSFER, &message, option.soft_ttl()).await.map_err(rpc_error)?;
-        Ok(match answer {
-            TransferAnswer::Accepted => Ok(()),
-            TransferAnswer::VoteChanged { expected, actual } => {
+        let response = self.control.call(wire::TRANSFER, &message, option.soft_ttl()).await.map_err(rpc_error)?;
+        Ok(match response {
+            TransferResponse::Accepted => Ok(()),
+            TransferResponse::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            TransferAnswer::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            TransferResponse::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: expected.map(Into::into),
                 actual: actual.map(Into::into),
             }),
@@ -332,7 +333,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 }
 
 /// The answers of one append stream.
-struct Answers {
+struct AppendResponses {
     channel: Channel,
     frames: FrameReader,
     sent: Arc<AtomicU64>,
@@ -340,27 +341,27 @@ struct Answers {
     has_ended: Arc<AtomicBool>,
     received: u64,
     /// Dropped with this, it ends the requests.
-    _wanted: oneshot::Sender<()>,
+    _cancel_on_drop: oneshot::Sender<()>,
 }
 
-impl Answers {
+impl AppendResponses {
     /// The next answer. While requests are unanswered the follower may not be silent for long; while none are, there is
     /// nothing to wait for but the leader's own next entry.
     async fn next(&mut self) -> io::Result<Option<AppendResult>> {
         loop {
             let has_ended = self.has_ended.load(Ordering::Acquire);
-            let owed_before = self.sent.load(Ordering::Acquire) > self.received;
-            if has_ended && !owed_before {
+            let was_outstanding = self.sent.load(Ordering::Acquire) > self.received;
+            if has_ended && !was_outstanding {
                 // The follower says so too, but the network may keep that back while openraft has more to send.
                 return Ok(None);
             }
-            match self.frames.next_within(APPEND_SILENCE).await {
+            match self.frames.next_within(APPEND_TIMEOUT).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(frame)) => {
                     self.received += 1;
-                    return frames::decode_answer(&frame).map(Some);
+                    return frames::decode_response(&frame).map(Some);
                 }
-                Err(error) if error.kind() == io::ErrorKind::TimedOut && !owed_before => {}
+                Err(error) if error.kind() == io::ErrorKind::TimedOut && !was_outstanding => {}
                 Err(error) => {
                     self.channel.reconnect();
                     return Err(error);
@@ -375,20 +376,20 @@ mod tests {
     use openraft::EntryPayload;
 
     use super::*;
-    use crate::network::follower_by_hand::{self, PATIENCE};
+    use crate::network::mock_follower::{self, TIMEOUT};
     use crate::types::{Entry, log_id};
 
     /// What sends entries to a follower.
     async fn sender(address: String) -> Peer {
         let (metrics, timing) = (Arc::<Metrics>::default(), Timing::default());
-        let mut peers = Peers::new(follower_by_hand::leader(), metrics, timing, Elections::default());
+        let mut peers = Peers::new(mock_follower::leader(), metrics, timing, ElectionTimeout::default());
         peers.new_client(2, &PeerNode { peer: address, api: String::new() }).await
     }
 
     /// Entries from `from` on, behind `prev`.
     fn request(prev: u64, from: u64) -> AppendRequest {
         AppendRequest {
-            vote: VoteForm { term: 1, node: 1, committed: true }.into(),
+            vote: StoredVote { term: 1, node: 1, committed: true }.into(),
             prev_log_id: Some(log_id(1, prev)),
             leader_commit: None,
             entries: vec![Entry { log_id: log_id(1, from), payload: EntryPayload::Blank }],
@@ -396,12 +397,12 @@ mod tests {
     }
 
     fn option() -> RPCOption {
-        RPCOption::new(PATIENCE)
+        RPCOption::new(TIMEOUT)
     }
 
     #[tokio::test]
-    async fn what_comes_after_a_hole_is_not_sent() {
-        let (address, mut calls) = follower_by_hand::start().await;
+    async fn entries_after_a_gap_are_not_sent() {
+        let (address, mut calls) = mock_follower::start().await;
         let mut peer = sender(address).await;
         let (purged, is_purged) = oneshot::channel::<()>();
         let later = stream::once(async {
@@ -410,58 +411,58 @@ mod tests {
         });
         let requests = stream::iter([request(3, 4)]).chain(later).boxed();
         let leader = async {
-            let mut answers = peer.stream_append(requests, option()).await.unwrap();
-            assert!(answers.next().await.unwrap().is_ok());
+            let mut responses = peer.stream_append(requests, option()).await.unwrap();
+            assert!(responses.next().await.unwrap().is_ok());
             drop(purged);
-            answers.next().await
+            responses.next().await
         };
         let follower = async {
             let mut call = calls.recv().await.unwrap();
             assert!(call.next().await.is_some());
-            call.answer(4);
+            call.respond(4);
             call.next().await
         };
-        let (answer, heard) = tokio::join!(leader, follower);
-        assert!(heard.is_none());
-        assert!(answer.is_some_and(|answer| answer.is_err()), "openraft looks anew at what the follower needs");
+        let (response, received) = tokio::join!(leader, follower);
+        assert!(received.is_none());
+        assert!(response.is_some_and(|response| response.is_err()), "openraft looks anew at what the follower needs");
     }
 
     #[tokio::test]
-    async fn who_is_silent_gets_a_new_connection() {
-        let (address, mut calls) = follower_by_hand::start().await;
+    async fn a_silent_follower_gets_a_new_connection() {
+        let (address, mut calls) = mock_follower::start().await;
         let mut peer = sender(address).await;
         for connection in 1..=2 {
             // There may be more to send later.
             let requests = stream::iter([request(3, 4)]).chain(stream::pending());
-            let (answer, call) =
+            let (response, call) =
                 tokio::join!(async { peer.stream_append(requests, option()).await.unwrap().next().await }, async {
                     let mut call = calls.recv().await.unwrap();
                     assert!(call.next().await.is_some());
                     call
                 });
-            assert!(answer.is_some_and(|answer| answer.is_err()));
+            assert!(response.is_some_and(|response| response.is_err()));
             assert_eq!(call.connection, connection);
         }
     }
 
     #[tokio::test]
-    async fn a_call_ends_with_the_last_answer() {
-        let (address, mut calls) = follower_by_hand::start().await;
+    async fn a_call_ends_with_the_last_response() {
+        let (address, mut calls) = mock_follower::start().await;
         let mut peer = sender(address).await;
-        let (answers, call) = tokio::join!(
+        let (responses, call) = tokio::join!(
             async {
-                let answers = peer.stream_append(stream::iter([request(3, 4)]), option()).await.unwrap();
-                seam::timeout(PATIENCE, answers.count()).await.expect("the end")
+                let responses = peer.stream_append(stream::iter([request(3, 4)]), option()).await.unwrap();
+                seam::timeout(TIMEOUT, responses.count()).await.expect("the end")
             },
             async {
                 let mut call = calls.recv().await.unwrap();
                 assert!(call.next().await.is_some() && call.next().await.is_none());
-                call.answer(4);
+                call.respond(4);
                 // The follower has not ended it.
                 call
             }
         );
-        assert_eq!(answers, 1);
+        assert_eq!(responses, 1);
         drop(call);
     }
 }

@@ -22,68 +22,68 @@ pub struct EmptyAppends {
     channel: Channel,
     open: Option<OpenCall>,
     /// When the one began that has not been answered.
-    since: Option<Instant>,
+    sent_at: Option<Instant>,
 }
 
 struct OpenCall {
     requests: mpsc::Sender<Bytes>,
-    answers: FrameReader,
+    responses: FrameReader,
 }
 
 impl EmptyAppends {
     pub fn new(channel: Channel) -> Self {
-        Self { channel, open: None, since: None }
+        Self { channel, open: None, sent_at: None }
     }
 
     /// Sends one and waits for its answer. A caller that waits no longer drops the future.
     pub async fn send(&mut self, request: &AppendRequest) -> Result<AppendResult, CallError> {
         let began = instant();
-        if let Some(given_up) = self.since.replace(began) {
-            self.channel.metrics().heartbeats.add(began.saturating_duration_since(given_up));
+        if let Some(abandoned) = self.sent_at.replace(began) {
+            self.channel.metrics().heartbeats.add(began.saturating_duration_since(abandoned));
         }
-        let answer = self.ask(request).await;
-        self.since = None;
+        let response = self.round_trip(request).await;
+        self.sent_at = None;
         // One that failed tells nothing of how busy the follower is.
-        if answer.is_ok() {
+        if response.is_ok() {
             self.channel.metrics().heartbeats.add(instant().saturating_duration_since(began));
         }
-        answer
+        response
     }
 
-    async fn ask(&mut self, request: &AppendRequest) -> Result<AppendResult, CallError> {
+    async fn round_trip(&mut self, request: &AppendRequest) -> Result<AppendResult, CallError> {
         let request = frames::encode_append(request, self.channel.level());
         #[cfg(madsim)]
-        campanile_seam::links::sent(self.channel.address(), wire::APPEND.path);
+        campanile_seam::links::record_call(self.channel.address(), wire::APPEND.path);
         if let Some(call) = self.open.take()
-            && let Ok(answer) = self.exchange(call, request.clone()).await
+            && let Ok(response) = self.exchange(call, request.clone()).await
         {
-            return Ok(answer);
+            return Ok(response);
         }
         // None is open, or the follower has ended it since the last one. A heartbeat may be sent twice.
-        let call = self.begin().await?;
+        let call = self.open_call().await?;
         self.exchange(call, request).await.map_err(|error| CallError::Lost(error.to_string()))
     }
 
-    async fn begin(&self) -> Result<OpenCall, CallError> {
+    async fn open_call(&self) -> Result<OpenCall, CallError> {
         let (requests, receiver) = mpsc::channel(1);
         let body = stream::unfold(receiver, async |mut requests: mpsc::Receiver<Bytes>| {
             let request = requests.recv().await?;
             Some((Ok(request), requests))
         });
         let response = self.channel.send(wire::APPEND, frames::body(body)).await?;
-        Ok(OpenCall { requests, answers: FrameReader::new(response.into_body()) })
+        Ok(OpenCall { requests, responses: FrameReader::new(response.into_body()) })
     }
 
     async fn exchange(&mut self, mut call: OpenCall, request: Bytes) -> io::Result<AppendResult> {
         call.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        let answer = call.answers.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let answer = frames::decode_answer(&answer)?;
-        self.channel.note_answer();
+        let response = call.responses.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let response = frames::decode_response(&response)?;
+        self.channel.record_response();
         // The follower ends the call after it has refused a request.
-        if answer.is_ok() {
+        if response.is_ok() {
             self.open = Some(call);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -95,22 +95,22 @@ mod tests {
     use campanile_seam as seam;
 
     use super::*;
-    use crate::encoding::VoteForm;
+    use crate::encoding::StoredVote;
     use crate::metrics::Metrics;
-    use crate::network::follower_by_hand::{self, Call, PATIENCE};
+    use crate::network::mock_follower::{self, Call, TIMEOUT};
     use crate::types::log_id;
 
     /// A follower that leaves every call to the test, and what sends it heartbeats.
     async fn follower() -> (EmptyAppends, mpsc::UnboundedReceiver<Call>) {
-        let (address, calls) = follower_by_hand::start().await;
-        let channel = Channel::new(follower_by_hand::leader(), Arc::<Metrics>::default(), NodeId(2), address, PATIENCE);
+        let (address, calls) = mock_follower::start().await;
+        let channel = Channel::new(mock_follower::leader(), Arc::<Metrics>::default(), NodeId(2), address, TIMEOUT);
         (EmptyAppends::new(channel), calls)
     }
 
     /// Sends a heartbeat that names `index`; the index that the answer names.
-    async fn beat(heartbeats: &mut EmptyAppends, index: u64) -> u64 {
+    async fn heartbeat(heartbeats: &mut EmptyAppends, index: u64) -> u64 {
         let request = AppendRequest {
-            vote: VoteForm { term: 1, node: 1, committed: true }.into(),
+            vote: StoredVote { term: 1, node: 1, committed: true }.into(),
             prev_log_id: Some(log_id(1, index)),
             leader_commit: None,
             entries: Vec::new(),
@@ -119,42 +119,42 @@ mod tests {
     }
 
     /// Takes the next call, and answers its first heartbeat.
-    async fn answered(calls: &mut mpsc::UnboundedReceiver<Call>, index: u64) -> Call {
-        let mut call = seam::timeout(PATIENCE, calls.recv()).await.expect("a new call").unwrap();
-        assert_eq!(call.take().await, index);
-        call.answer(index);
+    async fn accept_and_respond(calls: &mut mpsc::UnboundedReceiver<Call>, index: u64) -> Call {
+        let mut call = seam::timeout(TIMEOUT, calls.recv()).await.expect("a new call").unwrap();
+        assert_eq!(call.next_index().await, index);
+        call.respond(index);
         call
     }
 
     #[tokio::test]
     async fn heartbeats_share_a_call_until_it_ends() {
         let (mut heartbeats, mut calls) = follower().await;
-        let (first, mut call) = tokio::join!(beat(&mut heartbeats, 1), answered(&mut calls, 1));
-        let (second, ()) = tokio::join!(beat(&mut heartbeats, 2), async {
-            assert_eq!(call.take().await, 2);
-            call.answer(2);
+        let (first, mut call) = tokio::join!(heartbeat(&mut heartbeats, 1), accept_and_respond(&mut calls, 1));
+        let (second, ()) = tokio::join!(heartbeat(&mut heartbeats, 2), async {
+            assert_eq!(call.next_index().await, 2);
+            call.respond(2);
         });
         assert_eq!((first, second), (1, 2));
         assert!(calls.try_recv().is_err(), "one call carries them all");
         drop(call);
-        let (third, _call) = tokio::join!(beat(&mut heartbeats, 3), answered(&mut calls, 3));
+        let (third, _call) = tokio::join!(heartbeat(&mut heartbeats, 3), accept_and_respond(&mut calls, 3));
         assert_eq!(third, 3);
     }
 
     #[tokio::test]
-    async fn an_answer_that_comes_late_is_not_the_next_ones() {
+    async fn a_late_response_is_not_matched_to_the_next_heartbeat() {
         let (mut heartbeats, mut calls) = follower().await;
         let mut first = tokio::select! {
-            _ = beat(&mut heartbeats, 1) => panic!("nobody has answered"),
+            _ = heartbeat(&mut heartbeats, 1) => panic!("nobody has answered"),
             call = async {
                 let mut call = calls.recv().await.unwrap();
-                call.take().await;
+                call.next_index().await;
                 call
             } => call,
         };
         // The leader has given up on it when the answer comes.
-        first.answer(1);
-        let (second, _call) = tokio::join!(beat(&mut heartbeats, 2), answered(&mut calls, 2));
+        first.respond(1);
+        let (second, _call) = tokio::join!(heartbeat(&mut heartbeats, 2), accept_and_respond(&mut calls, 2));
         assert_eq!(second, 2);
         assert!(first.next().await.is_none(), "the first call has ended");
     }

@@ -9,12 +9,12 @@
 
 pub mod channel;
 pub mod client;
+mod connections;
 pub mod empty_appends;
-#[cfg(all(test, not(madsim)))]
-pub mod follower_by_hand;
-mod guests;
 #[cfg(madsim)]
-pub mod impostor;
+pub mod fake_peer;
+#[cfg(all(test, not(madsim)))]
+pub mod mock_follower;
 pub mod server;
 pub mod snapshot;
 pub mod stream;

@@ -4,7 +4,7 @@
 //! bodies are bounded and have deadlines; what is not HTTP/2 ends its own connection; connections are counted.
 
 use campanile_model::{Level, NodeId};
-use campanile_seam::tls::{Shown, node_name};
+use campanile_seam::tls::{PeerCertificate, node_name};
 use campanile_seam::{self as seam, planted, sometimes};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -25,36 +25,38 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 
 use super::channel::{Body, CONNECTION_WINDOW, MAX_FRAME, STREAM_WINDOW};
-use super::guests::{Guest, Guests};
+use super::connections::{Connection, Connections};
 use super::snapshot::receive_snapshot;
 use super::stream::{self as frames, FrameReader};
-use super::wire::{self, Call, HEADER_ASKS, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO};
-use crate::encoding::{LogIdForm, VoteForm};
+use super::wire::{
+    self, Call, HEADER_AUTH_ENABLED, HEADER_CLUSTER, HEADER_FROM, HEADER_LEVELS, HEADER_PARTITION, HEADER_TO,
+};
+use crate::encoding::{StoredLogId, StoredVote};
 use crate::leadership::address_of;
-use crate::levels::Spoken;
+use crate::levels::LevelRange;
 use crate::network::client::Traffic;
-use crate::running::Running;
+use crate::running::Components;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteRequest};
 
 /// Calls at one time on one connection.
 const CALLS_PER_CONNECTION: u32 = 512;
 /// How long a connection may be open without one valid call.
-const FIRST_CALL: Duration = Duration::from_secs(5);
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the body of a small call may take to arrive.
-const READ: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Different refusals that are logged; then they are only counted.
-const REFUSALS_LOGGED: usize = 64;
+const MAX_LOGGED: usize = 64;
 /// Of one host: who shows another certificate each time does not hide what others are refused for.
-const REFUSALS_OF_HOST: usize = 8;
+const MAX_LOGGED_PER_HOST: usize = 8;
 
 /// Why a call is not answered.
 #[derive(Debug)]
-struct Refusal {
+struct PeerError {
     status: StatusCode,
     reason: String,
 }
 
-impl Refusal {
+impl PeerError {
     fn new(status: StatusCode, reason: impl Into<String>) -> Self {
         Self { status, reason: reason.into() }
     }
@@ -62,27 +64,27 @@ impl Refusal {
 
 /// What has been refused, so that each is logged once.
 #[derive(Default)]
-struct Refusals(Mutex<BTreeSet<String>>);
+struct RejectionLog(Mutex<BTreeSet<String>>);
 
-impl Refusals {
+impl RejectionLog {
     /// Whether it is to be logged.
-    fn is_new(&self, from: IpAddr, reason: &str) -> bool {
+    fn should_log(&self, from: IpAddr, reason: &str) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let host = format!("{from} ");
-        let of_host = logged.range(host.clone()..).take_while(|known| known.starts_with(&host)).count();
-        logged.len() < REFUSALS_LOGGED && of_host < REFUSALS_OF_HOST && logged.insert(host + reason)
+        let host_count = logged.range(host.clone()..).take_while(|entry| entry.starts_with(&host)).count();
+        logged.len() < MAX_LOGGED && host_count < MAX_LOGGED_PER_HOST && logged.insert(host + reason)
     }
 }
 
 struct Server {
-    node: Arc<Running>,
-    refused: Refusals,
+    node: Arc<Components>,
+    rejections: RejectionLog,
 }
 
 /// Accepts connections until `stop`.
-pub async fn serve(listener: seam::Listener, node: Arc<Running>, mut stop: watch::Receiver<bool>) {
-    let guests = Guests::default();
-    let server = Arc::new(Server { node, refused: Refusals::default() });
+pub async fn serve(listener: seam::Listener, node: Arc<Components>, mut stop: watch::Receiver<bool>) {
+    let connections = Connections::default();
+    let server = Arc::new(Server { node, rejections: RejectionLog::default() });
     loop {
         let accepted = tokio::select! {
             biased;
@@ -98,12 +100,12 @@ pub async fn serve(listener: seam::Listener, node: Arc<Running>, mut stop: watch
                 continue;
             }
         };
-        let (guest, server, stop) = (Arc::new(guests.admit()), server.clone(), stop.clone());
+        let (slot, server, stop) = (Arc::new(connections.admit()), server.clone(), stop.clone());
         seam::spawn(async move {
             tokio::select! {
                 biased;
-                () = guest.must_leave() => tracing::debug!(%from, "a peer connection gives way: it made no call"),
-                () = server.connection(stream, from, guest.clone(), stop) => {}
+                () = slot.evicted() => tracing::debug!(%from, "a peer connection gives way: it made no call"),
+                () = server.connection(stream, from, slot.clone(), stop) => {}
             }
         });
     }
@@ -114,21 +116,21 @@ impl Server {
         self: Arc<Self>,
         stream: seam::Stream,
         from: SocketAddr,
-        guest: Arc<Guest>,
+        slot: Arc<Connection>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (stream, shown) = match self.secured(stream).await {
+        let (stream, certificate) = match self.accept_tls(stream).await {
             Ok(secured) => secured,
             Err(error) => {
                 let reason = format!("it did not prove that it is a node of this cluster: {error}");
-                return self.note(from, &Refusal::new(StatusCode::FORBIDDEN, reason));
+                return self.record_rejection(from, &PeerError::new(StatusCode::FORBIDDEN, reason));
             }
         };
         let service = {
-            let (server, guest) = (self.clone(), guest.clone());
+            let (server, slot) = (self.clone(), slot.clone());
             service_fn(move |request| {
-                let (server, guest, shown) = (server.clone(), guest.clone(), shown.clone());
-                async move { Ok::<_, Infallible>(server.respond(request, (from, &shown), &guest).await) }
+                let (server, slot, certificate) = (server.clone(), slot.clone(), certificate.clone());
+                async move { Ok::<_, Infallible>(server.respond(request, (from, &certificate), &slot).await) }
             })
         };
         let connection = http2::Builder::new(seam::Executor)
@@ -142,31 +144,31 @@ impl Server {
             .keep_alive_timeout(self.node.keep_alive)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
-        let first_call = self.node.clock.sleep(FIRST_CALL);
+        let first_call = self.node.clock.sleep(FIRST_CALL_TIMEOUT);
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
-            result = &mut connection => return self.ended(from, result),
+            result = &mut connection => return self.log_end(from, result),
             () = first_call => {}
         }
-        if !guest.is_known() {
+        if !slot.is_verified() {
             tracing::debug!(%from, "peer connection closed: it made no call");
             return;
         }
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => {}
-            result = &mut connection => self.ended(from, result),
+            result = &mut connection => self.log_end(from, result),
         }
     }
 
     /// The connection as it is spoken on, and what the other side has shown of itself.
-    async fn secured(&self, stream: seam::Stream) -> io::Result<(seam::Stream, Shown)> {
-        let Some(tls) = self.node.identity.tls() else { return Ok((stream, Shown::default())) };
-        seam::timeout(FIRST_CALL, tls.accept(stream)).await.ok_or(io::ErrorKind::TimedOut)?
+    async fn accept_tls(&self, stream: seam::Stream) -> io::Result<(seam::Stream, PeerCertificate)> {
+        let Some(tls) = self.node.identity.tls() else { return Ok((stream, PeerCertificate::default())) };
+        seam::timeout(FIRST_CALL_TIMEOUT, tls.accept(stream)).await.ok_or(io::ErrorKind::TimedOut)?
     }
 
-    fn ended(&self, from: SocketAddr, result: hyper::Result<()>) {
+    fn log_end(&self, from: SocketAddr, result: hyper::Result<()>) {
         if let Err(error) = result {
             tracing::debug!(%from, %error, "peer connection ended");
         }
@@ -175,99 +177,104 @@ impl Server {
     async fn respond(
         &self,
         request: Request<Incoming>,
-        (from, shown): (SocketAddr, &Shown),
-        guest: &Guest,
+        (from, certificate): (SocketAddr, &PeerCertificate),
+        slot: &Connection,
     ) -> Response<Body> {
-        let result = match self.admit(&request, shown) {
-            Ok(call) if guest.stays() => self.answer(call, request.into_body()).await,
-            Ok(_) => Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "nodes have too many connections to this one")),
-            Err(refusal) => Err(refusal),
+        let result = match self.admit(&request, certificate) {
+            Ok(call) if slot.try_verify() => self.dispatch(call, request.into_body()).await,
+            Ok(_) => {
+                Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, "nodes have too many connections to this one"))
+            }
+            Err(error) => Err(error),
         };
         match result {
             Ok(body) => {
                 let mut response = Response::new(body);
-                let asks = HeaderValue::from_static(if self.node.asks_callers { "true" } else { "false" });
-                response.headers_mut().insert(HEADER_ASKS, asks);
+                let auth_enabled = HeaderValue::from_static(if self.node.auth_enabled { "true" } else { "false" });
+                response.headers_mut().insert(HEADER_AUTH_ENABLED, auth_enabled);
                 response
             }
-            Err(refusal) => {
-                self.note(from, &refusal);
-                let reason = Full::new(Bytes::from(refusal.reason)).map_err(|never| match never {});
+            Err(error) => {
+                self.record_rejection(from, &error);
+                let reason = Full::new(Bytes::from(error.reason)).map_err(|never| match never {});
                 let mut response = Response::new(reason.boxed_unsync());
-                *response.status_mut() = refusal.status;
+                *response.status_mut() = error.status;
                 response
             }
         }
     }
 
-    fn note(&self, from: SocketAddr, refusal: &Refusal) {
+    fn record_rejection(&self, from: SocketAddr, error: &PeerError) {
         self.node.metrics.peer_calls_refused.add(1);
-        if self.refused.is_new(from.ip(), &refusal.reason) {
-            tracing::warn!(%from, reason = %refusal.reason, "peer call refused (logged once)");
+        if self.rejections.should_log(from.ip(), &error.reason) {
+            tracing::warn!(%from, reason = %error.reason, "peer call refused (logged once)");
         }
     }
 
     /// Checks everything that can be checked before the body is read.
-    fn admit(&self, request: &Request<Incoming>, shown: &Shown) -> Result<Call, Refusal> {
+    fn admit(&self, request: &Request<Incoming>, certificate: &PeerCertificate) -> Result<Call, PeerError> {
         let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
-        let us = self.node.identity.node();
-        let (theirs, ours) = (header(HEADER_LEVELS), self.node.identity.levels().spoken());
-        if !theirs.parse::<Spoken>().is_ok_and(|theirs| theirs.meets(ours)) {
+        let this_node = self.node.identity.node();
+        let (theirs, ours) = (header(HEADER_LEVELS), self.node.identity.levels().range());
+        if !theirs.parse::<LevelRange>().is_ok_and(|theirs| theirs.overlaps(ours)) {
             let reason = format!("the sender speaks feature levels {theirs:?}, and this node {ours}");
-            return Err(Refusal::new(StatusCode::UPGRADE_REQUIRED, reason));
+            return Err(PeerError::new(StatusCode::UPGRADE_REQUIRED, reason));
         }
-        sometimes!(BuildsMet, !theirs.ends_with(&ours.to.to_string()));
+        sometimes!(MixedBuilds, !theirs.ends_with(&ours.to.to_string()));
         let (theirs, ours) = (header(HEADER_PARTITION), self.node.identity.partition());
         if theirs != ours.to_string() {
             let reason = format!("the call is for partition {theirs:?}, and this is a replica of {ours}");
-            return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, reason));
+            return Err(PeerError::new(StatusCode::MISDIRECTED_REQUEST, reason));
         }
         let call = wire::CALLS.into_iter().find(|call| call.path == request.uri().path());
         let Some(call) = call.filter(|_| request.method() == Method::POST) else {
-            return Err(Refusal::new(StatusCode::NOT_FOUND, "no such peer call"));
+            return Err(PeerError::new(StatusCode::NOT_FOUND, "no such peer call"));
         };
         let to = header(HEADER_TO);
-        if to != us.0.to_string() {
-            return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, format!("this is node {us}, not node {to:?}")));
+        if to != this_node.0.to_string() {
+            return Err(PeerError::new(
+                StatusCode::MISDIRECTED_REQUEST,
+                format!("this is node {this_node}, not node {to:?}"),
+            ));
         }
         let Ok(from) = header(HEADER_FROM).parse::<u64>() else {
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, "the sender does not say which node it is"));
+            return Err(PeerError::new(StatusCode::BAD_REQUEST, "the sender does not say which node it is"));
         };
-        if !shown.is_of(&node_name(from)) {
-            let whose = shown.names();
-            let reason = format!("the sender says that it is node {from}, and its certificate is for {whose}");
-            return Err(Refusal::new(StatusCode::FORBIDDEN, reason));
+        if !certificate.is_valid_for(&node_name(from)) {
+            let names = certificate.names();
+            let reason = format!("the sender says that it is node {from}, and its certificate is for {names}");
+            return Err(PeerError::new(StatusCode::FORBIDDEN, reason));
         }
         let theirs = header(HEADER_CLUSTER);
         match self.node.identity.cluster() {
             _ if call.outside_cluster => Ok(call),
             // A node that was removed may ask what became of it.
-            Some(ours) if ours.to_string() == theirs && call.path == wire::STANDING.path => Ok(call),
-            Some(ours) if ours.to_string() == theirs => self.check_stays(NodeId(from)).map(|()| call),
+            Some(ours) if ours.to_string() == theirs && call.path == wire::SELF_CHECK.path => Ok(call),
+            Some(ours) if ours.to_string() == theirs => self.check_not_removed(NodeId(from)).map(|()| call),
             Some(ours) => {
                 let reason = format!("this node is of cluster {ours}, the sender of {theirs:?}");
-                Err(Refusal::new(StatusCode::CONFLICT, reason))
+                Err(PeerError::new(StatusCode::CONFLICT, reason))
             }
-            None => Err(Refusal::new(StatusCode::CONFLICT, "this node is in no cluster")),
+            None => Err(PeerError::new(StatusCode::CONFLICT, "this node is in no cluster")),
         }
     }
 
     /// A node that was removed, and has nothing left to deliver, is none of this cluster any more, however long its certificate holds.
-    fn check_stays(&self, from: NodeId) -> Result<(), Refusal> {
+    fn check_not_removed(&self, from: NodeId) -> Result<(), PeerError> {
         if address_of(&self.node.raft, from).is_some() {
             return Ok(());
         }
         // A newcomer, of whom this node has yet to hear, has no row.
         let rows = self.node.store.view().nodes();
-        let rows = rows.map_err(|error| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+        let rows = rows.map_err(|error| PeerError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
         if rows.iter().any(|row| row.id == from && !row.up) {
             sometimes!(RemovedRefused);
-            return Err(Refusal::new(StatusCode::FORBIDDEN, format!("node {from} was removed from this cluster")));
+            return Err(PeerError::new(StatusCode::FORBIDDEN, format!("node {from} was removed from this cluster")));
         }
         Ok(())
     }
 
-    async fn answer(&self, call: Call, body: Incoming) -> Result<Body, Refusal> {
+    async fn dispatch(&self, call: Call, body: Incoming) -> Result<Body, PeerError> {
         let node = &self.node;
         let level = node.identity.levels().current();
         if call == wire::APPEND {
@@ -276,8 +283,8 @@ impl Server {
         if call == wire::SNAPSHOT {
             let frames = FrameReader::new(body);
             let vote = receive_snapshot(&node.raft, &node.store, &node.receiving, frames).await;
-            let vote = vote.map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, format!("snapshot: {error}")))?;
-            return Ok(encoded(&wire::SnapshotAnswer { vote: VoteForm::from(&vote) }, level));
+            let vote = vote.map_err(|error| PeerError::new(StatusCode::BAD_REQUEST, format!("snapshot: {error}")))?;
+            return Ok(encoded(&wire::PeerSnapshotResponse { vote: StoredVote::from(&vote) }, level));
         }
         let body = read_small(call, body).await?;
         Ok(match call.path {
@@ -286,18 +293,19 @@ impl Server {
             path if path == wire::TRANSFER.path => encoded(&self.transfer(decoded(&body)?).await?, level),
             path if path == wire::PROPOSE.path => encoded(&node.proposer.serve(decoded(&body)?).await, level),
             path if path == wire::READ_INDEX.path => encoded(&node.reads.serve().await, level),
-            path if path == wire::BEAT.path => encoded(&node.beats.serve(decoded(&body)?), level),
+            path if path == wire::HEARTBEAT.path => encoded(&node.heartbeats.serve(decoded(&body)?), level),
             path if path == wire::MEMBERS.path => encoded(&node.members.serve(decoded(&body)?).await, level),
-            path if path == wire::FOUND.path => encoded(&node.formation.found(decoded(&body)?).await, level),
-            path if path == wire::STANDING.path => encoded(&node.standing.serve(decoded(&body)?), level),
-            path if path == wire::ABOUT_RUN.path => {
-                let wire::AboutRunMessage { run, asked } = decoded(&body)?;
-                let unable = |why: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why);
-                let tell = node.about_runs.get().ok_or_else(|| unable("it is just starting".to_owned()))?;
-                encoded(&tell(run, asked).await.map_err(unable)?, level)
+            path if path == wire::BOOTSTRAP.path => encoded(&node.bootstrap.serve(decoded(&body)?).await, level),
+            path if path == wire::SELF_CHECK.path => encoded(&node.self_check.serve(decoded(&body)?), level),
+            path if path == wire::RUN_QUERY.path => {
+                let wire::RunQueryRequest { run, query } = decoded(&body)?;
+                let unavailable = |reason: String| PeerError::new(StatusCode::SERVICE_UNAVAILABLE, reason);
+                let handler =
+                    node.run_query_handler.get().ok_or_else(|| unavailable("it is just starting".to_owned()))?;
+                encoded(&handler(run, query).await.map_err(unavailable)?, level)
             }
             // `admit` lets no other call in.
-            _ => encoded(&node.formation.hello(), level),
+            _ => encoded(&node.bootstrap.hello(), level),
         })
     }
 
@@ -312,8 +320,9 @@ impl Server {
                         let entries = request.entries.iter().map(|entry| entry.log_id);
                         let ids = request.prev_log_id.into_iter().chain(entries).collect();
                         // Whatever is wrong then has ended the node.
-                        let goes_on = log.is_contradicted(&request.vote, ids).await.is_ok_and(|is| !is);
-                        goes_on.then_some((request, (frames, log)))
+                        let is_consistent =
+                            log.conflicts_with_committed(&request.vote, ids).await.is_ok_and(|conflicts| !conflicts);
+                        is_consistent.then_some((request, (frames, log)))
                     }
                     Err(error) => {
                         tracing::warn!(%error, "append request does not decode");
@@ -323,63 +332,67 @@ impl Server {
                 Ok(None) | Err(_) => None,
             }
         });
-        let answers = self.node.raft.stream_append(requests);
+        let responses = self.node.raft.stream_append(requests);
         let levels = self.node.identity.levels().clone();
-        frames::body(answers.map(move |answer| match answer {
-            Ok(result) => Ok(frames::encode_answer(&result, levels.current())),
+        frames::body(responses.map(move |response| match response {
+            Ok(result) => Ok(frames::encode_response(&result, levels.current())),
             Err(fatal) => Err(io::Error::other(fatal.to_string())),
         }))
     }
 
-    async fn vote(&self, mut message: wire::VoteMessage, pre_vote: bool) -> Result<wire::VoteAnswer, Refusal> {
+    async fn vote(
+        &self,
+        mut message: wire::PeerVoteRequest,
+        pre_vote: bool,
+    ) -> Result<wire::PeerVoteResponse, PeerError> {
         if planted!(LogsNotCompared) {
-            message.last = Some(LogIdForm { term: u64::MAX, index: u64::MAX });
+            message.last = Some(StoredLogId { term: u64::MAX, index: u64::MAX });
         }
         let mut request = VoteRequest::new(message.vote.into(), message.last.map(Into::into));
         request.leadership_transfer = message.leadership_transfer;
         let raft = &self.node.raft;
         if pre_vote {
-            self.must_reach(NodeId(message.vote.node)).await?;
+            self.check_reachable(NodeId(message.vote.node)).await?;
         }
-        let answer = if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
-        let answer = answer.map_err(|error| stopped(&error))?;
+        let response = if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
+        let response = response.map_err(|error| stopped(&error))?;
         let always = planted!(VoteAlwaysGranted);
-        Ok(wire::VoteAnswer {
+        Ok(wire::PeerVoteResponse {
             // A candidate counts only what names its own vote.
-            vote: if always { message.vote } else { VoteForm::from(&answer.vote) },
-            granted: answer.vote_granted || always,
-            last: answer.last_log_id.map(Into::into),
+            vote: if always { message.vote } else { StoredVote::from(&response.vote) },
+            granted: response.vote_granted || always,
+            last: response.last_log_id.map(Into::into),
         })
     }
 
     /// A node that this one cannot reach is not to lead it: it would send heartbeats, so that nobody else stands, and
     /// hear neither beats nor proposals. One whose address is not known here may be a voter that this node has not heard
     /// of yet.
-    async fn must_reach(&self, candidate: NodeId) -> Result<(), Refusal> {
+    async fn check_reachable(&self, candidate: NodeId) -> Result<(), PeerError> {
         let node = &self.node;
         let Some(address) = address_of(&node.raft, candidate) else { return Ok(()) };
         let channel = node.peers.channel(candidate, &address, Traffic::Control);
-        match channel.ask::<wire::HelloAnswer>(wire::HELLO, node.reach_within).await {
+        match channel.call_empty::<wire::HelloResponse>(wire::HELLO, node.candidate_timeout).await {
             Ok(_) => Ok(()),
             Err(error) => {
                 sometimes!(CandidateNotReached);
                 let reason = format!("node {candidate} asks for a vote and cannot be reached: {error}");
-                Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason))
+                Err(PeerError::new(StatusCode::SERVICE_UNAVAILABLE, reason))
             }
         }
     }
 
-    async fn transfer(&self, message: wire::TransferMessage) -> Result<wire::TransferAnswer, Refusal> {
+    async fn transfer(&self, message: wire::TransferRequest) -> Result<wire::TransferResponse, PeerError> {
         let last = message.last.map(Into::into);
         let request = TransferLeaderRequest::new(message.from_leader.into(), message.to, last);
-        let answer = self.node.raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
-        Ok(match answer {
-            Ok(()) => wire::TransferAnswer::Accepted,
-            Err(TransferLeaderError::VoteChanged { expected, actual }) => wire::TransferAnswer::VoteChanged {
-                expected: VoteForm::from(&expected),
-                actual: VoteForm::from(&actual),
+        let response = self.node.raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
+        Ok(match response {
+            Ok(()) => wire::TransferResponse::Accepted,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => wire::TransferResponse::VoteChanged {
+                expected: StoredVote::from(&expected),
+                actual: StoredVote::from(&actual),
             },
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => wire::TransferAnswer::LogNotFlushed {
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => wire::TransferResponse::LogNotFlushed {
                 expected: expected.map(Into::into),
                 actual: actual.map(Into::into),
             },
@@ -387,20 +400,23 @@ impl Server {
     }
 }
 
-fn stopped(error: &dyn std::fmt::Display) -> Refusal {
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("raft has stopped: {error}"))
+fn stopped(error: &dyn std::fmt::Display) -> PeerError {
+    PeerError::new(StatusCode::SERVICE_UNAVAILABLE, format!("raft has stopped: {error}"))
 }
 
-async fn read_small(call: Call, body: Incoming) -> Result<Bytes, Refusal> {
-    match seam::timeout(READ, Limited::new(body, call.max_request_bytes).collect()).await {
+async fn read_small(call: Call, body: Incoming) -> Result<Bytes, PeerError> {
+    match seam::timeout(BODY_TIMEOUT, Limited::new(body, call.max_request_bytes).collect()).await {
         Some(Ok(body)) => Ok(body.to_bytes()),
-        Some(Err(error)) => Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("{}: {error}", call.path))),
-        None => Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, format!("{}: body took more than {READ:?}", call.path))),
+        Some(Err(error)) => Err(PeerError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("{}: {error}", call.path))),
+        None => Err(PeerError::new(
+            StatusCode::REQUEST_TIMEOUT,
+            format!("{}: body took more than {BODY_TIMEOUT:?}", call.path),
+        )),
     }
 }
 
-fn decoded<M: Versioned>(body: &[u8]) -> Result<M, Refusal> {
-    codec::decode(body).map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, error.to_string()))
+fn decoded<M: Versioned>(body: &[u8]) -> Result<M, PeerError> {
+    codec::decode(body).map_err(|error| PeerError::new(StatusCode::BAD_REQUEST, error.to_string()))
 }
 
 fn encoded<M: Versioned>(message: &M, level: Level) -> Body {
@@ -412,12 +428,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_again_and_again_does_not_hide_others() {
-        let (refused, host) = (Refusals::default(), |last: u8| IpAddr::from([10, 0, 0, last]));
-        let logged = (0..99).filter(|number| refused.is_new(host(1), &number.to_string())).count();
-        assert_eq!(logged, REFUSALS_OF_HOST);
-        let others = [host(2), host(2), host(10)].map(|from| refused.is_new(from, "0"));
+    fn rejections_of_one_host_do_not_hide_those_of_others() {
+        let (rejections, host) = (RejectionLog::default(), |last: u8| IpAddr::from([10, 0, 0, last]));
+        let logged = (0..99).filter(|number| rejections.should_log(host(1), &number.to_string())).count();
+        assert_eq!(logged, MAX_LOGGED_PER_HOST);
+        let others = [host(2), host(2), host(10)].map(|from| rejections.should_log(from, "0"));
         assert_eq!(others, [true, false, true]);
-        assert!((20..=255).filter(|last| refused.is_new(host(*last), "0")).count() < REFUSALS_LOGGED);
+        assert!((20..=255).filter(|last| rejections.should_log(host(*last), "0")).count() < MAX_LOGGED);
     }
 }

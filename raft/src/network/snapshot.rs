@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use campanile_model::{Level, codec};
-use campanile_seam::{self as seam, bound, clock};
+use campanile_seam::{self as seam, clock, knob};
 use campanile_store::{Manifest, Store};
 use futures::{Stream, stream};
 use http_body_util::{BodyExt, Limited};
@@ -18,34 +18,36 @@ use tokio::sync::Semaphore;
 
 use super::channel::{CallError, Channel};
 use super::stream::{self as frames, FrameReader};
-use super::wire::{self, SnapshotAnswer, SnapshotChunk, SnapshotHead};
-use crate::encoding::VoteForm;
+use super::wire::{self, PeerSnapshotResponse, SnapshotChunk, SnapshotHead};
+use crate::encoding::StoredVote;
 use crate::state_machine::{self, Raft, Snapshot, SnapshotData};
 use crate::types::Vote;
 
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// How long the other side may do nothing.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the receiver may take to make it durable, switch to it, and answer.
-const INSTALL: Duration = Duration::from_secs(300);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sends this node's state. Answers the receiver's vote once it has installed it. What it gets may be further than what
 /// openraft takes it to be: then the log goes on from there.
 pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) -> Result<Vote, CallError> {
-    let SnapshotData::Own { store, at_least } = snapshot.snapshot else {
+    let SnapshotData::Local { store, at_least } = snapshot.snapshot else {
         return Err(CallError::Unreachable("only a snapshot of our own can be sent".into()));
     };
     let failed = |error: String| CallError::Unreachable(format!("no snapshot could be made: {error}"));
-    let made = seam::run_blocking(move || store.snapshot(at_least)).await.map_err(|error| failed(error.to_string()))?;
-    let snapshot = made.map_err(|error| failed(error.to_string()))?;
-    let progress = Arc::new(Progress { pieces: AtomicU64::new(0), total: pieces_of(snapshot.manifest()) });
+    let created =
+        seam::run_blocking(move || store.snapshot(at_least)).await.map_err(|error| failed(error.to_string()))?;
+    let snapshot = created.map_err(|error| failed(error.to_string()))?;
+    let progress = Arc::new(Progress { chunks: AtomicU64::new(0), total: chunk_count(snapshot.manifest()) });
     let body = frames::body(outgoing(vote, snapshot, channel.level(), progress.clone()));
     let exchange = async {
         let response = channel.send(wire::SNAPSHOT, body).await?;
-        let answer = Limited::new(response.into_body(), wire::SNAPSHOT.max_answer_bytes).collect().await;
-        let answer = answer.map_err(|error| CallError::Lost(error.to_string()))?.to_bytes();
-        let answer: SnapshotAnswer = codec::decode(&answer).map_err(|error| CallError::Lost(error.to_string()))?;
-        Ok(answer.vote.into())
+        let response = Limited::new(response.into_body(), wire::SNAPSHOT.max_response_bytes).collect().await;
+        let response = response.map_err(|error| CallError::Lost(error.to_string()))?.to_bytes();
+        let response: PeerSnapshotResponse =
+            codec::decode(&response).map_err(|error| CallError::Lost(error.to_string()))?;
+        Ok(response.vote.into())
     };
     match futures::future::select(std::pin::pin!(exchange), std::pin::pin!(progress.stalled())).await {
         futures::future::Either::Left((result, _)) => result,
@@ -55,23 +57,23 @@ pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) ->
 
 /// How much of a snapshot the receiver has taken.
 struct Progress {
-    pieces: AtomicU64,
+    chunks: AtomicU64,
     total: u64,
 }
 
 impl Progress {
     /// Ready when nothing has moved for too long.
     async fn stalled(&self) -> Duration {
-        let mut seen = self.pieces.load(Ordering::Relaxed);
+        let mut seen = self.chunks.load(Ordering::Relaxed);
         let mut moved = clock::instant();
         loop {
-            let patience = if seen >= self.total { INSTALL } else { IDLE };
-            let left = patience.saturating_sub(campanile_seam::clock::instant().saturating_duration_since(moved));
+            let timeout = if seen >= self.total { INSTALL_TIMEOUT } else { IDLE_TIMEOUT };
+            let left = timeout.saturating_sub(campanile_seam::clock::instant().saturating_duration_since(moved));
             if left.is_zero() {
-                return patience;
+                return timeout;
             }
             clock::sleep(left.min(Duration::from_secs(5))).await;
-            let now = self.pieces.load(Ordering::Relaxed);
+            let now = self.chunks.load(Ordering::Relaxed);
             if now != seen {
                 (seen, moved) = (now, clock::instant());
             }
@@ -79,8 +81,8 @@ impl Progress {
     }
 }
 
-fn pieces_of(manifest: &Manifest) -> u64 {
-    manifest.files.iter().map(|file| file.bytes.div_ceil(bound!(SnapshotPiece, PIECE_BYTES) as u64)).sum::<u64>() + 1
+fn chunk_count(manifest: &Manifest) -> u64 {
+    manifest.files.iter().map(|file| file.bytes.div_ceil(knob!(SnapshotChunk, CHUNK_BYTES) as u64)).sum::<u64>() + 1
 }
 
 /// The frames of a snapshot: the head, then every file from its beginning to its end.
@@ -90,34 +92,34 @@ fn outgoing(
     level: Level,
     progress: Arc<Progress>,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-    enum At {
+    enum Cursor {
         Head,
         File { file: usize, offset: u64 },
     }
-    stream::try_unfold(At::Head, move |at| {
+    stream::try_unfold(Cursor::Head, move |at| {
         let (snapshot, progress) = (snapshot.clone(), progress.clone());
         async move {
-            progress.pieces.fetch_add(1, Ordering::Relaxed);
+            progress.chunks.fetch_add(1, Ordering::Relaxed);
             let (mut file, offset) = match at {
-                At::Head => {
+                Cursor::Head => {
                     let head = SnapshotHead {
-                        vote: VoteForm::from(&vote),
+                        vote: StoredVote::from(&vote),
                         manifest: codec::encode(snapshot.manifest(), level),
                     };
                     let head = frames::frame(|out| codec::encode_into(&head, level, out));
-                    return Ok(Some((head, At::File { file: 0, offset: 0 })));
+                    return Ok(Some((head, Cursor::File { file: 0, offset: 0 })));
                 }
-                At::File { file, offset } => (file, offset),
+                Cursor::File { file, offset } => (file, offset),
             };
             // Empty files are made from the manifest.
             let files = &snapshot.manifest().files;
-            while files.get(file).is_some_and(|wanted| offset == 0 && wanted.bytes == 0) {
+            while files.get(file).is_some_and(|info| offset == 0 && info.bytes == 0) {
                 file += 1;
             }
-            let Some(wanted) = files.get(file).map(|file| file.bytes) else { return Ok(None) };
+            let Some(file_bytes) = files.get(file).map(|file| file.bytes) else { return Ok(None) };
             let bytes = {
                 let snapshot = snapshot.clone();
-                seam::run_blocking(move || snapshot.read(file, offset, bound!(SnapshotPiece, PIECE_BYTES)))
+                seam::run_blocking(move || snapshot.read(file, offset, knob!(SnapshotChunk, CHUNK_BYTES)))
                     .await?
                     .map_err(io::Error::other)?
             };
@@ -127,8 +129,11 @@ fn outgoing(
             let end = offset + bytes.len() as u64;
             let chunk = SnapshotChunk { file: file as u32, offset, bytes };
             let frame = frames::frame(|out| codec::encode_into(&chunk, level, out));
-            let next =
-                if end >= wanted { At::File { file: file + 1, offset: 0 } } else { At::File { file, offset: end } };
+            let next = if end >= file_bytes {
+                Cursor::File { file: file + 1, offset: 0 }
+            } else {
+                Cursor::File { file, offset: end }
+            };
             Ok(Some((frame, next)))
         }
     })
@@ -142,16 +147,16 @@ pub async fn receive_snapshot(
     mut frames: FrameReader,
 ) -> io::Result<Vote> {
     // The disk has room for one, and openraft installs one.
-    let Ok(_only) = one_at_a_time.try_acquire() else {
+    let Ok(_permit) = one_at_a_time.try_acquire() else {
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is on its way in"));
     };
-    let head = frames.next_within(IDLE).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let head = frames.next_within(IDLE_TIMEOUT).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     let head: SnapshotHead = codec::decode(&head).map_err(io::Error::other)?;
     let manifest: Manifest = codec::decode(&head.manifest).map_err(io::Error::other)?;
     let store = store.clone();
     let mut receiving =
         seam::run_blocking(move || store.receive_snapshot(manifest)).await?.map_err(io::Error::other)?;
-    while let Some(frame) = frames.next_within(IDLE).await? {
+    while let Some(frame) = frames.next_within(IDLE_TIMEOUT).await? {
         let chunk: SnapshotChunk = codec::decode(&frame).map_err(io::Error::other)?;
         receiving = seam::run_blocking(move || {
             receiving.write(chunk.file as usize, chunk.offset, &chunk.bytes).map(|()| receiving)
@@ -160,7 +165,7 @@ pub async fn receive_snapshot(
         .map_err(io::Error::other)?;
     }
     let received = seam::run_blocking(move || receiving.finish()).await?.map_err(io::Error::other)?;
-    let snapshot = state_machine::received(received)?;
-    let answer = raft.install_full_snapshot(head.vote.into(), snapshot).await;
-    answer.map(|answer| answer.vote).map_err(|error| io::Error::other(error.to_string()))
+    let snapshot = state_machine::received_snapshot(received)?;
+    let response = raft.install_full_snapshot(head.vote.into(), snapshot).await;
+    response.map(|response| response.vote).map_err(|error| io::Error::other(error.to_string()))
 }

@@ -14,8 +14,8 @@ use hyper::body::{Frame, Incoming};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 
 use super::channel::Body;
-use super::wire::{AppendAnswer, AppendHead};
-use crate::encoding::{self, VoteForm};
+use super::wire::{AppendHead, AppendResponse};
+use crate::encoding::{self, StoredVote};
 use crate::types::{LogId, TypeConfig};
 use campanile_seam::{self as seam};
 
@@ -100,7 +100,7 @@ pub fn frame(fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 /// Whether entries are missing between the one that the request builds on and its first. Openraft may take up an order
 /// again that a snapshot has replaced: what it was to send has been purged, and it sends what the log still has.
 /// Openraft does not check that on the follower, whose log would panic at it.
-pub fn leaves_a_hole(request: &AppendRequest) -> bool {
+pub fn has_gap(request: &AppendRequest) -> bool {
     let next = request.prev_log_id.map_or(0, |prev| prev.index + 1);
     request.entries.first().is_some_and(|first| first.log_id.index != next)
 }
@@ -108,7 +108,7 @@ pub fn leaves_a_hole(request: &AppendRequest) -> bool {
 /// Frames an append request: the head, then the records as they stand in the log, each with its length.
 pub fn encode_append(request: &AppendRequest, level: Level) -> Bytes {
     let head = AppendHead {
-        vote: VoteForm::from(&request.vote),
+        vote: StoredVote::from(&request.vote),
         prev: request.prev_log_id.map(Into::into),
         commit: request.leader_commit.map(Into::into),
     };
@@ -155,20 +155,20 @@ pub fn decode_append(mut bytes: Bytes) -> io::Result<AppendRequest> {
     })
 }
 
-pub fn encode_answer(result: &AppendResult, level: Level) -> Bytes {
-    let answer = match result {
-        Ok(matched) => AppendAnswer::Matched(matched.map(Into::into)),
-        Err(StreamAppendError::Conflict(at)) => AppendAnswer::Conflict((*at).into()),
-        Err(StreamAppendError::HigherVote(vote)) => AppendAnswer::HigherVote(VoteForm::from(vote)),
+pub fn encode_response(result: &AppendResult, level: Level) -> Bytes {
+    let response = match result {
+        Ok(matched) => AppendResponse::Matched(matched.map(Into::into)),
+        Err(StreamAppendError::Conflict(at)) => AppendResponse::Conflict((*at).into()),
+        Err(StreamAppendError::HigherVote(vote)) => AppendResponse::HigherVote(StoredVote::from(vote)),
     };
-    frame(|out| codec::encode_into(&answer, level, out))
+    frame(|out| codec::encode_into(&response, level, out))
 }
 
-pub fn decode_answer(bytes: &[u8]) -> io::Result<AppendResult> {
+pub fn decode_response(bytes: &[u8]) -> io::Result<AppendResult> {
     Ok(match codec::decode(bytes).map_err(invalid)? {
-        AppendAnswer::Matched(matched) => Ok(matched.map(Into::into)),
-        AppendAnswer::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-        AppendAnswer::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+        AppendResponse::Matched(matched) => Ok(matched.map(Into::into)),
+        AppendResponse::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
+        AppendResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
     })
 }
 
@@ -180,9 +180,9 @@ mod tests {
     use openraft::EntryPayload;
 
     #[test]
-    fn append_requests_read_back_and_damage_is_refused() {
+    fn append_requests_round_trip_and_corruption_is_rejected() {
         let request = AppendRequest {
-            vote: VoteForm { term: 4, node: 2, committed: true }.into(),
+            vote: StoredVote { term: 4, node: 2, committed: true }.into(),
             prev_log_id: Some(log_id(3, 9)),
             leader_commit: None,
             entries: (10..13).map(|index| Entry { log_id: log_id(4, index), payload: EntryPayload::Blank }).collect(),
@@ -202,26 +202,26 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_were_purged_before_they_were_read_are_missed() {
+    fn a_gap_before_the_first_entry_is_detected() {
         let request = |prev_log_id, from| AppendRequest {
-            vote: VoteForm { term: 4, node: 2, committed: true }.into(),
+            vote: StoredVote { term: 4, node: 2, committed: true }.into(),
             prev_log_id,
             leader_commit: None,
             entries: (from..13).map(|index| Entry { log_id: log_id(4, index), payload: EntryPayload::Blank }).collect(),
         };
-        assert!(leaves_a_hole(&request(Some(log_id(3, 9)), 11)));
-        assert!(leaves_a_hole(&request(None, 1)));
-        assert!(!leaves_a_hole(&request(Some(log_id(3, 9)), 10)));
-        assert!(!leaves_a_hole(&request(None, 0)));
-        assert!(!leaves_a_hole(&request(Some(log_id(3, 9)), 13)), "nothing is sent");
+        assert!(has_gap(&request(Some(log_id(3, 9)), 11)));
+        assert!(has_gap(&request(None, 1)));
+        assert!(!has_gap(&request(Some(log_id(3, 9)), 10)));
+        assert!(!has_gap(&request(None, 0)));
+        assert!(!has_gap(&request(Some(log_id(3, 9)), 13)), "nothing is sent");
     }
 
     #[test]
-    fn an_entry_that_is_kept_keeps_nothing_of_the_frame() {
+    fn a_decoded_entry_does_not_keep_its_frame_alive() {
         let content = campanile_model::Entry { time: Timestamp::default(), commands: Vec::new() };
         let payload = || EntryPayload::Normal(Content::new(&content, Level::FIRST));
         let request = AppendRequest {
-            vote: VoteForm { term: 4, node: 2, committed: true }.into(),
+            vote: StoredVote { term: 4, node: 2, committed: true }.into(),
             prev_log_id: None,
             leader_commit: None,
             entries: (10..13).map(|index| Entry { log_id: log_id(4, index), payload: payload() }).collect(),

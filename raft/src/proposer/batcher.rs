@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::{Code, Command, Entry, Rejection, Reply, Timestamp};
-use campanile_seam::bound;
+use campanile_seam::knob;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -22,7 +22,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 
 use super::lanes::{Answer, Job, Lane, Lanes};
-use super::{Parts, Prepared};
+use super::{Deps, Prepared};
 use crate::types::{Content, TypeConfig};
 
 /// Proposals put together are at most about this large.
@@ -32,11 +32,11 @@ const ENTRY_BYTES: usize = 512 << 10;
 const ENTRY_WEIGHT: usize = 60_000;
 /// What waits in all lanes is little if it is smaller than this: some forty clients' writes. With more, an entry is worth its
 /// price at once.
-const LITTLE_BYTES: usize = 8 << 10;
+const SMALL_QUEUE_BYTES: usize = 8 << 10;
 /// So is one proposal that is as large as this: the fires of a flood are not to wait for anything.
 const LARGE_PROPOSAL_BYTES: usize = 4 << 10;
 /// Little waits until twice the time has passed that an entry takes, and at most so long, from when the last one began.
-const GATHER_WITHIN: Duration = Duration::from_millis(4);
+const MAX_LINGER: Duration = Duration::from_millis(4);
 /// A proposal that conflicted this often is answered with its conflict.
 const MAX_CONFLICTS: u32 = 5;
 /// Every so many entries the lanes are looked at from the lowest up, so that none waits for ever.
@@ -44,7 +44,7 @@ const LOWEST_FIRST_EVERY: u64 = 8;
 
 /// How often a leader that knows nothing of its clock yet looks again. It takes a few beats after a start of the whole
 /// cluster, and no time at all otherwise.
-const LOOK_AT_CLOCK: Duration = Duration::from_millis(20);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An entry in flight, and which of its replies are whose.
 struct InFlight {
@@ -85,30 +85,30 @@ impl Draft {
 
 struct Batcher {
     lanes: Arc<Lanes>,
-    parts: Parts,
+    deps: Deps,
     in_flight: FuturesUnordered<BoxFuture<'static, InFlight>>,
-    stamped: Timestamp,
+    last_timestamp: Timestamp,
     entries: u64,
     /// When the last entry began, and whether several had proposed it.
     began: Instant,
     is_shared: bool,
     /// How long the entry took that was finished last.
-    took: Duration,
+    last_latency: Duration,
 }
 
 /// Runs until the node stops.
-pub async fn run(lanes: Arc<Lanes>, parts: Parts) {
-    let mut leadership = parts.leadership.clone();
-    let mut stopping = parts.stopping.clone();
+pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
+    let mut leadership = deps.leadership.clone();
+    let mut stopping = deps.stopping.clone();
     let mut batcher = Batcher {
         lanes,
         in_flight: FuturesUnordered::new(),
-        stamped: Timestamp::MIN,
+        last_timestamp: Timestamp::MIN,
         entries: 0,
-        began: parts.clock.instant(),
+        began: deps.clock.instant(),
         is_shared: false,
-        took: Duration::ZERO,
-        parts,
+        last_latency: Duration::ZERO,
+        deps,
     };
     // After so long it looks again, though nothing comes.
     let mut pause: Option<Duration> = None;
@@ -120,7 +120,7 @@ pub async fn run(lanes: Arc<Lanes>, parts: Parts) {
             Some(done) = batcher.in_flight.next() => batcher.finish(done),
             changed = leadership.changed() => if changed.is_err() { break },
             () = lanes.arrived() => {}
-            () = batcher.parts.clock.sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = batcher.deps.clock.sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
         pause = batcher.propose_waiting().await;
     }
@@ -133,7 +133,7 @@ impl Batcher {
     /// Proposes what waits. Where something has to wait for nothing but time, it says how long.
     async fn propose_waiting(&mut self) -> Option<Duration> {
         loop {
-            let leadership = *self.parts.leadership.borrow();
+            let leadership = *self.deps.leadership.borrow();
             if !leadership.is_leader {
                 self.lanes.take_all().into_iter().for_each(|job| job.refuse(Answer::NotLeader));
                 return None;
@@ -142,15 +142,15 @@ impl Batcher {
                 // Its term's first entry is on its way; what waits is taken then.
                 return None;
             }
-            if !self.parts.stamping.is_compared() {
-                return Some(LOOK_AT_CLOCK);
+            if !self.deps.clock_guard.has_verdict() {
+                return Some(CLOCK_POLL_INTERVAL);
             }
-            if !self.parts.stamping.is_allowed() {
+            if !self.deps.clock_guard.is_trusted() {
                 self.lanes.take_all().into_iter().for_each(|job| job.refuse(Answer::ClockSkew));
                 return None;
             }
-            let waiting = self.lanes.waiting_bytes(LITTLE_BYTES, LARGE_PROPOSAL_BYTES);
-            if let Some(pause) = self.gathers_for(waiting) {
+            let waiting = self.lanes.waiting_bytes(SMALL_QUEUE_BYTES, LARGE_PROPOSAL_BYTES);
+            if let Some(pause) = self.linger_time(waiting) {
                 return Some(pause);
             }
             let jobs = self.take(waiting);
@@ -162,11 +162,11 @@ impl Batcher {
     }
 
     /// How long so many bytes are still to wait for more. Not at all where one proposes after the other.
-    fn gathers_for(&self, waiting: usize) -> Option<Duration> {
+    fn linger_time(&self, waiting: usize) -> Option<Duration> {
         let is_busy = self.is_shared || !self.in_flight.is_empty();
-        let until = self.began + GATHER_WITHIN.min(self.took * 2);
-        let pause = until.saturating_duration_since(self.parts.clock.instant());
-        (is_busy && (1..LITTLE_BYTES).contains(&waiting) && !pause.is_zero()).then_some(pause)
+        let until = self.began + MAX_LINGER.min(self.last_latency * 2);
+        let pause = until.saturating_duration_since(self.deps.clock.instant());
+        (is_busy && (1..SMALL_QUEUE_BYTES).contains(&waiting) && !pause.is_zero()).then_some(pause)
     }
 
     /// The jobs of the next entry: all if there is little to do, and otherwise those of the highest lane that has any.
@@ -175,34 +175,34 @@ impl Batcher {
         if self.entries % LOWEST_FIRST_EVERY == LOWEST_FIRST_EVERY - 1 {
             order.reverse();
         }
-        let of = |lane: Lane| self.lanes.take(lane, bound!(EntryBytes, ENTRY_BYTES), lane.entry_commands());
-        if waiting < LITTLE_BYTES {
-            return Lane::ALL.into_iter().flat_map(of).collect();
+        let take_from = |lane: Lane| self.lanes.take(lane, knob!(EntryBytes, ENTRY_BYTES), lane.entry_commands());
+        if waiting < SMALL_QUEUE_BYTES {
+            return Lane::ALL.into_iter().flat_map(take_from).collect();
         }
-        order.into_iter().map(of).find(|jobs| !jobs.is_empty()).unwrap_or_default()
+        order.into_iter().map(take_from).find(|jobs| !jobs.is_empty()).unwrap_or_default()
     }
 
     async fn propose(&mut self, jobs: Vec<Job>, term: u64) {
-        let view = self.parts.store.view();
-        let time = self.stamped.max(view.time()).max(self.parts.clock.now());
-        self.stamped = time;
+        let view = self.deps.store.view();
+        let time = self.last_timestamp.max(view.time()).max(self.deps.clock.now());
+        self.last_timestamp = time;
         let mut draft = Draft::new();
         for mut job in jobs {
-            let mut prepared = match self.parts.prepare.prepare(&view, time, job.pending()) {
+            let mut prepared = match self.deps.prepare.prepare(&view, time, job.pending()) {
                 Ok(prepared) => prepared,
                 Err(rejection) => {
                     job.refuse(Answer::Rejected(rejection));
                     continue;
                 }
             };
-            job.leave_out(std::mem::take(&mut prepared.refused));
-            let wanted = job.pending_len();
-            if wanted == 0 {
-                job.answer_replies();
+            job.reject_commands(std::mem::take(&mut prepared.rejected));
+            let expected = job.pending_len();
+            if expected == 0 {
+                job.respond_with_replies();
                 continue;
             }
-            if prepared.replies.len() != wanted || prepared.replies.end > prepared.commands.len() {
-                let message = format!("preparation names {} replies for {wanted} commands", prepared.replies.len());
+            if prepared.replies.len() != expected || prepared.replies.end > prepared.commands.len() {
+                let message = format!("preparation names {} replies for {expected} commands", prepared.replies.len());
                 job.refuse(Answer::Rejected(Rejection::new(Code::Internal, message)));
                 continue;
             }
@@ -227,25 +227,25 @@ impl Batcher {
         }
         let lanes = draft.lanes();
         let jobs = draft.jobs;
-        let content = Content::new(&Entry { time, commands: draft.commands }, self.parts.levels.current());
+        let content = Content::new(&Entry { time, commands: draft.commands }, self.deps.levels.current());
         let (responder, result) = OneshotResponder::new_pair();
-        let write = self.parts.raft.write(content).with_leader(CommittedLeaderId::new(term)).responder(responder);
+        let write = self.deps.raft.write(content).with_leader(CommittedLeaderId::new(term)).responder(responder);
         if write.await.is_err() {
             // openraft has stopped, before it took this.
             jobs.into_iter().for_each(|(job, _)| job.refuse(Answer::NotLeader));
             return;
         }
         self.entries += 1;
-        self.parts.metrics.entries_proposed.add(1);
+        self.deps.metrics.entries_proposed.add(1);
         lanes.iter().for_each(|lane| self.lanes.entry_started(*lane));
-        let began = self.parts.clock.instant();
+        let began = self.deps.clock.instant();
         (self.began, self.is_shared) = (began, jobs.len() > 1);
         self.in_flight.push(Box::pin(async move { InFlight { lanes, began, jobs, result: result.await.ok() } }));
     }
 
     fn finish(&mut self, done: InFlight) {
         done.lanes.iter().for_each(|lane| self.lanes.entry_finished(*lane));
-        self.took = self.parts.clock.instant().saturating_duration_since(done.began);
+        self.last_latency = self.deps.clock.instant().saturating_duration_since(done.began);
         let mut replies = match done.result {
             Some(Ok(response)) => response.data.0,
             Some(Err(ClientWriteError::ForwardToLeader(_))) => {
@@ -254,23 +254,23 @@ impl Batcher {
                 return;
             }
             Some(Err(_)) | None => {
-                done.jobs.into_iter().for_each(|(job, _)| job.answer(Answer::OutcomeUnknown));
+                done.jobs.into_iter().for_each(|(job, _)| job.respond(Answer::OutcomeUnknown));
                 return;
             }
         };
-        let mut again = Vec::new();
+        let mut retries = Vec::new();
         for (mut job, range) in done.jobs {
-            let mine = replies[range].iter_mut().map(|reply| std::mem::replace(reply, Reply::Done)).collect();
-            let may_repeat = job.conflicts < MAX_CONFLICTS;
-            if job.settle(mine, |reply| may_repeat && is_conflict(reply)) {
-                job.answer_replies();
+            let job_replies = replies[range].iter_mut().map(|reply| std::mem::replace(reply, Reply::Done)).collect();
+            let may_retry = job.conflicts < MAX_CONFLICTS;
+            if job.record_replies(job_replies, |reply| may_retry && is_conflict(reply)) {
+                job.respond_with_replies();
             } else {
                 job.conflicts += 1;
-                self.parts.metrics.proposals_conflicted.add(1);
-                again.push(job);
+                self.deps.metrics.proposals_conflicted.add(1);
+                retries.push(job);
             }
         }
-        self.lanes.push_front(again);
+        self.lanes.push_front(retries);
     }
 }
 
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_not_full_of_deletes_that_cancel_runs() {
+    fn deletes_that_cancel_runs_are_split_across_entries() {
         let delete = |cancel_runs| {
             let task = TaskName { namespace: "default".into(), name: "a".into() };
             Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs })

@@ -9,25 +9,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::NodeId;
-use campanile_seam::{self as seam, bound, planted, sometimes};
+use campanile_seam::{self as seam, knob, planted, sometimes};
 use rand::RngExt;
 use tokio::sync::watch;
 
 use super::lanes::{Answer, Job, Lane, Lanes};
-use super::{OUTCOME, Parts};
+use super::{Deps, OUTCOME_TIMEOUT};
 use crate::leadership::{Leadership, address_of};
 use crate::metrics::Metrics;
 use crate::network::channel::{CallError, Channel};
 use crate::network::client::{Peers, Traffic};
-use crate::network::wire::{self, ForwardedProposal, ProposeAnswers, ProposeMessage};
+use crate::network::wire::{self, ForwardedProposal, ProposeRequest, ProposeResponses};
 use crate::state_machine::Raft;
 
 /// Calls under way at one time, of each lane and namespace. Each costs both nodes as much as some small proposals do, and
 /// what it brings waits at the leader for the next entry anyway: with more calls, fewer proposals share one. But it is
 /// answered when all that it holds is: so nobody shares one with another namespace, whose proposals may wait for long.
-const CALLS: usize = 2;
+const CALLS_PER_NAMESPACE: usize = 2;
 /// The same of all namespaces. The connection has 512 for everything, heartbeats among them.
-const ALL_CALLS: usize = 64;
+const CALLS_PER_LANE: usize = 64;
 /// Proposals in one call, together at most about so large. What a call holds waits at the leader beside what came there
 /// directly: with less in a call the clients of other nodes would wait longer than the leader's own.
 const CALL_BYTES: usize = 1 << 20;
@@ -44,13 +44,13 @@ struct Forwarder {
 }
 
 /// Forwards what waits, until the node stops.
-pub fn start(waiting: Arc<Lanes>, parts: &Parts) {
+pub fn start(waiting: Arc<Lanes>, deps: &Deps) {
     // Calls outlive the node by a little, and must not hold its store open.
-    let (raft, peers, metrics) = (parts.raft.clone(), parts.peers.clone(), parts.metrics.clone());
+    let (raft, peers, metrics) = (deps.raft.clone(), deps.peers.clone(), deps.metrics.clone());
     let origin = seam::rng().random_range(1..u64::MAX);
     let forwarder = Arc::new(Forwarder { waiting, raft, peers, metrics, origin, sent: AtomicU64::new(0) });
-    let running = forwarder.run(parts.leadership.clone(), parts.stopping.clone());
-    parts.supervisor.start("the forwarder", running);
+    let running = forwarder.run(deps.leadership.clone(), deps.stopping.clone());
+    deps.supervisor.start("the forwarder", running);
 }
 
 /// The namespaces that calls to a leader are under way for, of one lane. Clones are the same.
@@ -58,55 +58,56 @@ pub fn start(waiting: Arc<Lanes>, parts: &Parts) {
 struct Calls(Arc<Mutex<Vec<Arc<str>>>>);
 
 /// One of them, until it is dropped.
-struct Call {
+struct CallPermit {
     calls: Calls,
     namespace: Arc<str>,
 }
 
 impl Calls {
-    fn under_way(&self) -> MutexGuard<'_, Vec<Arc<str>>> {
+    fn in_flight(&self) -> MutexGuard<'_, Vec<Arc<str>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn has_room_for(&self, namespace: &Arc<str>) -> bool {
-        let under_way = self.under_way();
-        under_way.len() < ALL_CALLS && under_way.iter().filter(|other| *other == namespace).count() < CALLS
+    fn has_capacity(&self, namespace: &Arc<str>) -> bool {
+        let in_flight = self.in_flight();
+        in_flight.len() < CALLS_PER_LANE
+            && in_flight.iter().filter(|other| *other == namespace).count() < CALLS_PER_NAMESPACE
     }
 
-    fn begin(&self, namespace: Arc<str>) -> Call {
-        self.under_way().push(namespace.clone());
-        Call { calls: self.clone(), namespace }
+    fn acquire(&self, namespace: Arc<str>) -> CallPermit {
+        self.in_flight().push(namespace.clone());
+        CallPermit { calls: self.clone(), namespace }
     }
 }
 
-impl Call {
+impl CallPermit {
     /// Asks the leader. The call is no longer under way for the others when its connection is given up: after an outage it
     /// may hang for as long again, while what waits behind it could go over the next connection.
-    async fn ask(
+    async fn send(
         self,
         channel: &Channel,
-        message: &ProposeMessage,
+        request: &ProposeRequest,
         waiting: &Lanes,
-    ) -> Result<ProposeAnswers, CallError> {
-        let given_up = channel.given_up();
-        let mut asking = pin!(channel.call(wire::PROPOSE, message, OUTCOME));
+    ) -> Result<ProposeResponses, CallError> {
+        let abandoned = channel.abandoned();
+        let mut call = pin!(channel.call(wire::PROPOSE, request, OUTCOME_TIMEOUT));
         tokio::select! {
             biased;
-            answer = &mut asking => answer,
-            () = given_up => {
+            response = &mut call => response,
+            () = abandoned => {
                 drop(self);
-                waiting.look_again();
-                asking.await
+                waiting.wake();
+                call.await
             }
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallPermit {
     fn drop(&mut self) {
-        let mut under_way = self.calls.under_way();
-        if let Some(place) = under_way.iter().position(|other| *other == self.namespace) {
-            under_way.swap_remove(place);
+        let mut in_flight = self.calls.in_flight();
+        if let Some(index) = in_flight.iter().position(|other| *other == self.namespace) {
+            in_flight.swap_remove(index);
         }
     }
 }
@@ -142,33 +143,36 @@ impl Forwarder {
 
     /// Sends what waits, as far as there are calls for it.
     fn send_waiting(self: &Arc<Self>, leader: NodeId, term: u64, calls: &[Calls; Lane::ALL.len()]) {
-        let most = bound!(ForwardedCommands, CALL_COMMANDS);
+        let max_commands = knob!(ForwardedCommands, CALL_COMMANDS);
         for (lane, calls) in Lane::ALL.into_iter().zip(calls) {
-            let next = || self.waiting.take_of_one(lane, CALL_BYTES, most, |namespace| calls.has_room_for(namespace));
+            let next = || {
+                self.waiting
+                    .take_from_namespace(lane, CALL_BYTES, max_commands, |namespace| calls.has_capacity(namespace))
+            };
             for (namespace, jobs) in std::iter::from_fn(next).filter(|(_, jobs)| !jobs.is_empty()) {
-                seam::spawn(self.clone().send(leader, term, lane, jobs, calls.begin(namespace)));
+                seam::spawn(self.clone().send(leader, term, lane, jobs, calls.acquire(namespace)));
             }
         }
     }
 
-    async fn send(self: Arc<Self>, leader: NodeId, term: u64, lane: Lane, jobs: Vec<Job>, call: Call) {
+    async fn send(self: Arc<Self>, leader: NodeId, term: u64, lane: Lane, jobs: Vec<Job>, permit: CallPermit) {
         // The call has ended before the answers are given: a caller that has one may propose again.
-        let answers = self.ask(leader, term, lane, &jobs, call).await;
-        self.waiting.look_again();
-        match answers {
-            Ok(answers) => jobs.into_iter().zip(answers).for_each(|(job, answer)| job.answer(answer)),
-            Err(refused) => jobs.into_iter().for_each(|job| job.answer(refused.clone())),
+        let responses = self.call_leader(leader, term, lane, &jobs, permit).await;
+        self.waiting.wake();
+        match responses {
+            Ok(responses) => jobs.into_iter().zip(responses).for_each(|(job, response)| job.respond(response)),
+            Err(response) => jobs.into_iter().for_each(|job| job.respond(response.clone())),
         }
     }
 
     /// One answer for each job, or one for all.
-    async fn ask(
+    async fn call_leader(
         &self,
         leader: NodeId,
         term: u64,
         lane: Lane,
         jobs: &[Job],
-        call: Call,
+        permit: CallPermit,
     ) -> Result<Vec<Answer>, Answer> {
         let address = address_of(&self.raft, leader).ok_or(Answer::NotLeader)?;
         let count = jobs.len() as u64;
@@ -176,10 +180,10 @@ impl Forwarder {
         let first = self.sent.fetch_add(count, Ordering::Relaxed) + 1;
         let proposals =
             (first..).zip(jobs).map(|(sequence, job)| ForwardedProposal { sequence, commands: job.pending() });
-        let message = ProposeMessage { term, origin: self.origin, lane: lane.number(), proposals: proposals.collect() };
+        let request = ProposeRequest { term, origin: self.origin, lane: lane.number(), proposals: proposals.collect() };
         let channel = self.peers.channel(leader, &address, Traffic::Control);
-        match call.ask(&channel, &message, &self.waiting).await {
-            Ok(ProposeAnswers(answers)) if answers.len() == jobs.len() => Ok(answers),
+        match permit.send(&channel, &request, &self.waiting).await {
+            Ok(ProposeResponses(responses)) if responses.len() == jobs.len() => Ok(responses),
             Err(error) if error.had_no_effect() => Err(Answer::NotLeader),
             // What was sent may have been appended: said so, never sent again.
             _ if planted!(UnknownIsRetried) => Err(Answer::NotLeader),
@@ -196,40 +200,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_with_calls_under_way_keeps_nobody_else_waiting() {
+    fn a_busy_namespace_does_not_block_others() {
         let (calls, [one, other]) = (Calls::default(), ["a", "b"].map(Arc::<str>::from));
-        let mut under_way: Vec<Call> = (0..CALLS).map(|_| calls.begin(one.clone())).collect();
-        assert!(!calls.has_room_for(&one) && calls.has_room_for(&other));
-        under_way.pop();
-        assert!(calls.has_room_for(&one));
+        let mut in_flight: Vec<CallPermit> = (0..CALLS_PER_NAMESPACE).map(|_| calls.acquire(one.clone())).collect();
+        assert!(!calls.has_capacity(&one) && calls.has_capacity(&other));
+        in_flight.pop();
+        assert!(calls.has_capacity(&one));
     }
 
     #[cfg(not(madsim))]
     #[tokio::test]
-    async fn a_call_on_a_connection_that_is_given_up_keeps_nobody_waiting() {
+    async fn abandoning_a_connection_releases_its_call_permits() {
         use crate::config::{Limits, Timing};
-        use crate::elections::Elections;
-        use crate::network::follower_by_hand::{self, PATIENCE};
+        use crate::election_timeout::ElectionTimeout;
+        use crate::network::mock_follower::{self, TIMEOUT};
 
-        let (address, mut received) = follower_by_hand::start().await;
+        let (address, mut received) = mock_follower::start().await;
         let (metrics, timing) = (Arc::<Metrics>::default(), Timing::default());
-        let peers = Peers::new(follower_by_hand::leader(), metrics, timing, Elections::default());
+        let peers = Peers::new(mock_follower::leader(), metrics, timing, ElectionTimeout::default());
         let channel = peers.channel(NodeId(2), &address, Traffic::Control);
         let (calls, namespace, waiting) = (Calls::default(), Arc::<str>::from("a"), Lanes::new(&Limits::default()));
-        let under_way: Vec<Call> = (1..CALLS).map(|_| calls.begin(namespace.clone())).collect();
-        let message = ProposeMessage { term: 1, origin: 1, lane: Lane::Api.number(), proposals: Vec::new() };
-        let asking = calls.begin(namespace.clone()).ask(&channel, &message, &waiting);
+        let in_flight: Vec<CallPermit> = (1..CALLS_PER_NAMESPACE).map(|_| calls.acquire(namespace.clone())).collect();
+        let request = ProposeRequest { term: 1, origin: 1, lane: Lane::Api.number(), proposals: Vec::new() };
+        let call = calls.acquire(namespace.clone()).send(&channel, &request, &waiting);
         let others = async {
             let _unanswered = received.recv().await.expect("the call");
-            assert!(!calls.has_room_for(&namespace));
+            assert!(!calls.has_capacity(&namespace));
             channel.reconnect();
-            seam::timeout(PATIENCE, waiting.arrived()).await.expect("a reason to look again");
-            assert!(calls.has_room_for(&namespace));
+            seam::timeout(TIMEOUT, waiting.arrived()).await.expect("a reason to look again");
+            assert!(calls.has_capacity(&namespace));
         };
         tokio::select! {
-            _ = asking => panic!("nobody has answered"),
+            _ = call => panic!("nobody has answered"),
             () = others => {}
         }
-        drop(under_way);
+        drop(in_flight);
     }
 }

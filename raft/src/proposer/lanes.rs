@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use campanile_model::{Command, Rejection, Reply, codec};
-use campanile_seam::{filled, sometimes};
+use campanile_seam::{probe_fill, sometimes};
 use tokio::sync::{Notify, oneshot};
 
 use crate::config::Limits;
-pub use crate::network::wire::ProposeAnswer as Answer;
+pub use crate::network::wire::ProposeResponse as Answer;
 
 /// A namespace's turn is over when it has given such a part of what is taken together.
 const TURNS: usize = 8;
@@ -63,7 +63,7 @@ impl Lane {
 
     /// How long a proposal waits to be taken. Then it is withdrawn, and nothing of it was appended: what was right to
     /// propose may not be right any more, and a client can ask another time.
-    pub fn patience(self) -> Duration {
+    pub fn queue_timeout(self) -> Duration {
         match self {
             Self::Fire => Duration::from_secs(1),
             Self::Backlog => Duration::from_secs(2),
@@ -77,26 +77,26 @@ pub struct Job {
     pub lane: Lane,
     pub bytes: usize,
     /// Those of them that say what is to be done, and not who wants it.
-    content: usize,
+    content_bytes: usize,
     /// How often it was appended and conflicted.
     pub conflicts: u32,
     commands: Arc<[Command]>,
     /// The reply to each command that has one; the others are still to be proposed.
     replies: Vec<Option<Reply>>,
-    answer: oneshot::Sender<Answer>,
+    response: oneshot::Sender<Answer>,
     /// Set by the first of the two: the batcher that takes it, or the proposer that withdraws it.
     decided: Arc<AtomicBool>,
     taken: bool,
-    room: Room,
+    reservation: Reservation,
 }
 
 /// The proposer's end of a job.
-pub struct Waiting {
-    pub answer: oneshot::Receiver<Answer>,
+pub struct JobHandle {
+    pub response: oneshot::Receiver<Answer>,
     decided: Arc<AtomicBool>,
 }
 
-impl Waiting {
+impl JobHandle {
     /// Takes the proposal back, unless it has been taken. Nothing of it is ever appended then.
     pub fn withdraw(&self) -> bool {
         !self.decided.swap(true, Ordering::AcqRel)
@@ -104,7 +104,7 @@ impl Waiting {
 }
 
 /// What it takes to say who is behind each of these commands: all have come from one.
-fn signature_bytes(commands: &[Command]) -> usize {
+fn actor_bytes(commands: &[Command]) -> usize {
     match commands.first() {
         Some(Command::By(acting)) => codec::encoded_len(std::slice::from_ref(&acting.by)),
         _ => 0,
@@ -113,20 +113,23 @@ fn signature_bytes(commands: &[Command]) -> usize {
 
 /// The namespace that commands are about: all of a proposal are about one. What only the cluster itself does is about none.
 fn namespace_of(commands: &[Command]) -> Arc<str> {
-    let namespace = commands.first().and_then(Command::deed).and_then(|deed| deed.namespace);
+    let namespace = commands.first().and_then(Command::audit_action).and_then(|deed| deed.namespace);
     namespace.unwrap_or_default().into()
 }
 
 impl Job {
     /// A proposal and where its answer arrives.
-    pub fn new(lane: Lane, commands: Arc<[Command]>, bytes: usize, room: Room) -> (Self, Waiting) {
-        let (answer, receiver) = oneshot::channel();
+    pub fn new(lane: Lane, commands: Arc<[Command]>, bytes: usize, reservation: Reservation) -> (Self, JobHandle) {
+        let (response, receiver) = oneshot::channel();
         let decided = Arc::new(AtomicBool::new(false));
         let replies = vec![None; commands.len()];
-        let waiting = Waiting { answer: receiver, decided: decided.clone() };
-        let content = bytes.saturating_sub(commands.len() * signature_bytes(&commands));
+        let handle = JobHandle { response: receiver, decided: decided.clone() };
+        let content_bytes = bytes.saturating_sub(commands.len() * actor_bytes(&commands));
         let (conflicts, taken) = (0, false);
-        (Self { lane, bytes, content, conflicts, commands, replies, answer, decided, taken, room }, waiting)
+        (
+            Self { lane, bytes, content_bytes, conflicts, commands, replies, response, decided, taken, reservation },
+            handle,
+        )
     }
 
     /// Whether it may be appended: not if it was withdrawn.
@@ -151,71 +154,71 @@ impl Job {
     }
 
     /// Takes in what of the pending is not to be proposed, by its place among them, and why not.
-    pub fn leave_out(&mut self, refused: Vec<(usize, Rejection)>) {
+    pub fn reject_commands(&mut self, rejected: Vec<(usize, Rejection)>) {
         let mut pending: Vec<&mut Option<Reply>> = self.replies.iter_mut().filter(|reply| reply.is_none()).collect();
-        for (place, rejection) in refused {
-            if let Some(slot) = pending.get_mut(place) {
+        for (index, rejection) in rejected {
+            if let Some(slot) = pending.get_mut(index) {
                 **slot = Some(Reply::Rejected(rejection));
             }
         }
     }
 
     /// Takes the replies to what was pending, one each; those that `again` picks stay pending. True if none does.
-    pub fn settle(&mut self, replies: Vec<Reply>, again: impl Fn(&Reply) -> bool) -> bool {
+    pub fn record_replies(&mut self, replies: Vec<Reply>, retry: impl Fn(&Reply) -> bool) -> bool {
         let pending = self.replies.iter_mut().filter(|reply| reply.is_none());
         for (slot, reply) in pending.zip(replies) {
-            *slot = (!again(&reply)).then_some(reply);
+            *slot = (!retry(&reply)).then_some(reply);
         }
         self.replies.iter().all(Option::is_some)
     }
 
     /// Answers with the replies; all are there.
-    pub fn answer_replies(mut self) {
+    pub fn respond_with_replies(mut self) {
         let replies = std::mem::take(&mut self.replies).into_iter().flatten().collect();
-        self.answer(Answer::Replies(replies));
+        self.respond(Answer::Replies(replies));
     }
 
     /// Nothing more of it is appended, because of `answer`. Where part of it was already, that part counts.
-    pub fn refuse(mut self, answer: Answer) {
-        match answer {
+    pub fn refuse(mut self, response: Answer) {
+        match response {
             Answer::Rejected(rejection) if self.replies.iter().any(Option::is_some) => {
                 self.replies.iter_mut().for_each(|reply| {
                     reply.get_or_insert_with(|| Reply::Rejected(rejection.clone()));
                 });
-                self.answer_replies();
+                self.respond_with_replies();
             }
-            answer if self.is_untouched() => self.answer(answer),
-            _ => self.answer(Answer::OutcomeUnknown),
+            response if self.is_untouched() => self.respond(response),
+            _ => self.respond(Answer::OutcomeUnknown),
         }
     }
 
-    pub fn answer(self, answer: Answer) {
+    pub fn respond(self, response: Answer) {
         // The proposer may have gone away.
-        drop(self.answer.send(answer));
+        drop(self.response.send(response));
     }
 }
 
 /// The bytes that are taken of a lane, and by which namespaces.
 #[derive(Default)]
-struct Taken {
+struct Usage {
     bytes: usize,
-    of: BTreeMap<Arc<str>, usize>,
+    by_namespace: BTreeMap<Arc<str>, usize>,
 }
 
 /// What a proposal takes of its lane, waiting and in flight, until it is answered.
-pub struct Room {
-    taken: Arc<Mutex<Taken>>,
+pub struct Reservation {
+    usage: Arc<Mutex<Usage>>,
     namespace: Arc<str>,
     bytes: usize,
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.bytes -= self.bytes;
-        match taken.of.get_mut(&self.namespace) {
+        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.bytes -= self.bytes;
+        match usage.by_namespace.get_mut(&self.namespace) {
             Some(bytes) if *bytes > self.bytes => *bytes -= self.bytes,
-            _ => drop(taken.of.remove(&self.namespace)),
+            _ => drop(usage.by_namespace.remove(&self.namespace)),
         }
     }
 }
@@ -234,7 +237,7 @@ impl Batch {
         Self { jobs: Vec::new(), bytes: 0, commands: 0, max_bytes, max_commands }
     }
 
-    fn has_room_for(&self, job: &Job) -> bool {
+    fn has_capacity(&self, job: &Job) -> bool {
         let (bytes, commands) = (self.bytes + job.bytes, self.commands + job.replies.len());
         self.jobs.is_empty() || (bytes <= self.max_bytes && commands <= self.max_commands)
     }
@@ -249,56 +252,56 @@ impl Batch {
 /// What waits in a lane, by namespace.
 #[derive(Default)]
 struct Queue {
-    of: BTreeMap<Arc<str>, VecDeque<Job>>,
+    by_namespace: BTreeMap<Arc<str>, VecDeque<Job>>,
     /// The namespace that had the last turn.
     last: Arc<str>,
 }
 
 impl Queue {
-    fn line(&mut self, namespace: &Arc<str>) -> &mut VecDeque<Job> {
-        self.of.entry(namespace.clone()).or_default()
+    fn jobs_of(&mut self, namespace: &Arc<str>) -> &mut VecDeque<Job> {
+        self.by_namespace.entry(namespace.clone()).or_default()
     }
 
     /// The next namespace behind the last one, of those that `may` have a turn.
-    fn whose_turn(&self, may: impl Fn(&Arc<str>) -> bool) -> Option<Arc<str>> {
-        let behind = self.of.range::<Arc<str>, _>((Bound::Excluded(&self.last), Bound::Unbounded));
-        let all = behind.chain(self.of.range::<Arc<str>, _>(..=&self.last));
-        all.map(|(namespace, _)| namespace).find(|namespace| may(namespace)).cloned()
+    fn next_namespace(&self, is_eligible: impl Fn(&Arc<str>) -> bool) -> Option<Arc<str>> {
+        let after = self.by_namespace.range::<Arc<str>, _>((Bound::Excluded(&self.last), Bound::Unbounded));
+        let all = after.chain(self.by_namespace.range::<Arc<str>, _>(..=&self.last));
+        all.map(|(namespace, _)| namespace).find(|namespace| is_eligible(namespace)).cloned()
     }
 
     /// Adds the front of a namespace's line to a batch, about one of so many parts of it. False if there was no room.
-    fn give(&mut self, namespace: &Arc<str>, batch: &mut Batch, parts: usize) -> bool {
-        let line = self.line(namespace);
-        let bytes = batch.bytes + batch.max_bytes / parts;
-        let commands = batch.commands + batch.max_commands / parts;
-        let mut has_given = false;
-        while (!has_given || (batch.bytes < bytes && batch.commands < commands))
-            && let Some(job) = line.pop_front_if(|job| batch.has_room_for(job))
+    fn fill_batch(&mut self, namespace: &Arc<str>, batch: &mut Batch, turns: usize) -> bool {
+        let jobs = self.jobs_of(namespace);
+        let bytes = batch.bytes + batch.max_bytes / turns;
+        let commands = batch.commands + batch.max_commands / turns;
+        let mut has_added = false;
+        while (!has_added || (batch.bytes < bytes && batch.commands < commands))
+            && let Some(job) = jobs.pop_front_if(|job| batch.has_capacity(job))
         {
             batch.add(job);
-            has_given = true;
+            has_added = true;
         }
-        if line.is_empty() {
-            self.of.remove(namespace);
+        if jobs.is_empty() {
+            self.by_namespace.remove(namespace);
         }
-        if has_given {
+        if has_added {
             self.last = namespace.clone();
         }
-        has_given
+        has_added
     }
 }
 
-struct Slot {
+struct LaneState {
     /// What one namespace may take, where no other does.
     bytes: usize,
-    taken: Arc<Mutex<Taken>>,
+    usage: Arc<Mutex<Usage>>,
     queue: Mutex<Queue>,
     in_flight: AtomicUsize,
     /// Entries in flight at one time. Few, so that proposals that come meanwhile share the next one.
     max_in_flight: usize,
 }
 
-impl Slot {
+impl LaneState {
     fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -306,70 +309,70 @@ impl Slot {
 
 /// All lanes.
 pub struct Lanes {
-    slots: [Slot; 4],
+    states: [LaneState; 4],
     arrived: Notify,
 }
 
 impl Lanes {
     pub fn new(limits: &Limits) -> Self {
-        let slot = |bytes: usize, max_in_flight: usize| Slot {
+        let state = |bytes: usize, max_in_flight: usize| LaneState {
             bytes,
-            taken: Arc::default(),
+            usage: Arc::default(),
             queue: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             max_in_flight,
         };
         let share = (limits.entries_in_flight / 4).max(2);
         Self {
-            slots: [
-                slot(limits.fire_bytes, 2 * share),
-                slot(limits.outcome_bytes, share),
-                slot(limits.api_bytes, share / 2),
-                slot(limits.backlog_bytes, share),
+            states: [
+                state(limits.fire_bytes, 2 * share),
+                state(limits.outcome_bytes, share),
+                state(limits.api_bytes, share / 2),
+                state(limits.backlog_bytes, share),
             ],
             arrived: Notify::new(),
         }
     }
 
-    fn slot(&self, lane: Lane) -> &Slot {
-        &self.slots[usize::from(lane.number())]
+    fn state(&self, lane: Lane) -> &LaneState {
+        &self.states[usize::from(lane.number())]
     }
 
     /// Room in a lane for a proposal; `None` if there is none for its namespace. That takes at most four times what it
     /// leaves free: all that a lane has for one, where it is alone, and then there is another quarter for others.
-    pub fn reserve(&self, lane: Lane, commands: &[Command], bytes: usize) -> Option<Room> {
-        let slot = self.slot(lane);
-        let all = slot.bytes + slot.bytes.div_ceil(4);
+    pub fn reserve(&self, lane: Lane, commands: &[Command], bytes: usize) -> Option<Reservation> {
+        let state = self.state(lane);
+        let total = state.bytes + state.bytes.div_ceil(4);
         // Even a proposal larger than its lane can pass, alone.
-        let bytes = bytes.clamp(1, slot.bytes.max(1));
+        let bytes = bytes.clamp(1, state.bytes.max(1));
         let namespace = namespace_of(commands);
-        let mut taken = slot.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = taken.of.get(&namespace).copied().unwrap_or_default() + bytes;
-        let has_room = own <= 4 * all.saturating_sub(taken.bytes + bytes);
-        if has_room {
-            taken.bytes += bytes;
-            taken.of.insert(namespace.clone(), own);
+        let mut usage = state.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = usage.by_namespace.get(&namespace).copied().unwrap_or_default() + bytes;
+        let fits = own <= 4 * total.saturating_sub(usage.bytes + bytes);
+        if fits {
+            usage.bytes += bytes;
+            usage.by_namespace.insert(namespace.clone(), own);
         }
-        sometimes!(LaneFull, !has_room);
-        filled!(lane.gauge(), taken.bytes, all);
-        has_room.then(|| Room { taken: slot.taken.clone(), namespace, bytes })
+        sometimes!(LaneFull, !fits);
+        probe_fill!(lane.gauge(), usage.bytes, total);
+        fits.then(|| Reservation { usage: state.usage.clone(), namespace, bytes })
     }
 
     pub fn push(&self, job: Job) {
-        self.slot(job.lane).queue().line(&job.room.namespace).push_back(job);
+        self.state(job.lane).queue().jobs_of(&job.reservation.namespace).push_back(job);
         self.arrived.notify_one();
     }
 
     /// Puts jobs back in front, in their order.
     pub fn push_front(&self, jobs: Vec<Job>) {
         for job in jobs.into_iter().rev() {
-            self.slot(job.lane).queue().line(&job.room.namespace).push_front(job);
+            self.state(job.lane).queue().jobs_of(&job.reservation.namespace).push_front(job);
         }
         self.arrived.notify_one();
     }
 
     /// Has those who wait in [`Self::arrived`] look again.
-    pub fn look_again(&self) {
+    pub fn wake(&self) {
         self.arrived.notify_one();
     }
 
@@ -381,13 +384,13 @@ impl Lanes {
     /// Takes the front of a lane, together at most about `max_bytes` and `max_commands` but at least one job, if the
     /// lane may have another entry in flight. The namespaces take turns.
     pub fn take(&self, lane: Lane, max_bytes: usize, max_commands: usize) -> Vec<Job> {
-        let slot = self.slot(lane);
-        if slot.in_flight.load(Ordering::Relaxed) >= slot.max_in_flight {
+        let state = self.state(lane);
+        if state.in_flight.load(Ordering::Relaxed) >= state.max_in_flight {
             return Vec::new();
         }
-        let (mut queue, mut batch) = (slot.queue(), Batch::new(max_bytes, max_commands));
-        while let Some(namespace) = queue.whose_turn(|_| true) {
-            if !queue.give(&namespace, &mut batch, TURNS) {
+        let (mut queue, mut batch) = (state.queue(), Batch::new(max_bytes, max_commands));
+        while let Some(namespace) = queue.next_namespace(|_| true) {
+            if !queue.fill_batch(&namespace, &mut batch, TURNS) {
                 break;
             }
         }
@@ -395,16 +398,16 @@ impl Lanes {
     }
 
     /// Takes as much of one namespace alone, the next of those that `may` have a turn, and says which.
-    pub fn take_of_one(
+    pub fn take_from_namespace(
         &self,
         lane: Lane,
         max_bytes: usize,
         max_commands: usize,
-        may: impl Fn(&Arc<str>) -> bool,
+        is_eligible: impl Fn(&Arc<str>) -> bool,
     ) -> Option<(Arc<str>, Vec<Job>)> {
-        let (mut queue, mut batch) = (self.slot(lane).queue(), Batch::new(max_bytes, max_commands));
-        let namespace = queue.whose_turn(may)?;
-        queue.give(&namespace, &mut batch, 1);
+        let (mut queue, mut batch) = (self.state(lane).queue(), Batch::new(max_bytes, max_commands));
+        let namespace = queue.next_namespace(is_eligible)?;
+        queue.fill_batch(&namespace, &mut batch, 1);
         Some((namespace, batch.jobs))
     }
 
@@ -412,10 +415,10 @@ impl Lanes {
     /// what is `enough`, and a `large` proposal is.
     pub fn waiting_bytes(&self, enough: usize, large: usize) -> usize {
         let mut bytes = 0;
-        for slot in &self.slots {
-            for job in slot.queue().of.values().flatten() {
-                bytes += job.content;
-                if bytes >= enough || job.content >= large {
+        for state in &self.states {
+            for job in state.queue().by_namespace.values().flatten() {
+                bytes += job.content_bytes;
+                if bytes >= enough || job.content_bytes >= large {
                     return bytes.max(enough);
                 }
             }
@@ -425,19 +428,22 @@ impl Lanes {
 
     /// Everything that waits, of every lane.
     pub fn take_all(&self) -> Vec<Job> {
-        self.slots.iter().flat_map(|slot| std::mem::take(&mut slot.queue().of).into_values().flatten()).collect()
+        self.states
+            .iter()
+            .flat_map(|state| std::mem::take(&mut state.queue().by_namespace).into_values().flatten())
+            .collect()
     }
 
     pub fn entries_in_flight(&self, lane: Lane) -> usize {
-        self.slot(lane).in_flight.load(Ordering::Relaxed)
+        self.state(lane).in_flight.load(Ordering::Relaxed)
     }
 
     pub fn entry_started(&self, lane: Lane) {
-        self.slot(lane).in_flight.fetch_add(1, Ordering::Relaxed);
+        self.state(lane).in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn entry_finished(&self, lane: Lane) {
-        self.slot(lane).in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.state(lane).in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -445,65 +451,65 @@ impl Lanes {
 mod tests {
     use std::iter;
 
-    use campanile_model::{Acting, Actor, Code, Rejection, TaskId, TaskName, TriggerTask};
+    use campanile_model::{Actor, Authenticated, Code, Rejection, TaskId, TaskName, TriggerTask};
 
     use super::*;
     use crate::config::Limits;
 
     /// A proposal of two commands.
-    fn job(lanes: &Lanes) -> (Job, Waiting) {
+    fn job(lanes: &Lanes) -> (Job, JobHandle) {
         let commands = [1, 2].map(|task| Command::ExpireTask { task: TaskId(task), max_lines: 1 });
-        let room = lanes.reserve(Lane::Fire, &commands, 10).expect("there is room");
-        Job::new(Lane::Fire, commands.into(), 10, room)
+        let reservation = lanes.reserve(Lane::Fire, &commands, 10).expect("there is room");
+        Job::new(Lane::Fire, commands.into(), 10, reservation)
     }
 
     /// What somebody wants in a namespace, if there is room for it.
     fn write(lanes: &Lanes, namespace: &str, bytes: usize) -> Option<Job> {
         let task = TaskName { namespace: namespace.into(), name: "a".into() };
         let commands = [Command::TriggerTask(TriggerTask { task, idempotency: None })];
-        let room = lanes.reserve(Lane::Api, &commands, bytes)?;
-        Some(Job::new(Lane::Api, commands.into(), bytes, room).0)
+        let reservation = lanes.reserve(Lane::Api, &commands, bytes)?;
+        Some(Job::new(Lane::Api, commands.into(), bytes, reservation).0)
     }
 
     /// Whose proposals these are, and how large.
-    fn told(jobs: &[Job]) -> Vec<(&str, usize)> {
-        jobs.iter().map(|job| (&*job.room.namespace, job.bytes)).collect()
+    fn summary(jobs: &[Job]) -> Vec<(&str, usize)> {
+        jobs.iter().map(|job| (&*job.reservation.namespace, job.bytes)).collect()
     }
 
     #[test]
-    fn nobody_waits_for_all_that_another_namespace_asks_for() {
+    fn namespaces_are_served_round_robin() {
         let lanes = Lanes::new(&Limits::default());
         for (namespace, bytes) in (100..120).map(|bytes| ("a", bytes)).chain([("b", 300), ("b", 301), ("c", 10)]) {
             lanes.push(write(&lanes, namespace, bytes).expect("there is room"));
         }
         let first = lanes.take(Lane::Api, 800, 100);
-        assert_eq!(told(&first), [("a", 100), ("b", 300), ("c", 10), ("a", 101)]);
+        assert_eq!(summary(&first), [("a", 100), ("b", 300), ("c", 10), ("a", 101)]);
         // What conflicted goes first in its namespace. Others have their turn all the same, however large what they want.
         lanes.push_front(first);
         let second = lanes.take(Lane::Api, 800, 100);
-        assert_eq!(told(&second), [("b", 300), ("c", 10), ("a", 100), ("b", 301)]);
+        assert_eq!(summary(&second), [("b", 300), ("c", 10), ("a", 100), ("b", 301)]);
         let third = lanes.take(Lane::Api, 310, 100);
-        assert_eq!(told(&third), [("a", 101), ("a", 102), ("a", 103)], "as much as there is room for");
+        assert_eq!(summary(&third), [("a", 101), ("a", 102), ("a", 103)], "as much as there is room for");
         let last = lanes.take(Lane::Api, 1 << 20, 3);
-        assert_eq!(told(&last), [("a", 104), ("a", 105), ("a", 106)]);
+        assert_eq!(summary(&last), [("a", 104), ("a", 105), ("a", 106)]);
     }
 
     #[test]
-    fn a_call_takes_what_one_namespace_asks_for() {
+    fn a_forwarded_batch_holds_one_namespace() {
         let lanes = Lanes::new(&Limits::default());
         for (namespace, bytes) in [("a", 1), ("b", 2), ("a", 3), ("a", 4)] {
             lanes.push(write(&lanes, namespace, bytes).expect("there is room"));
         }
-        let next = |but: &str| lanes.take_of_one(Lane::Api, 4, 100, |namespace| **namespace != *but);
+        let next = |excluded: &str| lanes.take_from_namespace(Lane::Api, 4, 100, |namespace| **namespace != *excluded);
         let (namespace, jobs) = next("").expect("two have a turn");
-        assert_eq!((&*namespace, told(&jobs)), ("a", vec![("a", 1), ("a", 3)]));
+        assert_eq!((&*namespace, summary(&jobs)), ("a", vec![("a", 1), ("a", 3)]));
         assert!(next("b").is_some_and(|(namespace, _)| *namespace == *"a"), "whoever may have one");
-        assert!(next("a").is_some_and(|(_, jobs)| told(&jobs) == [("b", 2)]));
+        assert!(next("a").is_some_and(|(_, jobs)| summary(&jobs) == [("b", 2)]));
         assert!(next("").is_none());
     }
 
     #[test]
-    fn a_namespace_that_fills_a_lane_leaves_room_for_others() {
+    fn a_namespace_that_fills_a_lane_leaves_capacity_for_others() {
         let lanes = Lanes::new(&Limits { api_bytes: 1000, ..Limits::default() });
         let fill = |namespace| iter::from_fn(|| write(&lanes, namespace, 10)).collect::<Vec<_>>();
         let all = ["a", "b", "c"].map(fill);
@@ -516,12 +522,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_withdrawn_is_never_taken_and_what_is_taken_never_withdrawn() {
+    fn a_job_is_either_withdrawn_or_taken() {
         let lanes = Lanes::new(&Limits::default());
-        let ((first, waiting), (second, other)) = (job(&lanes), job(&lanes));
+        let ((first, handle), (second, other)) = (job(&lanes), job(&lanes));
         lanes.push(first);
         lanes.push(second);
-        assert!(waiting.withdraw());
+        assert!(handle.withdraw());
         let taken = lanes.take(Lane::Fire, 1000, 1000);
         assert_eq!(taken.len(), 1);
         assert!(!other.withdraw());
@@ -531,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_proposals_are_enough_or_a_large_one() {
+    fn waiting_bytes_stops_at_the_limit_or_a_large_proposal() {
         let lanes = Lanes::new(&Limits::default());
         for waiting in [10, 20] {
             lanes.push(job(&lanes).0);
@@ -542,30 +548,32 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_weighs_no_more_for_who_is_behind_it() {
+    fn waiting_bytes_ignores_the_actor() {
         let command = Command::ExpireTask { task: TaskId(1), max_lines: 1 };
         let by = Actor { name: "token:ci".into(), from: Some("10.0.0.1".into()), ..Actor::default() };
-        let signed = Command::By(Box::new(Acting { by, command: command.clone() }));
+        let signed = Command::By(Box::new(Authenticated { by, command: command.clone() }));
         let waiting = [command, signed].map(|command| {
             let (lanes, bytes) = (Lanes::new(&Limits::default()), codec::encoded_len(std::slice::from_ref(&command)));
-            let room = lanes.reserve(Lane::Api, std::slice::from_ref(&command), bytes).expect("there is room");
-            lanes.push(Job::new(Lane::Api, [command].into(), bytes, room).0);
+            let reservation = lanes.reserve(Lane::Api, std::slice::from_ref(&command), bytes).expect("there is room");
+            lanes.push(Job::new(Lane::Api, [command].into(), bytes, reservation).0);
             lanes.waiting_bytes(1000, 1000)
         });
         assert!(waiting[0] > 0 && waiting[0] == waiting[1], "{waiting:?}");
     }
 
     #[test]
-    fn a_proposal_that_is_done_in_part_is_not_called_undone() {
+    fn a_partly_applied_proposal_is_not_reported_as_unapplied() {
         let lanes = Lanes::new(&Limits::default());
         let conflict = || Reply::Rejected(Rejection::new(Code::Conflict, "changed meanwhile"));
-        let refused = |answer: Answer, done: bool| {
-            let (mut job, mut waiting) = job(&lanes);
+        let refused = |response: Answer, done: bool| {
+            let (mut job, mut handle) = job(&lanes);
             if done {
-                assert!(!job.settle(vec![Reply::Done, conflict()], |reply| matches!(reply, Reply::Rejected(_))));
+                assert!(
+                    !job.record_replies(vec![Reply::Done, conflict()], |reply| matches!(reply, Reply::Rejected(_)))
+                );
             }
-            job.refuse(answer);
-            waiting.answer.try_recv().expect("it was answered")
+            job.refuse(response);
+            handle.response.try_recv().expect("it was answered")
         };
         assert!(matches!(refused(Answer::NotLeader, false), Answer::NotLeader));
         assert!(matches!(refused(Answer::NotLeader, true), Answer::OutcomeUnknown));
@@ -578,21 +586,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_refused_and_the_rest_goes_on() {
+    fn rejecting_one_command_leaves_the_others_pending() {
         let lanes = Lanes::new(&Limits::default());
         let rejection = |code| Rejection::new(code, "not this one");
-        let (mut first, _answer) = job(&lanes);
-        first.leave_out(vec![(1, rejection(Code::NotFound))]);
+        let (mut first, _handle) = job(&lanes);
+        first.reject_commands(vec![(1, rejection(Code::NotFound))]);
         assert_eq!(first.pending_len(), 1);
-        assert!(first.settle(vec![Reply::Done], |_| false));
-        let (mut second, mut waiting) = job(&lanes);
-        second.leave_out(vec![(0, rejection(Code::NotFound))]);
+        assert!(first.record_replies(vec![Reply::Done], |_| false));
+        let (mut second, mut handle) = job(&lanes);
+        second.reject_commands(vec![(0, rejection(Code::NotFound))]);
         second.refuse(Answer::NotLeader);
-        assert!(matches!(waiting.answer.try_recv(), Ok(Answer::NotLeader)), "nothing of it was done");
-        let (mut third, mut waiting) = job(&lanes);
-        third.leave_out(vec![(0, rejection(Code::NotFound))]);
+        assert!(matches!(handle.response.try_recv(), Ok(Answer::NotLeader)), "nothing of it was done");
+        let (mut third, mut handle) = job(&lanes);
+        third.reject_commands(vec![(0, rejection(Code::NotFound))]);
         third.refuse(Answer::Rejected(rejection(Code::Conflict)));
-        let Ok(Answer::Replies(replies)) = waiting.answer.try_recv() else { panic!("each has a reply") };
+        let Ok(Answer::Replies(replies)) = handle.response.try_recv() else { panic!("each has a reply") };
         assert_eq!(replies, [Code::NotFound, Code::Conflict].map(|code| Reply::Rejected(rejection(code))));
     }
 }

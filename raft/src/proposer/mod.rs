@@ -11,10 +11,10 @@
 //! waited in its lane for too long is withdrawn, and the caller is told that nothing was appended.
 
 mod batcher;
+mod dedup;
 mod forwarder;
 mod lanes;
-mod once;
-mod refused;
+mod rejected;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,21 +27,21 @@ use campanile_store::View;
 use futures::future::join_all;
 use tokio::sync::{oneshot, watch};
 
+use crate::clock_guard::ClockGuard;
 use crate::config::Limits;
 use crate::error::ProposeError;
+use crate::leaderless::LeaderlessTimer;
 use crate::leadership::Leadership;
 use crate::levels::Levels;
 use crate::metrics::Metrics;
 use crate::network::client::Peers;
-use crate::network::wire::{MAX_PROPOSAL_BYTES, ProposeAnswers, ProposeMessage};
-use crate::silence::Silence;
-use crate::stamping::Stamping;
+use crate::network::wire::{MAX_PROPOSAL_BYTES, ProposeRequest, ProposeResponses};
 use crate::state_machine::Raft;
+use dedup::Dedup;
 use lanes::{Answer, Job, Lanes};
-use once::Once;
 
 pub use lanes::Lane;
-pub use refused::Refused;
+pub use rejected::RejectedItems;
 
 /// Fills in what a command needs from the leader: see `campanile_model::command`.
 pub trait Prepare: Send + Sync + 'static {
@@ -57,15 +57,15 @@ pub struct Prepared {
     /// Which of the replies to `commands` answer the proposal, but for what was refused of it.
     pub replies: Range<usize>,
     /// What of the proposal is not among `commands`, by its place in it, and why not.
-    pub refused: Vec<(usize, Rejection)>,
+    pub rejected: Vec<(usize, Rejection)>,
 }
 
 /// How long a proposal looks for a leader that takes it.
-const FIND_LEADER: Duration = Duration::from_secs(5);
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a proposal waits for its outcome, in its lane included.
-const OUTCOME: Duration = Duration::from_secs(15);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two tries while nothing has changed.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Proposes commands. Clones share the lanes.
 #[derive(Clone)]
@@ -79,15 +79,15 @@ struct Inner {
     /// What waits for another node, while that leads.
     outgoing: Arc<Lanes>,
     /// What was forwarded to this node.
-    once: Mutex<Once>,
+    dedup: Mutex<Dedup>,
     leadership: watch::Receiver<Leadership>,
     clock: Clock,
-    silence: Silence,
+    leaderless: LeaderlessTimer,
     levels: Levels,
     metrics: Arc<Metrics>,
     stopping: watch::Receiver<bool>,
     /// Nothing is sent: its end ends the batcher of a node that is dropped. Before the thread, which is waited for.
-    _wanted: oneshot::Sender<()>,
+    _stop_on_drop: oneshot::Sender<()>,
     /// The batcher's. It may be the last to hold the store, and must not close that while the process exits.
     _thread: seam::Dedicated,
 }
@@ -96,12 +96,12 @@ impl Inner {
     /// Refuses a command that a member may not know. The level is never behind an entry that raised it and is in front of
     /// this one.
     fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        let (wanted, level) = (command.since(), self.levels.current());
-        if wanted <= level {
+        let (required, level) = (command.since(), self.levels.current());
+        if required <= level {
             return Ok(());
         }
         let message = format!(
-            "this needs feature level {wanted}, the cluster is at {level}: it is raised when every member runs a build \
+            "this needs feature level {required}, the cluster is at {level}: it is raised when every member runs a build \
              that knows it"
         );
         Err(Rejection::new(Code::LevelTooLow, message))
@@ -110,15 +110,15 @@ impl Inner {
 
 /// What a proposer is made of.
 #[derive(Clone)]
-pub struct Parts {
+pub struct Deps {
     pub raft: Raft,
     pub store: campanile_store::Store,
     pub prepare: Arc<dyn Prepare>,
     pub peers: Peers,
     pub leadership: watch::Receiver<Leadership>,
-    pub stamping: Stamping,
+    pub clock_guard: ClockGuard,
     pub clock: Clock,
-    pub silence: Silence,
+    pub leaderless: LeaderlessTimer,
     pub limits: Limits,
     pub levels: Levels,
     pub metrics: Arc<Metrics>,
@@ -128,17 +128,17 @@ pub struct Parts {
 
 impl Proposer {
     /// Starts the batcher and the forwarder. `running` is dropped when the batcher has ended and let go of the store.
-    pub fn start(parts: Parts, running: watch::Sender<()>) -> std::io::Result<Self> {
-        let lanes = Arc::new(Lanes::new(&parts.limits));
-        let outgoing = Arc::new(Lanes::new(&parts.limits));
-        let Parts { leadership, clock, silence, levels, metrics, stopping, supervisor, .. } = parts.clone();
-        forwarder::start(outgoing.clone(), &parts);
-        let batcher = supervisor.watch("the batcher", batcher::run(lanes.clone(), parts));
-        let (wanted, unwanted) = oneshot::channel();
+    pub fn start(deps: Deps, running: watch::Sender<()>) -> std::io::Result<Self> {
+        let lanes = Arc::new(Lanes::new(&deps.limits));
+        let outgoing = Arc::new(Lanes::new(&deps.limits));
+        let Deps { leadership, clock, leaderless, levels, metrics, stopping, supervisor, .. } = deps.clone();
+        forwarder::start(outgoing.clone(), &deps);
+        let batcher = supervisor.watch("the batcher", batcher::run(lanes.clone(), deps));
+        let (stop_on_drop, dropped) = oneshot::channel();
         let thread = seam::spawn_dedicated("campanile-propose", async move {
             tokio::select! {
                 biased;
-                _ = unwanted => {}
+                _ = dropped => {}
                 () = batcher => {}
             }
             drop(running);
@@ -146,14 +146,14 @@ impl Proposer {
         let inner = Inner {
             lanes,
             outgoing,
-            once: Mutex::default(),
+            dedup: Mutex::default(),
             leadership,
             clock,
-            silence,
+            leaderless,
             levels,
             metrics,
             stopping,
-            _wanted: wanted,
+            _stop_on_drop: stop_on_drop,
             _thread: thread,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -163,46 +163,46 @@ impl Proposer {
     /// the others go on.
     pub async fn propose(&self, lane: Lane, mut commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.inner.metrics.proposals.add(1);
-        let refused = Refused::take(&mut commands, |command| self.inner.check_level(command))?;
-        Ok(refused.among(self.propose_known(lane, commands).await?))
+        let rejected = RejectedItems::extract(&mut commands, |command| self.inner.check_level(command))?;
+        Ok(rejected.merge(self.propose_supported(lane, commands).await?))
     }
 
-    async fn propose_known(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
+    async fn propose_supported(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         let inner = &self.inner;
         let bytes = encoded_bytes(&commands)?;
         let commands: Arc<[Command]> = commands.into();
         let mut leadership = inner.leadership.clone();
         let mut stopping = inner.stopping.clone();
-        let give_up = inner.clock.instant() + FIND_LEADER;
+        let deadline = inner.clock.instant() + FIND_LEADER_TIMEOUT;
         loop {
             if *stopping.borrow_and_update() {
                 return Err(ProposeError::ShuttingDown);
             }
             // Only clients ask too often for that: what nodes propose waits as long as it may.
-            if lane == Lane::Api && inner.silence.is_long() {
+            if lane == Lane::Api && inner.leaderless.is_expired() {
                 return Err(ProposeError::NoLeader);
             }
             let now = *leadership.borrow_and_update();
-            let answer = match now.leader {
+            let response = match now.leader {
                 None => Answer::NotLeader,
-                Some(_) if now.is_leader => self.propose_here(lane, commands.clone(), bytes).await,
+                Some(_) if now.is_leader => self.propose_locally(lane, commands.clone(), bytes).await,
                 Some(_) => {
-                    let answer = wait_in(&inner.outgoing, lane, commands.clone(), bytes).await;
-                    answer.unwrap_or_else(|| overloaded(&inner.outgoing, lane))
+                    let response = enqueue_and_wait(&inner.outgoing, lane, commands.clone(), bytes).await;
+                    response.unwrap_or_else(|| overloaded(&inner.outgoing, lane))
                 }
             };
             // Nothing was appended if there is no outcome: another leader, or the same a little later, may take it.
-            if let Some(outcome) = self.outcome(answer) {
+            if let Some(outcome) = self.outcome(response) {
                 return outcome;
             }
-            if inner.clock.instant() >= give_up {
+            if inner.clock.instant() >= deadline {
                 return Err(ProposeError::NoLeader);
             }
             tokio::select! {
                 biased;
                 _ = stopping.changed() => {}
                 changed = leadership.changed() => if changed.is_err() { return Err(ProposeError::ShuttingDown) },
-                () = inner.clock.sleep(RETRY) => {}
+                () = inner.clock.sleep(RETRY_DELAY) => {}
             }
         }
     }
@@ -212,13 +212,13 @@ impl Proposer {
     pub async fn propose_as_leader(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.inner.metrics.proposals.add(1);
         let bytes = encoded_bytes(&commands)?;
-        let answer = self.propose_here(lane, commands.into(), bytes).await;
-        self.outcome(answer).unwrap_or(Err(ProposeError::NoLeader))
+        let response = self.propose_locally(lane, commands.into(), bytes).await;
+        self.outcome(response).unwrap_or(Err(ProposeError::NoLeader))
     }
 
     /// What an answer says of the proposal; nothing if it was not taken.
-    fn outcome(&self, answer: Answer) -> Option<Result<Vec<Reply>, ProposeError>> {
-        Some(match answer {
+    fn outcome(&self, response: Answer) -> Option<Result<Vec<Reply>, ProposeError>> {
+        Some(match response {
             Answer::Replies(replies) => Ok(replies),
             Answer::Rejected(rejection) => Err(ProposeError::Rejected(rejection)),
             Answer::OutcomeUnknown => Err(ProposeError::OutcomeUnknown),
@@ -232,13 +232,13 @@ impl Proposer {
     }
 
     /// Answers proposals that another node forwarded. They are not forwarded again.
-    pub async fn serve(&self, message: ProposeMessage) -> ProposeAnswers {
-        let ProposeMessage { term, origin, lane, proposals } = message;
+    pub async fn serve(&self, request: ProposeRequest) -> ProposeResponses {
+        let ProposeRequest { term, origin, lane, proposals } = request;
         // All are in their lane, in their order, before the first is answered.
-        let answers = proposals.into_iter().map(|proposal| {
+        let responses = proposals.into_iter().map(|proposal| {
             self.serve_one(term, origin, proposal.sequence, Lane::from_number(lane), proposal.commands)
         });
-        ProposeAnswers(join_all(answers).await)
+        ProposeResponses(join_all(responses).await)
     }
 
     async fn serve_one(
@@ -257,11 +257,11 @@ impl Proposer {
             // Too late for its leader, whenever it comes: it will never be taken.
             return Answer::NotLeader;
         }
-        let first = {
-            let mut once = self.inner.once.lock().unwrap_or_else(PoisonError::into_inner);
-            once.takes(term, origin, sequence)
+        let is_first = {
+            let mut dedup = self.inner.dedup.lock().unwrap_or_else(PoisonError::into_inner);
+            dedup.insert(term, origin, sequence)
         };
-        if !first && !planted!(ProposalTakenTwice) {
+        if !is_first && !planted!(ProposalAppliedTwice) {
             // It has been answered before; nobody waits for this answer.
             sometimes!(ProposalArrivedTwice);
             return Answer::OutcomeUnknown;
@@ -270,18 +270,18 @@ impl Proposer {
             return Answer::NotLeader;
         }
         match encoded_bytes(&commands) {
-            Ok(bytes) => self.propose_here(lane, commands.into(), bytes).await,
+            Ok(bytes) => self.propose_locally(lane, commands.into(), bytes).await,
             Err(ProposeError::Rejected(rejection)) => Answer::Rejected(rejection),
             Err(_) => Answer::NotLeader,
         }
     }
 
-    async fn propose_here(&self, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Answer {
+    async fn propose_locally(&self, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Answer {
         if !self.inner.leadership.borrow().is_leader {
             return Answer::NotLeader;
         }
-        let answer = wait_in(&self.inner.lanes, lane, commands, bytes).await;
-        answer.unwrap_or_else(|| {
+        let response = enqueue_and_wait(&self.inner.lanes, lane, commands, bytes).await;
+        response.unwrap_or_else(|| {
             // It was not taken: this leader is not ready, or can commit nothing.
             let ready = self.inner.leadership.borrow().ready;
             if ready { overloaded(&self.inner.lanes, lane) } else { Answer::NotLeader }
@@ -291,17 +291,17 @@ impl Proposer {
 
 /// Puts a proposal where it waits, for this node's log or for another node, until it is answered. `None` if it was not
 /// taken from there in time, and never will be.
-async fn wait_in(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Option<Answer> {
-    let Some(room) = lanes.reserve(lane, &commands, bytes) else { return Some(overloaded(lanes, lane)) };
-    let (job, mut waiting) = Job::new(lane, commands, bytes, room);
+async fn enqueue_and_wait(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Option<Answer> {
+    let Some(reservation) = lanes.reserve(lane, &commands, bytes) else { return Some(overloaded(lanes, lane)) };
+    let (job, mut handle) = Job::new(lane, commands, bytes, reservation);
     lanes.push(job);
-    let answer = match seam::timeout(lane.patience(), &mut waiting.answer).await {
+    let response = match seam::timeout(lane.queue_timeout(), &mut handle.response).await {
         // What is withdrawn was never appended.
-        None if waiting.withdraw() => return None,
-        None => seam::timeout(OUTCOME - lane.patience(), waiting.answer).await,
-        answer => answer,
+        None if handle.withdraw() => return None,
+        None => seam::timeout(OUTCOME_TIMEOUT - lane.queue_timeout(), handle.response).await,
+        response => response,
     };
-    Some(answer.and_then(Result::ok).unwrap_or(Answer::OutcomeUnknown))
+    Some(response.and_then(Result::ok).unwrap_or(Answer::OutcomeUnknown))
 }
 
 fn overloaded(lanes: &Lanes, lane: Lane) -> Answer {

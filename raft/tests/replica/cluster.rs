@@ -37,7 +37,7 @@ async fn elects_proposes_from_anywhere_and_survives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_leader_has_a_successor_although_all_disks_are_slow() {
+async fn a_new_leader_is_elected_although_all_disks_are_slow() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for host in cluster.hosts.values() {
@@ -49,7 +49,7 @@ async fn a_lost_leader_has_a_successor_although_all_disks_are_slow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_nobody_follows_says_that_nobody_leads() {
+async fn a_leader_without_a_quorum_reports_no_leader() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     assert_eq!(cluster.replica(leader).status().leader, Some(NodeId(leader)));
@@ -57,7 +57,7 @@ async fn a_leader_that_nobody_follows_says_that_nobody_leads() {
     for id in others {
         cluster.host(id).kill().await;
     }
-    until("it has given up", || cluster.replica(leader).status().leader.is_none()).await;
+    wait_until("it has given up", || cluster.replica(leader).status().leader.is_none()).await;
     cluster.stop().await;
 }
 
@@ -99,7 +99,7 @@ async fn concurrent_proposals_share_entries_and_fsyncs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_who_propose_a_little_share_entries_whatever_their_lanes() {
+async fn small_proposals_share_entries_across_lanes() {
     const TIMES: u64 = 20;
     let cluster = Cluster::start(1).await;
     let replica = cluster.replica(1);
@@ -117,7 +117,7 @@ async fn many_who_propose_a_little_share_entries_whatever_their_lanes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_that_outlived_the_end_of_its_log_starts_again() {
+async fn a_node_restarts_with_a_state_ahead_of_its_log() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let slow = cluster.follower().await;
@@ -132,7 +132,7 @@ async fn a_state_that_outlived_the_end_of_its_log_starts_again() {
 
     cluster.hosts[&slow].disk.set_sync_delay(|| Box::pin(std::future::ready(())));
     cluster.host(slow).start().await;
-    until("its log begins after its state", || cluster.replica(slow).status().purged > 0).await;
+    wait_until("its log begins after its state", || cluster.replica(slow).status().purged > 0).await;
     let status = cluster.replica(slow).status();
     assert!(status.snapshot >= status.purged, "what is purged is in no snapshot: {status:?}");
     put_on(cluster.replica(slow), "after").await;
@@ -141,14 +141,14 @@ async fn a_state_that_outlived_the_end_of_its_log_starts_again() {
 }
 
 /// A disk that notes what is written to small files, and by which thread.
-struct Noted {
+struct RecordingDisk {
     disk: Arc<dyn Disk>,
     written: Arc<Mutex<Vec<(ThreadId, String)>>>,
     /// How the next such write fails.
     failure: Arc<Mutex<Option<io::ErrorKind>>>,
 }
 
-impl Disk for Noted {
+impl Disk for RecordingDisk {
     fn open(&self, name: &str, purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>> {
         self.disk.open(name, purpose, families)
     }
@@ -187,9 +187,9 @@ impl Disk for Noted {
 
 /// All that a node does on its runtime is done by this one thread.
 #[tokio::test]
-async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
+async fn writing_the_identity_file_does_not_block_the_runtime() {
     let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
-    let disk = Noted { disk: host.disk.attach(), written: written.clone(), failure: Arc::default() };
+    let disk = RecordingDisk { disk: host.disk.attach(), written: written.clone(), failure: Arc::default() };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
@@ -198,7 +198,7 @@ async fn nothing_stands_still_while_a_node_writes_down_its_cluster() {
         let written = written.lock().unwrap();
         written.iter().filter(|(_, content)| content.contains(&cluster)).map(|(thread, _)| *thread).collect()
     };
-    until("it has written down that it has a log, too", || writers().len() > 1).await;
+    wait_until("it has written down that it has a log, too", || writers().len() > 1).await;
     assert!(!writers().contains(&thread::current().id()));
     replica.shutdown().await;
 }
@@ -236,24 +236,26 @@ fn the_batcher_does_not_outlive_a_replica_that_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_note_for_which_there_is_no_room_is_written_later() {
-    tokio::join!(goes_on_after(io::ErrorKind::StorageFull), goes_on_after(io::ErrorKind::QuotaExceeded));
+async fn recording_the_log_end_is_retried_on_a_full_disk() {
+    tokio::join!(survives_write_error(io::ErrorKind::StorageFull), survives_write_error(io::ErrorKind::QuotaExceeded));
 }
 
-async fn goes_on_after(kind: io::ErrorKind) {
+async fn survives_write_error(kind: io::ErrorKind) {
     let (host, written, failure) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
-    let disk = Noted { disk: host.disk.attach(), written: Arc::clone(&written), failure: Arc::clone(&failure) };
+    let disk = RecordingDisk { disk: host.disk.attach(), written: Arc::clone(&written), failure: Arc::clone(&failure) };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("it does not start: {error}"));
     wait_leadership(&replica, |now| now.ready).await;
     let cluster = replica.cluster_id().unwrap().to_string();
-    let notes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
-    until("it has written down its cluster, and that it has a log", || notes() > 1).await;
+    let writes = || written.lock().unwrap().iter().filter(|(_, content)| content.contains(&cluster)).count();
+    wait_until("it has written down its cluster, and that it has a log", || writes() > 1).await;
     *failure.lock().unwrap() = Some(kind);
-    let before = notes();
+    let before = writes();
     put_on(&replica, "a").await;
-    until("it has written down how far its log reaches", || failure.lock().unwrap().is_none() && notes() > before)
-        .await;
+    wait_until("it has written down how far its log reaches", || {
+        failure.lock().unwrap().is_none() && writes() > before
+    })
+    .await;
     assert!(replica.failed().now_or_never().is_none(), "it has stopped");
     replica.shutdown().await;
 }

@@ -17,7 +17,7 @@ use campanile_store::View;
 use campanile_store::engine::mem::MemDisk;
 
 /// Longer than anything here may take; nothing ever waits this long when it works.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Fills in what a put needs: tasks here are manual, with no occurrences.
 pub struct PrepareManual;
@@ -38,7 +38,7 @@ impl Prepare for PrepareManual {
             }
         }
         let replies = 0..commands.len();
-        Ok(Prepared { commands, replies, refused: Vec::new() })
+        Ok(Prepared { commands, replies, rejected: Vec::new() })
     }
 }
 
@@ -101,7 +101,7 @@ impl Host {
     /// The same, but as much of what was not synced is there as `spare` says of each database.
     pub async fn kill_sparing(&mut self, spare: impl FnMut(&str, usize) -> usize) {
         if let Some(replica) = self.replica.take() {
-            self.disk.power_off_sparing(spare);
+            self.disk.power_off_keeping(spare);
             replica.shutdown().await;
         }
     }
@@ -181,7 +181,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, found).await.expect("a leader in time")
+        tokio::time::timeout(TIMEOUT, found).await.expect("a leader in time")
     }
 
     fn all_follow(&self, leader: NodeId, term: u64) -> bool {
@@ -210,7 +210,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, same).await.expect("all nodes catch up in time");
+        tokio::time::timeout(TIMEOUT, same).await.expect("all nodes catch up in time");
     }
 
     pub async fn stop(mut self) {
@@ -222,23 +222,23 @@ impl Cluster {
 
 /// Proposes one put and waits for its reply.
 pub async fn put_on(replica: &Replica, name: &str) -> TaskChange {
-    let replies = tokio::time::timeout(PATIENCE, replica.propose(Lane::Api, vec![put(name)])).await;
+    let replies = tokio::time::timeout(TIMEOUT, replica.propose(Lane::Api, vec![put(name)])).await;
     change(&replies.expect("an answer in time").expect("the put is committed"))
 }
 
 /// Waits until the leadership of a replica is as wanted.
-pub async fn wait_leadership(replica: &Replica, wanted: impl Fn(&Leadership) -> bool) -> Leadership {
+pub async fn wait_leadership(replica: &Replica, condition: impl Fn(&Leadership) -> bool) -> Leadership {
     let mut leadership = replica.leadership();
-    let reached = tokio::time::timeout(PATIENCE, leadership.wait_for(|now| wanted(now))).await;
+    let reached = tokio::time::timeout(TIMEOUT, leadership.wait_for(|now| condition(now))).await;
     *reached.expect("in time").expect("the replica runs")
 }
 
 /// Waits until a condition holds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let reached = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("not in time: {what}"));
+    tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("not in time: {what}"));
 }

@@ -3,4 +3,4 @@
 mod cluster;
 mod common;
 mod membership;
-mod refusals;
+mod safety;

@@ -8,13 +8,13 @@ use crate::common::*;
 use campanile_model::{Command, Level, NodeId, TaskChange};
 use campanile_raft::{Lane, MembershipError, ProposeError, ReadError, ReplicaConfig, Role, StartError};
 
-fn keep_few(config: &mut ReplicaConfig) {
+fn keep_no_log(config: &mut ReplicaConfig) {
     (config.snapshots.keep_bytes, config.snapshots.keep_bytes_needed) = (0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
-    let mut cluster = Cluster::start_with(3, keep_few).await;
+    let mut cluster = Cluster::start_with(3, keep_no_log).await;
     let away = cluster.follower().await;
     cluster.host(away).kill().await;
     let leader = cluster.leader().await;
@@ -23,7 +23,7 @@ async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
     }
     cluster.replica(leader).trigger_snapshot().await;
     let purged_beyond = cluster.replica(leader).status().applied - 5;
-    until("the leader purges its log", || cluster.replica(leader).status().purged >= purged_beyond).await;
+    wait_until("the leader purges its log", || cluster.replica(leader).status().purged >= purged_beyond).await;
     put_on(cluster.replica(leader), "after").await;
 
     cluster.host(away).start().await;
@@ -38,7 +38,7 @@ async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
     let sent = || disk.list_dirs("snapshots").unwrap().len();
     assert_eq!(sent(), 1);
     cluster.replica(leader).trigger_snapshot().await;
-    until("what was sent is gone", || sent() == 0).await;
+    wait_until("what was sent is gone", || sent() == 0).await;
 
     // What was installed survives a power failure, with the log that followed.
     cluster.host(away).kill().await;
@@ -49,14 +49,14 @@ async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_that_is_gone_with_the_log_that_made_it_is_refused() {
-    let mut cluster = Cluster::start_with(1, keep_few).await;
+async fn a_lost_state_with_a_purged_log_fails_to_start() {
+    let mut cluster = Cluster::start_with(1, keep_no_log).await;
     let leader = cluster.leader().await;
     for n in 0..40 {
         put_on(cluster.replica(leader), &format!("x{n}")).await;
     }
     cluster.replica(leader).trigger_snapshot().await;
-    until("the leader purges its log", || cluster.replica(leader).status().purged > 0).await;
+    wait_until("the leader purges its log", || cluster.replica(leader).status().purged > 0).await;
     // A purge is synced with what follows it.
     put_on(cluster.replica(leader), "after").await;
     let host = cluster.host(leader);
@@ -68,7 +68,7 @@ async fn a_state_that_is_gone_with_the_log_that_made_it_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
-    let mut cluster = Cluster::start_with(3, keep_few).await;
+    let mut cluster = Cluster::start_with(3, keep_no_log).await;
     let leader = cluster.leader().await;
     for n in 0..20 {
         put_on(cluster.replica(leader), &format!("x{n}")).await;
@@ -78,32 +78,32 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     addresses.insert(NodeId(4), newcomer.clone());
 
     // Not before it is there.
-    let through = cluster.follower().await;
-    let refused = cluster.replica(through).add_node(NodeId(4), newcomer.clone(), true).await;
+    let via = cluster.follower().await;
+    let refused = cluster.replica(via).add_node(NodeId(4), newcomer.clone(), true).await;
     assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
 
     let mut host = host(4, &addresses);
     host.config.join = true;
     host.start().await;
-    until("the newcomer knows the cluster", || host.replica().cluster_id().is_some()).await;
+    wait_until("the newcomer knows the cluster", || host.replica().cluster_id().is_some()).await;
     cluster.hosts.insert(4, host);
     // Earlier builds know no such members.
     for level in Level::FIRST.0 + 1..=Level::COMMANDS.0 {
         let raise = Command::RaiseLevel { to: Level(level) };
         cluster.replica(leader).propose(Lane::Api, vec![raise]).await.unwrap();
     }
-    until("the follower is as far", || cluster.replica(through).levels().current() == Level::COMMANDS).await;
+    wait_until("the follower is as far", || cluster.replica(via).levels().current() == Level::COMMANDS).await;
     // First without a vote: it has everything, and cannot be made one of those again.
-    cluster.replica(through).add_node(NodeId(4), newcomer.clone(), false).await.unwrap();
+    cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await.unwrap();
     let status = cluster.replica(leader).status();
     assert!(status.nodes.iter().any(|node| node.id == NodeId(4) && node.role == Role::Learner), "{status:?}");
     cluster.converge().await;
-    let again = cluster.replica(through).add_node(NodeId(4), newcomer.clone(), false).await;
+    let again = cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await;
     assert_eq!(again, Err(MembershipError::AlreadyMember(NodeId(4))));
-    let cannot_lead = cluster.replica(through).transfer_leader(NodeId(4)).await;
+    let cannot_lead = cluster.replica(via).transfer_leader(NodeId(4)).await;
     assert_eq!(cannot_lead, Err(MembershipError::Refused("node 4 has no vote, and cannot lead".into())));
 
-    cluster.replica(through).add_node(NodeId(4), newcomer, true).await.unwrap();
+    cluster.replica(via).add_node(NodeId(4), newcomer, true).await.unwrap();
     cluster.leader().await;
     let status = cluster.replica(leader).status();
     assert!(status.nodes.iter().any(|node| node.id == NodeId(4) && node.role == Role::Follower), "{status:?}");
@@ -127,7 +127,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     let mut wiped = crate::common::host(1, &addresses);
     wiped.config.join = true;
     wiped.start().await;
-    until("the wiped node knows the cluster", || wiped.replica().cluster_id().is_some()).await;
+    wait_until("the wiped node knows the cluster", || wiped.replica().cluster_id().is_some()).await;
     let refused = cluster.replica(4).add_node(NodeId(1), address, true).await;
     assert_eq!(refused, Err(MembershipError::Refused("node 1 was a member before; ids are not used again".into())));
     wiped.kill().await;
@@ -135,33 +135,34 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
 }
 
 /// Node 4, which knows the cluster and is to be taken in, and its address.
-async fn joining(cluster: &Cluster) -> (Host, String) {
+async fn start_joining_node(cluster: &Cluster) -> (Host, String) {
     let peer = free_addresses(1).remove(&NodeId(1)).unwrap();
     let mut addresses = cluster.hosts[&1].config.cluster.clone();
     addresses.insert(NodeId(4), peer.clone());
     let mut newcomer = host(4, &addresses);
     newcomer.config.join = true;
     newcomer.start().await;
-    until("the newcomer knows the cluster", || newcomer.replica().cluster_id().is_some()).await;
+    wait_until("the newcomer knows the cluster", || newcomer.replica().cluster_id().is_some()).await;
     (newcomer, peer)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_is_to_be_given_nothing_until_it_has_caught_up() {
+async fn a_new_node_gets_no_shards_until_it_has_caught_up() {
     let cluster = Cluster::start(1).await;
-    let leads = cluster.replica(cluster.leader().await);
+    let leader = cluster.replica(cluster.leader().await);
     for n in 0..300 {
-        put_on(leads, &format!("x{n}")).await;
+        put_on(leader, &format!("x{n}")).await;
     }
-    let (mut newcomer, peer) = joining(&cluster).await;
+    let (mut newcomer, peer) = start_joining_node(&cluster).await;
 
-    let written = leads.store().view().index();
-    let may_be_given = || leads.heard().get(&NodeId(4)).is_some_and(|heard| heard.incarnation != 0 && !heard.drains);
+    let written = leader.store().view().index();
+    let is_eligible =
+        || leader.peer_statuses().get(&NodeId(4)).is_some_and(|heard| heard.incarnation != 0 && !heard.draining);
     let applied = async {
-        until("it may be given shards", may_be_given).await;
+        wait_until("it may be given shards", is_eligible).await;
         newcomer.replica().store().view().index()
     };
-    let (added, applied) = tokio::join!(leads.add_node(NodeId(4), peer, true), applied);
+    let (added, applied) = tokio::join!(leader.add_node(NodeId(4), peer, true), applied);
     added.unwrap();
     assert!(applied >= written, "it has applied {applied} of {written}");
     newcomer.kill().await;
@@ -169,7 +170,7 @@ async fn a_newcomer_is_to_be_given_nothing_until_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_down_for_long_is_to_be_given_nothing_until_it_has_caught_up() {
+async fn a_long_absent_node_gets_no_shards_until_it_has_caught_up() {
     let mut cluster = Cluster::start(3).await;
     let away = cluster.follower().await;
     cluster.host(away).kill().await;
@@ -183,9 +184,9 @@ async fn who_was_down_for_long_is_to_be_given_nothing_until_it_has_caught_up() {
     cluster.host(away).start().await;
     cluster.host(away).clock.shift(0);
     let incarnation = cluster.replica(away).incarnation();
-    until("it may be given shards", || {
-        let heard = cluster.replica(leader).heard();
-        heard.get(&NodeId(away)).is_some_and(|heard| heard.incarnation == incarnation && !heard.drains)
+    wait_until("it may be given shards", || {
+        let heard = cluster.replica(leader).peer_statuses();
+        heard.get(&NodeId(away)).is_some_and(|heard| heard.incarnation == incarnation && !heard.draining)
     })
     .await;
     let applied = cluster.replica(away).store().view().index();
@@ -194,17 +195,17 @@ async fn who_was_down_for_long_is_to_be_given_nothing_until_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_votes_when_it_has_the_log() {
+async fn a_new_node_is_promoted_only_once_it_has_the_log() {
     let cluster = Cluster::start(3).await;
-    let leads = cluster.replica(cluster.leader().await);
+    let leader = cluster.replica(cluster.leader().await);
     for n in 0..20 {
-        put_on(leads, &format!("x{n}")).await;
+        put_on(leader, &format!("x{n}")).await;
     }
-    let (mut newcomer, peer) = joining(&cluster).await;
+    let (mut newcomer, peer) = start_joining_node(&cluster).await;
     newcomer.disk.set_sync_delay(|| Box::pin(campanile_seam::clock::sleep(Duration::from_millis(300))));
-    let written = leads.status().last_log;
-    leads.add_node(NodeId(4), peer, true).await.unwrap();
-    let status = leads.status();
+    let written = leader.status().last_log;
+    leader.add_node(NodeId(4), peer, true).await.unwrap();
+    let status = leader.status();
     let lag = status.nodes.iter().find(|node| node.id == NodeId(4)).and_then(|node| node.lag);
     assert!(lag.is_some_and(|lag| lag < written), "it lacks {lag:?} entries, of which {written} were there before it");
     newcomer.kill().await;
@@ -212,15 +213,15 @@ async fn a_newcomer_votes_when_it_has_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_hears_of_it_whenever_it_is_started() {
+async fn a_removed_node_learns_of_its_removal_after_each_start() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let removed = cluster.follower().await;
     cluster.replica(leader).remove_node(NodeId(removed)).await.unwrap();
-    until("it has heard of it", || cluster.replica(removed).is_removed()).await;
+    wait_until("it has heard of it", || cluster.replica(removed).is_removed()).await;
     cluster.host(removed).kill().await;
     cluster.host(removed).start().await;
-    until("it hears of it again", || cluster.replica(removed).is_removed()).await;
+    wait_until("it hears of it again", || cluster.replica(removed).is_removed()).await;
     assert!(cluster.replica(removed).status().removed);
     assert_eq!(cluster.replica(removed).read_barrier().await, Err(ReadError::Removed));
     assert!(!cluster.replica(leader).is_removed());
@@ -228,16 +229,16 @@ async fn a_removed_node_hears_of_it_whenever_it_is_started() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_a_node_says_who_answers_it() {
+async fn a_leaderless_node_reports_which_peers_are_reachable() {
     let mut cluster = Cluster::start(4).await;
-    until("it is led", || cluster.replica(1).status().leaderless_since.is_none()).await;
+    wait_until("it is led", || cluster.replica(1).status().leaderless_since.is_none()).await;
     for id in [3, 4] {
         cluster.host(id).kill().await;
     }
-    until("it says since when nobody leads, and who answers", || {
+    wait_until("it says since when nobody leads, and who answers", || {
         let status = cluster.replica(1).status();
-        let answers: Vec<Option<bool>> = status.nodes.iter().map(|node| node.answers).collect();
-        status.leaderless_since.is_some() && answers == [Some(true), Some(true), Some(false), Some(false)]
+        let reachable: Vec<Option<bool>> = status.nodes.iter().map(|node| node.reachable).collect();
+        status.leaderless_since.is_some() && reachable == [Some(true), Some(true), Some(false), Some(false)]
     })
     .await;
     assert_eq!(cluster.replica(1).status().leader, None);
@@ -253,7 +254,7 @@ async fn without_a_majority_a_node_says_who_answers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_not_handed_to_a_node_that_does_not_answer() {
+async fn leadership_is_not_transferred_to_an_unreachable_node() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let gone = cluster.follower().await;
@@ -282,31 +283,31 @@ async fn one_node_is_a_cluster() {
     let cluster = Cluster::start(1).await;
     assert_eq!(put_on(cluster.replica(1), "alone").await, TaskChange::Created);
     cluster.replica(1).read_barrier().await.unwrap();
-    cluster.replica(1).heard();
+    cluster.replica(1).peer_statuses();
     cluster.replica(1).grant_leases([(NodeId(1), cluster.replica(1).incarnation())].into(), 0);
-    until("it has a lease from itself", || cluster.replica(1).may_deliver(0)).await;
+    wait_until("it has a lease from itself", || cluster.replica(1).may_deliver(0)).await;
     let refused = cluster.replica(1).remove_node(NodeId(1)).await;
     assert_eq!(refused, Err(MembershipError::LastVoter(NodeId(1))));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_led_alone_sends_heartbeats_when_another_has_come() {
+async fn a_sole_leader_resumes_heartbeats_when_a_voter_is_added() {
     let cluster = Cluster::start(1).await;
-    let leads = cluster.replica(1);
-    let (mut newcomer, peer) = joining(&cluster).await;
-    leads.add_node(NodeId(4), peer, true).await.unwrap();
-    leads.heard();
-    leads.grant_leases([(NodeId(1), leads.incarnation())].into(), 0);
+    let leader = cluster.replica(1);
+    let (mut newcomer, peer) = start_joining_node(&cluster).await;
+    leader.add_node(NodeId(4), peer, true).await.unwrap();
+    leader.peer_statuses();
+    leader.grant_leases([(NodeId(1), leader.incarnation())].into(), 0);
     // Nothing is written or read: nothing but a heartbeat has the other one say that it follows.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    until("it is confirmed", || leads.may_deliver(0)).await;
+    wait_until("it is confirmed", || leader.may_deliver(0)).await;
     newcomer.kill().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn formation_waits_for_everybody() {
+async fn bootstrap_waits_for_all_listed_nodes() {
     let mut cluster = Cluster::configure(3, |_| ());
     cluster.host(1).start().await;
     cluster.host(2).start().await;
@@ -341,7 +342,7 @@ async fn two_wiped_nodes_never_form_a_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refuses_to_start_as_somebody_else() {
+async fn refuses_to_start_with_data_of_another_node_or_cluster() {
     let mut cluster = Cluster::start(1).await;
     put_on(cluster.replica(1), "x").await;
     cluster.host(1).kill().await;
@@ -355,8 +356,8 @@ async fn refuses_to_start_as_somebody_else() {
     // The log alone is that of another node.
     let attached = disk.attach();
     let identity = attached.read_file("node.json").unwrap().unwrap();
-    let of_other = String::from_utf8_lossy(&identity).replace("\"node\":1", "\"node\":2");
-    attached.write_file("node.json", of_other.as_bytes()).unwrap();
+    let other_identity = String::from_utf8_lossy(&identity).replace("\"node\":1", "\"node\":2");
+    attached.write_file("node.json", other_identity.as_bytes()).unwrap();
     let refused = start_error(&other).await;
     assert!(matches!(refused, StartError::OtherLog { found: NodeId(1), configured: NodeId(2) }), "{refused}");
     attached.write_file("node.json", &identity).unwrap();
@@ -371,7 +372,7 @@ async fn refuses_to_start_as_somebody_else() {
     let mut lost = host(3, &BTreeMap::from([(NodeId(1), theirs), (NodeId(3), addresses[&NodeId(2)].clone())]));
     lost.config.join = true;
     lost.start().await;
-    until("it knows its cluster", || lost.replica().cluster_id().is_some()).await;
+    wait_until("it knows its cluster", || lost.replica().cluster_id().is_some()).await;
     lost.kill().await;
     others.host(1).kill().await;
     others.host(1).disk = disk;
@@ -395,15 +396,15 @@ async fn start_error(host: &Host) -> StartError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_soon_writes_down_that_it_has_a_log() {
+async fn a_new_node_soon_records_that_it_has_a_log() {
     let cluster = Cluster::start(1).await;
     put_on(cluster.replica(1), "first").await;
     let disk = cluster.hosts[&1].disk.attach();
-    let says_so = || {
+    let is_recorded = || {
         let file = disk.read_file("node.json").unwrap().unwrap_or_default();
         !String::from_utf8_lossy(&file).contains("\"log_until\":null")
     };
-    let soon = tokio::time::timeout(Duration::from_secs(5), until("it is written down", says_so));
+    let soon = tokio::time::timeout(Duration::from_secs(5), wait_until("it is written down", is_recorded));
     soon.await.expect("one that is killed now, and loses its log, must not begin anew");
     cluster.stop().await;
 }

@@ -19,10 +19,10 @@ use campanile_model::ExecLimits;
 use nix::poll::poll;
 use nix::unistd::{Pid, Uid, getpid};
 
-use crate::program::Means;
+use crate::program::Isolation;
 
-const NODE: &str = "campanile-node";
-const COMMANDS: &str = "campanile-commands-";
+const NODE_CGROUP: &str = "campanile-node";
+const RUNNER_PREFIX: &str = "campanile-commands-";
 
 const PROCESSES: &str = "cgroup.procs";
 const KILL: &str = "cgroup.kill";
@@ -30,71 +30,71 @@ const CONTROLLERS: [&str; 2] = ["memory", "pids"];
 /// A process that is started while a cgroup is emptied is in the way once more.
 const TRIES: usize = 10;
 /// How often a runner looks, so many milliseconds apart, whether those are gone that it has killed before it begins.
-const LOOKS: usize = 250;
-pub const LOOK_AGAIN_MS: u8 = 2;
+const KILL_POLLS: usize = 250;
+pub const KILL_POLL_MS: u8 = 2;
 
 /// The cgroups of a runner's programs.
 pub struct Cgroups {
     /// They are in this one. None, if there are none.
     dir: Option<PathBuf>,
-    made: u64,
-    means: Means,
+    last_id: u64,
+    isolation: Isolation,
     /// The node has yet to hear of it.
-    has_news: bool,
+    needs_report: bool,
     has_failed: bool,
 }
 
 impl Cgroups {
     /// Ends what runners have left that are gone, and looks what the node may do.
-    pub fn begin() -> Self {
+    pub fn init() -> Self {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let Some(node) = own(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo")) else {
+        let Some(node) = find_node_cgroup(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo")) else {
             return Self::new(None, Some("there are no cgroups of version 2".into()));
         };
-        match make_place(&node) {
+        match create_runner_cgroup(&node) {
             Ok(dir) => {
-                end_those_left(&node);
-                let shared = share(&node).and_then(|()| share(&dir));
-                Self::new(Some(dir), shared.err().map(|error| error.to_string()))
+                remove_stale(&node);
+                let enabled = enable_controllers(&node).and_then(|()| enable_controllers(&dir));
+                Self::new(Some(dir), enabled.err().map(|error| error.to_string()))
             }
             Err(error) => Self::new(None, Some(format!("the node may make no cgroups: {error}"))),
         }
     }
 
-    fn new(dir: Option<PathBuf>, but: Option<String>) -> Self {
+    fn new(dir: Option<PathBuf>, caveat: Option<String>) -> Self {
         let cgroup = dir.as_ref().map(|dir| dir.display().to_string());
-        let means = Means { cgroup, limits: but.is_none(), but };
-        Self { dir, made: 0, means, has_news: true, has_failed: false }
+        let isolation = Isolation { cgroup, enforces_limits: caveat.is_none(), caveat };
+        Self { dir, last_id: 0, isolation, needs_report: true, has_failed: false }
     }
 
     /// The one that they are in, if there are any.
-    pub fn place(&self) -> Option<&str> {
-        self.means.cgroup.as_deref()
+    pub fn path(&self) -> Option<&str> {
+        self.isolation.cgroup.as_deref()
     }
 
     /// What the node has yet to hear of them.
-    pub fn news(&mut self) -> Option<Means> {
-        std::mem::take(&mut self.has_news).then(|| self.means.clone())
+    pub fn take_report(&mut self) -> Option<Isolation> {
+        std::mem::take(&mut self.needs_report).then(|| self.isolation.clone())
     }
 
     /// One for a program that is to keep these limits; or none.
-    pub fn make(&mut self, limits: &ExecLimits) -> Option<Cgroup> {
-        self.made += 1;
-        let dir = self.dir.as_ref()?.join(self.made.to_string());
-        match Cgroup::make(dir, Some(limits).filter(|_| self.means.limits)) {
+    pub fn create(&mut self, limits: &ExecLimits) -> Option<Cgroup> {
+        self.last_id += 1;
+        let dir = self.dir.as_ref()?.join(self.last_id.to_string());
+        match Cgroup::create(dir, Some(limits).filter(|_| self.isolation.enforces_limits)) {
             Ok(cgroup) => Some(cgroup),
             Err(error) => {
-                self.failed(&error);
+                self.record_failure(&error);
                 None
             }
         }
     }
 
     /// A program is run without. The node hears of the first.
-    pub fn failed(&mut self, error: &io::Error) {
+    pub fn record_failure(&mut self, error: &io::Error) {
         if !self.has_failed {
-            (self.has_failed, self.has_news) = (true, true);
-            self.means.but = Some(format!("one had to do without: {error}"));
+            (self.has_failed, self.needs_report) = (true, true);
+            self.isolation.caveat = Some(format!("one had to do without: {error}"));
         }
     }
 }
@@ -111,32 +111,32 @@ impl Drop for Cgroups {
 pub struct Cgroup {
     dir: PathBuf,
     /// It limits the program's memory and processes.
-    pub limits: bool,
+    pub enforces_limits: bool,
 }
 
 impl Cgroup {
-    fn make(dir: PathBuf, limits: Option<&ExecLimits>) -> io::Result<Self> {
+    fn create(dir: PathBuf, limits: Option<&ExecLimits>) -> io::Result<Self> {
         fs::create_dir(&dir)?;
-        let made = Self { dir, limits: limits.is_some() };
+        let cgroup = Self { dir, enforces_limits: limits.is_some() };
         if let Some(mib) = limits.and_then(|limits| limits.memory_mib) {
-            made.set("memory.max", u64::from(mib) << 20)?;
+            cgroup.set("memory.max", u64::from(mib) << 20)?;
             // All of it, or nothing: what is left of a program does not do what it should.
-            made.set("memory.oom.group", 1)?;
+            cgroup.set("memory.oom.group", 1)?;
             // It is not there where nothing is swapped.
-            let _ = made.set("memory.swap.max", 0);
+            let _ = cgroup.set("memory.swap.max", 0);
         }
         if let Some(processes) = limits.and_then(|limits| limits.processes) {
-            made.set("pids.max", processes.into())?;
+            cgroup.set("pids.max", processes.into())?;
         }
-        Ok(made)
+        Ok(cgroup)
     }
 
-    fn set(&self, what: &str, value: u64) -> io::Result<()> {
-        fs::write(self.dir.join(what), value.to_string())
+    fn set(&self, file: &str, value: u64) -> io::Result<()> {
+        fs::write(self.dir.join(file), value.to_string())
     }
 
     /// A process is in it from then on, with all that it starts.
-    pub fn take_in(&self, process: Pid) -> io::Result<()> {
+    pub fn add(&self, process: Pid) -> io::Result<()> {
         self.set(PROCESSES, process.as_raw() as u64)
     }
 
@@ -155,9 +155,9 @@ impl Cgroup {
     }
 
     /// Whether the system has killed somebody in it for want of memory; and if so, whether only this cgroup had none left.
-    pub fn wanted_memory(&self) -> Option<bool> {
+    pub fn oom_kill(&self) -> Option<bool> {
         let events = fs::read_to_string(self.dir.join("memory.events")).unwrap_or_default();
-        (count(&events, "oom_kill") > 0).then(|| count(&events, "oom") > 0)
+        (counter(&events, "oom_kill") > 0).then(|| counter(&events, "oom") > 0)
     }
 }
 
@@ -170,7 +170,7 @@ impl Drop for Cgroup {
 /// Kills all that are in a cgroup, or in one below. Whether nobody is.
 pub fn clear(cgroup: &Path) -> bool {
     let events = fs::read_to_string(cgroup.join("cgroup.events")).unwrap_or_default();
-    let is_empty = count(&events, "populated") == 0;
+    let is_empty = counter(&events, "populated") == 0;
     if !is_empty {
         let _ = fs::write(cgroup.join(KILL), "1");
     }
@@ -179,39 +179,39 @@ pub fn clear(cgroup: &Path) -> bool {
 
 /// Takes a cgroup away, with those that programs have made in it. One that somebody is in stays.
 pub fn remove(cgroup: &Path) {
-    below(cgroup).for_each(|inner| remove(&inner));
+    children(cgroup).for_each(|inner| remove(&inner));
     let _ = fs::remove_dir(cgroup);
 }
 
-fn below(cgroup: &Path) -> impl Iterator<Item = PathBuf> {
+fn children(cgroup: &Path) -> impl Iterator<Item = PathBuf> {
     let files = fs::read_dir(cgroup).into_iter().flatten().flatten();
     files.filter(|file| file.file_type().is_ok_and(|kind| kind.is_dir())).map(|file| file.path())
 }
 
 /// The number that stands behind a word, each pair on a line of its own.
-fn count(text: &str, word: &str) -> u64 {
-    let number = text.lines().find_map(|line| line.strip_prefix(word)?.strip_prefix(' ')?.parse().ok());
+fn counter(text: &str, key: &str) -> u64 {
+    let number = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok());
     number.unwrap_or_default()
 }
 
 /// Where the node's cgroup is, by what `/proc/self/cgroup` and `/proc/self/mountinfo` say.
-fn own(cgroup: &str, mounts: &str) -> Option<PathBuf> {
+fn find_node_cgroup(cgroup: &str, mounts: &str) -> Option<PathBuf> {
     let cgroup = Path::new(cgroup.lines().find_map(|line| line.strip_prefix("0::"))?);
     // An earlier runner may have moved the node there.
-    let cgroup = if cgroup.ends_with(NODE) { cgroup.parent()? } else { cgroup };
+    let cgroup = if cgroup.ends_with(NODE_CGROUP) { cgroup.parent()? } else { cgroup };
     mounts.lines().find_map(|line| {
         let (mount, kind) = line.split_once(" - ")?;
-        let mut fields = mount.split(' ').skip(3).map(unescaped);
+        let mut fields = mount.split(' ').skip(3).map(unescape);
         let (root, point) = (fields.next()?, fields.next()?);
-        let below = cgroup.strip_prefix(root).ok()?;
+        let relative = cgroup.strip_prefix(root).ok()?;
         // What is outside of a container cannot be seen from inside.
-        let is_seen = below.components().all(|part| part != Component::ParentDir);
-        (kind.starts_with("cgroup2 ") && is_seen).then(|| Path::new(&point).join(below))
+        let is_visible = relative.components().all(|part| part != Component::ParentDir);
+        (kind.starts_with("cgroup2 ") && is_visible).then(|| Path::new(&point).join(relative))
     })
 }
 
 /// A path of `mountinfo`, where three octal digits stand for what would part it.
-fn unescaped(field: &str) -> String {
+fn unescape(field: &str) -> String {
     let mut parts = field.split('\\');
     let mut path = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -230,11 +230,11 @@ fn unescaped(field: &str) -> String {
 }
 
 /// Makes the cgroup in which this runner's programs get theirs.
-fn make_place(node: &Path) -> io::Result<PathBuf> {
-    if !is_its_own(node) {
+fn create_runner_cgroup(node: &Path) -> io::Result<PathBuf> {
+    if !is_delegated(node) {
         return Err(io::Error::other("its service has no Delegate=yes"));
     }
-    let dir = node.join(format!("{COMMANDS}{}", identity(getpid().as_raw()).ok_or(ErrorKind::NotFound)?));
+    let dir = node.join(format!("{RUNNER_PREFIX}{}", identity(getpid().as_raw()).ok_or(ErrorKind::NotFound)?));
     fs::create_dir(&dir)?;
     if !dir.join(KILL).exists() {
         remove(&dir);
@@ -245,66 +245,66 @@ fn make_place(node: &Path) -> io::Result<PathBuf> {
 
 /// Whether a process in a cgroup may arrange it. In a unit of systemd that takes `Delegate=yes`. Without, systemd would stop the whole
 /// service when one of its commands had too little memory.
-fn is_its_own(cgroup: &Path) -> bool {
+fn is_delegated(cgroup: &Path) -> bool {
     let is_unit = cgroup.extension().is_some_and(|kind| kind == "service" || kind == "scope" || kind == "slice");
-    let says = |name: &str| rustix::fs::getxattr(cgroup, name, &mut [0_u8; 8]).is_ok();
+    let has_xattr = |name: &str| rustix::fs::getxattr(cgroup, name, &mut [0_u8; 8]).is_ok();
     // Before systemd 251 only root could read that. The system's manager makes a unit's cgroup another user's if it is delegated, and
     // only then; a user's own manager always does.
-    let is_given = || {
+    let is_owned = || {
         let (owner, user) = (fs::metadata(cgroup).map(|cgroup| cgroup.uid()), Uid::effective());
-        let is_users = cgroup.to_string_lossy().contains("/user@");
-        !user.is_root() && !is_users && owner.is_ok_and(|owner| owner == user.as_raw())
+        let in_user_manager = cgroup.to_string_lossy().contains("/user@");
+        !user.is_root() && !in_user_manager && owner.is_ok_and(|owner| owner == user.as_raw())
     };
-    !is_unit || says("user.delegate") || says("trusted.delegate") || is_given()
+    !is_unit || has_xattr("user.delegate") || has_xattr("trusted.delegate") || is_owned()
 }
 
 /// What no other process is called until the machine starts anew: the number alone may be another's later, or in another container.
 fn identity(process: i32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // Its name, before that, may have anything in it.
-    let began = stat.rsplit_once(") ")?.1.split(' ').nth(19)?;
-    Some(format!("{}-{process}-{began}", numbered_in()?))
+    let start_time = stat.rsplit_once(") ")?.1.split(' ').nth(19)?;
+    Some(format!("{}-{process}-{start_time}", pid_namespace()?))
 }
 
 /// Among which processes the numbers of processes mean something here.
-fn numbered_in() -> Option<u64> {
+fn pid_namespace() -> Option<u64> {
     fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino())
 }
 
 /// Whether a cgroup of this name is of a runner that is gone.
-fn is_left(name: &str) -> bool {
-    let Some(runner) = name.strip_prefix(COMMANDS) else { return false };
+fn is_stale(name: &str) -> bool {
+    let Some(runner) = name.strip_prefix(RUNNER_PREFIX) else { return false };
     let mut parts = runner.split('-').map(|part| part.parse::<u64>().ok());
-    let (numbered, process) = (parts.next().flatten(), parts.next().flatten());
+    let (namespace, process) = (parts.next().flatten(), parts.next().flatten());
     let process = process.and_then(|process| i32::try_from(process).ok());
     // Of those that are numbered otherwise nobody here knows whether they live.
-    numbered.is_some()
-        && numbered == numbered_in()
+    namespace.is_some()
+        && namespace == pid_namespace()
         && process.is_some_and(|process| identity(process).as_deref() != Some(runner))
 }
 
-fn end_those_left(node: &Path) {
-    let is_one = |dir: &PathBuf| dir.file_name().is_some_and(|name| is_left(&name.to_string_lossy()));
-    let left: Vec<PathBuf> = below(node).filter(is_one).collect();
-    for _ in 0..LOOKS {
-        if left.iter().filter(|dir| !clear(dir)).count() == 0 {
+fn remove_stale(node: &Path) {
+    let is_stale_dir = |dir: &PathBuf| dir.file_name().is_some_and(|name| is_stale(&name.to_string_lossy()));
+    let stale: Vec<PathBuf> = children(node).filter(is_stale_dir).collect();
+    for _ in 0..KILL_POLLS {
+        if stale.iter().filter(|dir| !clear(dir)).count() == 0 {
             break;
         }
-        let _ = poll(&mut [], LOOK_AGAIN_MS);
+        let _ = poll(&mut [], KILL_POLL_MS);
     }
-    left.iter().for_each(|dir| remove(dir));
+    stale.iter().for_each(|dir| remove(dir));
 }
 
 /// Lets a cgroup limit those in it. One that does has no processes of its own, unless it is the machine's first: they make room.
-fn share(cgroup: &Path) -> io::Result<()> {
-    let there = fs::read_to_string(cgroup.join("cgroup.controllers"))?;
-    if !CONTROLLERS.iter().all(|wanted| there.split_whitespace().any(|name| name == *wanted)) {
+fn enable_controllers(cgroup: &Path) -> io::Result<()> {
+    let available = fs::read_to_string(cgroup.join("cgroup.controllers"))?;
+    if !CONTROLLERS.iter().all(|required| available.split_whitespace().any(|name| name == *required)) {
         return Err(io::Error::other("they have no controllers for memory and processes"));
     }
-    let wanted = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
+    let request = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
     for _ in 0..TRIES {
-        match fs::write(cgroup.join("cgroup.subtree_control"), &wanted) {
-            Err(error) if error.kind() == ErrorKind::ResourceBusy => make_room(cgroup)?,
+        match fs::write(cgroup.join("cgroup.subtree_control"), &request) {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => move_to_leaf(cgroup)?,
             done => return done,
         }
     }
@@ -312,12 +312,12 @@ fn share(cgroup: &Path) -> io::Result<()> {
 }
 
 /// Moves all who are in a cgroup into one below it.
-fn make_room(cgroup: &Path) -> io::Result<()> {
-    let room = cgroup.join(NODE);
-    fs::create_dir_all(&room)?;
+fn move_to_leaf(cgroup: &Path) -> io::Result<()> {
+    let leaf = cgroup.join(NODE_CGROUP);
+    fs::create_dir_all(&leaf)?;
     for process in fs::read_to_string(cgroup.join(PROCESSES))?.lines() {
         // A process that has ended meanwhile needs none.
-        let _ = fs::write(room.join(PROCESSES), process);
+        let _ = fs::write(leaf.join(PROCESSES), process);
     }
     Ok(())
 }
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_cgroup_is_found_where_it_is_mounted() {
+    fn node_cgroup_is_found_under_its_mount_point() {
         let mounted = |root: &str, point: &str| {
             format!(
                 "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
@@ -336,82 +336,82 @@ mod tests {
             )
         };
         let (usual, hybrid) = (mounted("/", "/sys/fs/cgroup"), mounted("/", "/sys/fs/cgroup/unified"));
-        let (in_docker, odd) = (mounted("/docker/1f", "/sys/fs/cgroup"), mounted("/a\\134x2db", "/my\\040groups"));
-        for (cgroup, mounts, found) in [
+        let (in_docker, escaped) = (mounted("/docker/1f", "/sys/fs/cgroup"), mounted("/a\\134x2db", "/my\\040groups"));
+        for (cgroup, mounts, expected) in [
             ("0::/\n", &usual, Some("/sys/fs/cgroup")),
             ("0::/system.slice/a.service\n", &usual, Some("/sys/fs/cgroup/system.slice/a.service")),
             ("0::/system.slice/a.service/campanile-node\n", &usual, Some("/sys/fs/cgroup/system.slice/a.service")),
             ("8:pids:/a\n1:cpu:/a\n0::/b\n", &hybrid, Some("/sys/fs/cgroup/unified/b")),
             ("0::/docker/1f\n", &in_docker, Some("/sys/fs/cgroup")),
-            ("0::/a\\x2db\n", &odd, Some("/my groups")),
+            ("0::/a\\x2db\n", &escaped, Some("/my groups")),
             ("0::/elsewhere\n", &in_docker, None),
             ("0::/../1f\n", &usual, None),
             ("8:pids:/a\n", &usual, None),
             ("0::/\n", &String::new(), None),
         ] {
-            assert_eq!(own(cgroup, mounts), found.map(PathBuf::from), "{cgroup} by {mounts}");
+            assert_eq!(find_node_cgroup(cgroup, mounts), expected.map(PathBuf::from), "{cgroup} by {mounts}");
         }
     }
 
     #[test]
-    fn a_program_has_its_limits_in_a_cgroup() {
+    fn cgroup_files_hold_the_program_limits() {
         let dir = tempfile::tempdir().unwrap();
         let limits = ExecLimits { memory_mib: Some(64), processes: Some(5), ..ExecLimits::default() };
-        let cgroup = Cgroup::make(dir.path().join("1"), Some(&limits)).unwrap();
+        let cgroup = Cgroup::create(dir.path().join("1"), Some(&limits)).unwrap();
         let file = |name: &str| fs::read_to_string(dir.path().join("1").join(name)).ok();
         assert_eq!([file("memory.max"), file("pids.max")], [Some("67108864".into()), Some("5".into())]);
         assert_eq!((file("memory.swap.max"), file("memory.oom.group")), (Some("0".into()), Some("1".into())));
-        let says = |name: &str, text: &str| fs::write(dir.path().join("1").join(name), text).unwrap();
-        for (events, wanted) in [
+        let write = |name: &str, text: &str| fs::write(dir.path().join("1").join(name), text).unwrap();
+        for (events, expected) in [
             ("low 0\nhigh 0\nmax 71\noom 1\noom_kill 2\noom_group_kill 1\n", Some(true)),
             ("low 0\nhigh 0\nmax 0\noom 0\noom_kill 1\noom_group_kill 0\n", Some(false)),
             ("low 0\nhigh 0\nmax 9\noom 0\noom_kill 0\noom_group_kill 0\n", None),
             ("", None),
         ] {
-            says("memory.events", events);
-            assert_eq!(cgroup.wanted_memory(), wanted, "{events}");
+            write("memory.events", events);
+            assert_eq!(cgroup.oom_kill(), expected, "{events}");
         }
-        says("cgroup.procs", "12\n345\n");
+        write("cgroup.procs", "12\n345\n");
         assert_eq!(cgroup.processes(), [12, 345].map(Pid::from_raw));
-        says("cgroup.events", "populated 0\nfrozen 0\n");
+        write("cgroup.events", "populated 0\nfrozen 0\n");
         assert!(cgroup.clear() && file("cgroup.kill").is_none());
-        says("cgroup.events", "populated 1\nfrozen 0\n");
+        write("cgroup.events", "populated 1\nfrozen 0\n");
         assert!(!cgroup.clear() && file("cgroup.kill").is_some());
         // The second of the same name cannot be made.
-        assert!(Cgroup::make(dir.path().join("1"), None).is_err());
-        assert!(!Cgroup::make(dir.path().join("2"), None).unwrap().limits);
+        assert!(Cgroup::create(dir.path().join("1"), None).is_err());
+        assert!(!Cgroup::create(dir.path().join("2"), None).unwrap().enforces_limits);
         assert!(!dir.path().join("2").exists(), "it goes with its program");
     }
 
     #[test]
-    fn controllers_are_asked_for_where_they_are() {
+    fn controllers_are_enabled_only_if_available() {
         let dir = tempfile::tempdir().unwrap();
         let controllers = |names: &str| fs::write(dir.path().join("cgroup.controllers"), names).unwrap();
-        assert!(share(dir.path()).is_err());
+        assert!(enable_controllers(dir.path()).is_err());
         controllers("cpuset cpu pids\n");
-        assert!(share(dir.path()).unwrap_err().to_string().contains("controllers"));
+        assert!(enable_controllers(dir.path()).unwrap_err().to_string().contains("controllers"));
         controllers("cpu io memory pids\n");
-        share(dir.path()).unwrap();
+        enable_controllers(dir.path()).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("cgroup.subtree_control")).unwrap(), "+memory +pids");
     }
 
     #[test]
-    fn only_what_runners_have_left_that_are_gone_is_cleared_up() {
+    fn only_cgroups_of_dead_runners_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (here, own) = (numbered_in().unwrap(), identity(getpid().as_raw()).unwrap());
+        let (namespace, own) = (pid_namespace().unwrap(), identity(getpid().as_raw()).unwrap());
         let names = [
-            (format!("{COMMANDS}{own}"), true),
+            (format!("{RUNNER_PREFIX}{own}"), true),
             // The same number, given to another process since.
-            (format!("{COMMANDS}{here}-{}-1", getpid()), false),
-            (format!("{COMMANDS}{here}-{}-1", i32::MAX), false),
-            (format!("{COMMANDS}{}-{}-1", here + 1, i32::MAX), true),
-            (NODE.to_owned(), true),
+            (format!("{RUNNER_PREFIX}{namespace}-{}-1", getpid()), false),
+            (format!("{RUNNER_PREFIX}{namespace}-{}-1", i32::MAX), false),
+            (format!("{RUNNER_PREFIX}{}-{}-1", namespace + 1, i32::MAX), true),
+            (NODE_CGROUP.to_owned(), true),
             ("another's".to_owned(), true),
         ];
         for (name, _) in &names {
             fs::create_dir_all(dir.path().join(name).join("1/inner")).unwrap();
         }
-        end_those_left(dir.path());
+        remove_stale(dir.path());
         for (name, stays) in names {
             assert_eq!(dir.path().join(&name).exists(), stays, "{name}");
         }

@@ -6,9 +6,9 @@
 
 mod cgroups;
 mod child;
-mod keeper;
+mod orphans;
 mod rules;
-mod strays;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -35,33 +35,33 @@ use crate::messages::{self, FromRunner, ToRunner};
 use crate::program::{End, Program, Rules};
 use cgroups::Cgroups;
 use child::Child;
-use keeper::Keeper;
-use strays::Strays;
+use orphans::Orphans;
+use watchdog::Watchdog;
 
 /// What the node has not heard yet; beyond that nobody's output is read.
-const UNHEARD: usize = 1 << 20;
+const MAX_UNSENT_BYTES: usize = 1 << 20;
 const CHUNK: usize = 16 << 10;
 /// How long a program's processes may take to be gone after they were killed, before they are looked at again.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The variable by which a process is known to be of this runner: its value is the runner's process id.
-const RUNNER: &str = "CAMPANILE_RUNNER";
+const RUNNER_VAR: &str = "CAMPANILE_RUNNER";
 /// The same as a limit, which stays when the variables are gone: so many microseconds of real time without a pause, and that id. No
 /// program comes near it.
-const OF_RUNNER: u64 = 1 << 62;
+const RTTIME_TAG_BASE: u64 = 1 << 62;
 
 /// Runs what the node at the other end of standard input says, until that is closed.
 pub fn serve() -> io::Result<()> {
     let name = std::env::args_os().next().unwrap_or_default();
-    if name == keeper::NAME {
-        return keeper::keep();
+    if name == watchdog::NAME {
+        return watchdog::run();
     }
     nix::sys::prctl::set_name(c"commands")?;
     // What the node had from its parent would be its commands', too.
-    for fd in numbers("/proc/self/fd").filter(|fd| *fd > 2).collect::<Vec<_>>() {
+    for fd in numeric_entries("/proc/self/fd").filter(|fd| *fd > 2).collect::<Vec<_>>() {
         // The one by which they were listed is closed.
         let _ = close(fd);
     }
-    child::hear_of_children()?;
+    child::reset_sigchld()?;
     // Who loses its parent becomes this process's child, and is found here when its program ends.
     nix::sys::prctl::set_child_subreaper(true)?;
     let mut blocked = SigSet::empty();
@@ -73,66 +73,66 @@ pub fn serve() -> io::Result<()> {
     let mut children = SigSet::empty();
     children.add(Signal::SIGCHLD);
     let signals = SignalFd::with_flags(&children, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-    let cgroups = Cgroups::begin();
+    let cgroups = Cgroups::init();
     let mut runner = Runner {
-        input: unblocked(io::stdin().as_fd().try_clone_to_owned()?)?,
-        output: unblocked(io::stdout().as_fd().try_clone_to_owned()?)?,
+        input: nonblocking(io::stdin().as_fd().try_clone_to_owned()?)?,
+        output: nonblocking(io::stdout().as_fd().try_clone_to_owned()?)?,
         signals,
         alarm: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?,
         rules: None,
-        come: Vec::new(),
-        goes: Vec::new(),
+        read_buffer: Vec::new(),
+        write_buffer: Vec::new(),
         running: BTreeMap::new(),
-        strays: Strays::default(),
-        looked_at: monotonic(),
-        keeper: Keeper::start(cgroups.place())?,
+        orphans: Orphans::default(),
+        checked_at: monotonic(),
+        watchdog: Watchdog::start(cgroups.path())?,
         cgroups,
         // A node of the build before calls it by its path, and would not understand.
-        tells_limits: name == NAME,
+        reports_isolation: name == NAME,
         node_is_gone: false,
     };
     // Before any program runs the node knows where to look for what is left of it.
-    runner.say()?;
+    runner.flush()?;
     while !runner.node_is_gone || !runner.running.is_empty() {
-        runner.turn()?;
+        runner.step()?;
     }
     Ok(())
 }
 
 /// Why a command is not run here, as far as that can be said without a try.
-pub fn refuses(exec: &campanile_model::ExecTarget, rules: &Rules) -> Option<String> {
+pub fn unrunnable_reason(exec: &campanile_model::ExecTarget, rules: &Rules) -> Option<String> {
     match rules::check(exec, rules) {
-        Ok(allowed) => rules::missing(exec, &allowed),
-        Err(why) => Some(why),
+        Ok(allowed) => rules::check_paths(exec, &allowed),
+        Err(reason) => Some(reason),
     }
 }
 
 /// The files there that are named by numbers: processes, or what a process has open.
-fn numbers(dir: &str) -> impl Iterator<Item = i32> {
+fn numeric_entries(dir: &str) -> impl Iterator<Item = i32> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Tells whether a process began with a variable. Of one that has ended, nobody knows.
-fn began_with(pid: Pid) -> impl Fn(&str) -> bool {
-    let surroundings = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    move |variable| surroundings.split(|byte| *byte == 0).any(|known| known == variable.as_bytes())
+fn env_matcher(pid: Pid) -> impl Fn(&str) -> bool {
+    let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    move |variable| environ.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
 }
 
 /// Whether a process is of this runner, by its variable or by the limit that says the same.
-fn is_of(pid: Pid, runner: u32) -> bool {
-    began_with(pid)(&format!("{RUNNER}={runner}")) || limited_by(pid) == Some(runner.into())
+fn belongs_to(pid: Pid, runner: u32) -> bool {
+    env_matcher(pid)(&format!("{RUNNER_VAR}={runner}")) || rttime_tag(pid) == Some(runner.into())
 }
 
 /// The runner that a process is of, by its limit.
-fn limited_by(pid: Pid) -> Option<u64> {
+fn rttime_tag(pid: Pid) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let real_time = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;
-    real_time.split_whitespace().nth(1)?.parse::<u64>().ok()?.checked_sub(OF_RUNNER)
+    real_time.split_whitespace().nth(1)?.parse::<u64>().ok()?.checked_sub(RTTIME_TAG_BASE)
 }
 
 /// Whether nothing of a process runs any more. Its limits can be read until its parent has asked how it ended; and that
 /// may never ask, as the first process of a container. If that is the node, it asks here.
-fn is_over(pid: Pid) -> bool {
+fn has_exited(pid: Pid) -> bool {
     if let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) = waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
         return true;
     }
@@ -145,41 +145,41 @@ fn is_over(pid: Pid) -> bool {
 }
 
 /// What a runner has started and still runs.
-fn left_by(runner: u32) -> Vec<Pid> {
-    numbers("/proc").map(Pid::from_raw).filter(|pid| is_of(*pid, runner) && !is_over(*pid)).collect()
+fn processes_of(runner: u32) -> Vec<Pid> {
+    numeric_entries("/proc").map(Pid::from_raw).filter(|pid| belongs_to(*pid, runner) && !has_exited(*pid)).collect()
 }
 
 /// Kills what a runner that is gone has left, until there is nothing: of each program only the first process dies with it. In the
 /// cgroup of its programs, if it had one, are also those that do not show whose they are.
-pub fn clear_up_after(runner: u32, cgroup: Option<&str>) {
+pub fn clean_up_after(runner: u32, cgroup: Option<&str>) {
     let cgroup = cgroup.map(Path::new);
-    let mut pause = cgroups::LOOK_AGAIN_MS;
+    let mut pause = cgroups::KILL_POLL_MS;
     loop {
         // A program that was just being started can be known by then.
         let _ = poll(&mut [], pause);
         // One that waits for a broken disk may take hours to die.
         pause = pause.saturating_add(1);
-        let left = left_by(runner);
-        if cgroup.is_none_or(cgroups::clear) && left.is_empty() {
+        let remaining = processes_of(runner);
+        if cgroup.is_none_or(cgroups::clear) && remaining.is_empty() {
             if let Some(cgroup) = cgroup {
                 cgroups::remove(cgroup);
             }
             return;
         }
-        for pid in left {
+        for pid in remaining {
             let _ = kill(pid, Signal::SIGKILL);
         }
     }
 }
 
 /// Processor time of all who have died and were taken in here, in milliseconds.
-fn spent() -> u64 {
+fn children_cpu_millis() -> u64 {
     let Ok(used) = getrusage(UsageWho::RUSAGE_CHILDREN) else { return 0 };
     u64::try_from((used.user_time() + used.system_time()).num_milliseconds()).unwrap_or_default()
 }
 
 /// A pipe's end that answers at once.
-fn unblocked(fd: OwnedFd) -> io::Result<File> {
+fn nonblocking(fd: OwnedFd) -> io::Result<File> {
     let flags = OFlag::from_bits_truncate(fcntl(&fd, FcntlArg::F_GETFL)?);
     fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(File::from(fd))
@@ -194,75 +194,75 @@ struct Runner {
     /// Before anything else the node says what it allows.
     rules: Option<Rules>,
     /// What has come and is not a whole message yet.
-    come: Vec<u8>,
+    read_buffer: Vec<u8>,
     /// What has yet to be sent.
-    goes: Vec<u8>,
+    write_buffer: Vec<u8>,
     running: BTreeMap<u64, Child>,
-    strays: Strays,
+    orphans: Orphans,
     /// When it was last looked whose time is over.
-    looked_at: u64,
-    keeper: Keeper,
+    checked_at: u64,
+    watchdog: Watchdog,
     cgroups: Cgroups,
     /// The node hears by what its programs are limited.
-    tells_limits: bool,
+    reports_isolation: bool,
     node_is_gone: bool,
 }
 
 impl Runner {
     /// Waits until there is something to do, and does it.
-    fn turn(&mut self) -> io::Result<()> {
+    fn step(&mut self) -> io::Result<()> {
         self.wait()?;
-        self.hear()?;
+        self.handle_messages()?;
         self.reap()?;
-        self.looked_at = monotonic();
-        let now = self.looked_at;
-        let has_room = self.goes.len() < UNHEARD || self.node_is_gone;
+        self.checked_at = monotonic();
+        let now = self.checked_at;
+        let has_capacity = self.write_buffer.len() < MAX_UNSENT_BYTES || self.node_is_gone;
         for (id, child) in &mut self.running {
-            child.keep_time(now, || self.strays.of(*id));
+            child.enforce_deadlines(now, || self.orphans.of_program(*id));
         }
-        let (strays, mut ended) = (self.strays.kill(&self.running, &self.keeper), Vec::new());
+        let (orphans, mut ended) = (self.orphans.kill(&self.running, &self.watchdog), Vec::new());
         for (id, child) in &mut self.running {
-            child.feed();
-            if has_room {
-                for (stream, bytes) in child.listen() {
-                    messages::write(&FromRunner::Said { id: *id, stream, bytes }, &mut self.goes);
+            child.write_input();
+            if has_capacity {
+                for (stream, bytes) in child.read_output() {
+                    messages::write(&FromRunner::Output { id: *id, stream, bytes }, &mut self.write_buffer);
                 }
             }
-            if let Some(end) = child.has_ended(now, strays.contains(&None) || strays.contains(&Some(*id))) {
+            if let Some(end) = child.try_finish(now, orphans.contains(&None) || orphans.contains(&Some(*id))) {
                 ended.push((*id, end));
             }
         }
         for (id, end) in ended {
             self.running.remove(&id);
-            self.tell(id, end);
+            self.report_end(id, end);
         }
-        self.say()
+        self.flush()
     }
 
-    fn tell(&mut self, id: u64, end: End) {
-        messages::write(&FromRunner::Ended { id, end }, &mut self.goes);
+    fn report_end(&mut self, id: u64, end: End) {
+        messages::write(&FromRunner::Ended { id, end }, &mut self.write_buffer);
     }
 
     /// Waits for what comes first: the node, a program, or the time.
     fn wait(&mut self) -> io::Result<()> {
         // What has come due since then is due at once.
-        let (now, readable) = (self.looked_at, PollFlags::POLLIN);
-        let first_over = self.running.values().filter_map(|child| child.is_over_at(now)).min();
-        let speaks_at = self.keeper.promise(now, first_over);
+        let (now, readable) = (self.checked_at, PollFlags::POLLIN);
+        let first_expiry = self.running.values().filter_map(|child| child.lease_deadline(now)).min();
+        let heartbeat_at = self.watchdog.heartbeat(now, first_expiry);
         let mut fds = vec![PollFd::new(self.signals.as_fd(), readable), PollFd::new(self.alarm.as_fd(), readable)];
         if !self.node_is_gone {
             fds.push(PollFd::new(self.input.as_fd(), readable));
-            if !self.goes.is_empty() {
+            if !self.write_buffer.is_empty() {
                 fds.push(PollFd::new(self.output.as_fd(), PollFlags::POLLOUT));
             }
         }
-        let has_room = self.goes.len() < UNHEARD || self.node_is_gone;
+        let has_capacity = self.write_buffer.len() < MAX_UNSENT_BYTES || self.node_is_gone;
         for child in self.running.values() {
-            let speaks = child.speakers().filter(|_| has_room);
-            fds.extend(speaks.map(|speaker| PollFd::new(speaker, readable)));
-            fds.extend(child.listener().map(|listener| PollFd::new(listener, PollFlags::POLLOUT)));
+            let outputs = child.output_fds().filter(|_| has_capacity);
+            fds.extend(outputs.map(|fd| PollFd::new(fd, readable)));
+            fds.extend(child.input_fd().map(|fd| PollFd::new(fd, PollFlags::POLLOUT)));
         }
-        match self.running.values().filter_map(|child| child.next_look(now)).chain(speaks_at).min() {
+        match self.running.values().filter_map(|child| child.next_wakeup(now)).chain(heartbeat_at).min() {
             Some(at) => {
                 let at = Expiration::OneShot(Duration::from_nanos(at).into());
                 self.alarm.set(at, TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
@@ -276,7 +276,7 @@ impl Runner {
     }
 
     /// Does what the node says.
-    fn hear(&mut self) -> io::Result<()> {
+    fn handle_messages(&mut self) -> io::Result<()> {
         let mut bytes = [0; CHUNK];
         while !self.node_is_gone {
             match self.input.read(&mut bytes) {
@@ -284,17 +284,17 @@ impl Runner {
                     self.node_is_gone = true;
                     self.running.values_mut().for_each(Child::abandon);
                 }
-                Ok(read) => self.come.extend_from_slice(&bytes[..read]),
+                Ok(read) => self.read_buffer.extend_from_slice(&bytes[..read]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
         if self.rules.is_none() {
-            self.rules = messages::read(&mut self.come)?;
+            self.rules = messages::read(&mut self.read_buffer)?;
         }
         let Some(rules) = self.rules.clone() else { return Ok(()) };
-        while let Some(message) = messages::read(&mut self.come)? {
+        while let Some(message) = messages::read(&mut self.read_buffer)? {
             match message {
                 _ if self.node_is_gone => {}
                 ToRunner::Start { id, program, until } => self.start(id, &program, &rules, until),
@@ -321,7 +321,7 @@ impl Runner {
     fn start(&mut self, id: u64, program: &Program, rules: &Rules, until: u64) {
         match Child::start(program, rules, until, &mut self.cgroups) {
             Ok(child) => drop(self.running.insert(id, child)),
-            Err(end) => self.tell(id, end),
+            Err(end) => self.report_end(id, end),
         }
     }
 
@@ -329,7 +329,7 @@ impl Runner {
     fn reap(&mut self) -> io::Result<()> {
         while self.signals.read_signal()?.is_some() {}
         loop {
-            let before = spent();
+            let before = children_cpu_millis();
             // Not by `nix`, which has no name for real-time signals and fails on them.
             let (pid, status) = match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_nonzero().get()), status),
@@ -341,31 +341,31 @@ impl Runner {
             else {
                 continue;
             };
-            self.strays.forget(pid);
+            self.orphans.forget(pid);
             if let Some(child) = self.running.values_mut().find(|child| child.pid == pid) {
-                child.died(end, Millis(spent().saturating_sub(before)));
-            } else if self.keeper.is(pid) {
+                child.on_exit(end, Millis(children_cpu_millis().saturating_sub(before)));
+            } else if self.watchdog.has_pid(pid) {
                 // One that ends by itself would do so again. Without one nothing may run: all that does ends with this process.
                 if let End::Exited(code) = end {
                     return Err(io::Error::other(format!("its keeper has ended with exit code {code}")));
                 }
-                self.keeper = Keeper::start(self.cgroups.place())?;
+                self.watchdog = Watchdog::start(self.cgroups.path())?;
             }
         }
     }
 
     /// Sends what the node has room for.
-    fn say(&mut self) -> io::Result<()> {
-        if let Some(means) = self.cgroups.news().filter(|_| self.tells_limits) {
-            messages::write(&FromRunner::Limits(means), &mut self.goes);
+    fn flush(&mut self) -> io::Result<()> {
+        if let Some(isolation) = self.cgroups.take_report().filter(|_| self.reports_isolation) {
+            messages::write(&FromRunner::Isolation(isolation), &mut self.write_buffer);
         }
-        while !self.goes.is_empty() && !self.node_is_gone {
-            match self.output.write(&self.goes) {
-                Ok(written) => drop(self.goes.drain(..written)),
+        while !self.write_buffer.is_empty() && !self.node_is_gone {
+            match self.output.write(&self.write_buffer) {
+                Ok(written) => drop(self.write_buffer.drain(..written)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // Its other pipe says that it is gone.
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.goes.clear(),
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.write_buffer.clear(),
                 Err(error) => return Err(error),
             }
         }
@@ -382,25 +382,25 @@ mod tests {
     use super::*;
 
     /// No process has this number.
-    const GONE: u32 = i32::MAX as u32;
+    const UNUSED_PID: u32 = i32::MAX as u32;
 
     #[test]
-    fn who_has_died_is_not_left_though_nobody_asks_how() {
+    fn unreaped_zombie_does_not_count_as_running() {
         let mut parent = Command::new("/bin/sh");
         // The one that it becomes never asks.
         parent.args(["-c", "sleep 60 >&2 & echo $!; exec sleep 61 >&2"]).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut parent = parent.spawn().unwrap();
         let printed = io::read_to_string(parent.stdout.take().unwrap()).unwrap();
         let pid: i32 = printed.trim().parse().unwrap();
-        let most = Some(OF_RUNNER + u64::from(GONE));
-        let limit = Rlimit { current: most, maximum: most };
+        let tag = Some(RTTIME_TAG_BASE + u64::from(UNUSED_PID));
+        let limit = Rlimit { current: tag, maximum: tag };
         prlimit(rustix::process::Pid::from_raw(pid), Resource::Rttime, limit).unwrap();
         let pid = Pid::from_raw(pid);
-        assert_eq!(left_by(GONE), [pid]);
+        assert_eq!(processes_of(UNUSED_PID), [pid]);
         kill(pid, Signal::SIGKILL).unwrap();
         let is_gone = |_| {
             let _ = poll(&mut [], 5_u8);
-            left_by(GONE).is_empty()
+            processes_of(UNUSED_PID).is_empty()
         };
         assert!((0..2000).any(is_gone));
         parent.kill().unwrap();

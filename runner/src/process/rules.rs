@@ -14,7 +14,7 @@ use crate::program::Rules;
 const SHELL: &str = "/bin/sh";
 /// Variables that can make a program load or run something else than itself: of the loader and of libraries, of shells, of
 /// interpreters, and of programs that call others. `*` stands for any ending. The guide lists them, too.
-const MISLEADING: &str = "LD_* DYLD_* GCONV_PATH OPENSSL_* HOME XDG_* \
+const UNSAFE_VARIABLES: &str = "LD_* DYLD_* GCONV_PATH OPENSSL_* HOME XDG_* \
     PATH SHELL IFS PS4 ENV BASH_ENV BASH_FUNC_* BASHOPTS SHELLOPTS ZDOTDIR FPATH \
     PERL* PYTHON* RUBY* LUA_* PHP* NODE_OPTIONS NODE_PATH JAVA_* _JAVA_OPTIONS JDK_JAVA_OPTIONS CLASSPATH \
     GIT_* RSYNC_* SSH_* TAR_OPTIONS EDITOR VISUAL PAGER LESS*";
@@ -31,7 +31,7 @@ pub struct Allowed {
 }
 
 pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
-    let user = user(exec, rules)?;
+    let user = resolve_user(exec, rules)?;
     let Some(first) = exec.argv.first() else { return Err("there is no program".into()) };
     if exec.shell {
         if !rules.shell {
@@ -42,28 +42,28 @@ pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
         return Ok(Allowed { program: SHELL.into(), argv, user });
     }
     let program = Path::new(first).canonicalize().map_err(|error| format!("{first}: {error}"))?;
-    if !rules.programs.iter().any(|allowed| is_one_of(&program, allowed)) {
-        let found =
+    if !rules.programs.iter().any(|allowed| matches_pattern(&program, allowed)) {
+        let resolved =
             if program == Path::new(first) { String::new() } else { format!(", which is {}", program.display()) };
-        return Err(format!("this node does not run {first}{found} (exec_allow)"));
+        return Err(format!("this node does not run {first}{resolved} (exec_allow)"));
     }
     // Where tasks may use a shell, they need no such ways.
     if !rules.shell
-        && let Some(name) = exec.env.keys().find(|name| is_misleading(name))
+        && let Some(name) = exec.env.keys().find(|name| is_unsafe_variable(name))
     {
         return Err(format!("this node lets no task set {name}, which can make a program run others (exec_shell)"));
     }
-    let program = as_called(Path::new(first), rules).unwrap_or(program);
+    let program = allowed_link_path(Path::new(first), rules).unwrap_or(program);
     Ok(Allowed { program, argv: exec.argv.clone(), user })
 }
 
 /// What a command has to find here and does not. What cannot be seen from here may be there: only its start tells.
-pub fn missing(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
-    let is_gone = |dir: &&String| match fs::metadata(dir) {
-        Ok(found) => !found.is_dir(),
+pub fn check_paths(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
+    let is_missing = |dir: &&String| match fs::metadata(dir) {
+        Ok(metadata) => !metadata.is_dir(),
         Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     };
-    if let Some(cwd) = exec.cwd.as_ref().filter(is_gone) {
+    if let Some(cwd) = exec.cwd.as_ref().filter(is_missing) {
         return Some(format!("there is no directory {cwd} on this node (cwd)"));
     }
     let is_executable = |file: &Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
@@ -73,54 +73,56 @@ pub fn missing(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
 
 /// Where a program is by the name that it is called by, if that is allowed, too, and not only what it leads to. Some do what they
 /// are called: `pg_dump` is a link to `pg_wrapper`.
-fn as_called(program: &Path, rules: &Rules) -> Option<PathBuf> {
-    let (within, name) = (program.parent()?.canonicalize().ok()?, program.file_name()?);
-    let is_meant = |allowed: &String| {
-        let (dir, called) = allowed.rsplit_once('/').unwrap_or_default();
-        let is_called = Pattern::new(called).is_ok_and(|called| called.matches(&name.to_string_lossy()));
-        is_called && is_one_of(&within, if dir.is_empty() { "/" } else { dir })
+fn allowed_link_path(program: &Path, rules: &Rules) -> Option<PathBuf> {
+    let (parent, name) = (program.parent()?.canonicalize().ok()?, program.file_name()?);
+    let is_allowed = |allowed: &String| {
+        let (dir, name_pattern) = allowed.rsplit_once('/').unwrap_or_default();
+        let name_matches =
+            Pattern::new(name_pattern).is_ok_and(|name_pattern| name_pattern.matches(&name.to_string_lossy()));
+        name_matches && matches_pattern(&parent, if dir.is_empty() { "/" } else { dir })
     };
-    rules.programs.iter().any(is_meant).then(|| within.join(name))
+    rules.programs.iter().any(is_allowed).then(|| parent.join(name))
 }
 
-fn is_misleading(variable: &str) -> bool {
-    MISLEADING.split(' ').any(|known| match known.strip_suffix('*') {
-        Some(beginning) => variable.starts_with(beginning),
-        None => variable == known,
+fn is_unsafe_variable(variable: &str) -> bool {
+    UNSAFE_VARIABLES.split(' ').any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => variable.starts_with(prefix),
+        None => variable == pattern,
     })
 }
 
 /// Whether a program is meant by a pattern. Both as the disk has them: where `/bin` is a link, so is the pattern's.
-fn is_one_of(program: &Path, allowed: &str) -> bool {
+fn matches_pattern(program: &Path, allowed: &str) -> bool {
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
-    let is_open = |part: &str| part.contains(['*', '?', '[']);
-    let literal: PathBuf = Path::new(allowed).iter().take_while(|part| !is_open(&part.to_string_lossy())).collect();
-    let Ok(found) = literal.canonicalize() else { return false };
+    let has_wildcard = |part: &str| part.contains(['*', '?', '[']);
+    let literal: PathBuf =
+        Path::new(allowed).iter().take_while(|part| !has_wildcard(&part.to_string_lossy())).collect();
+    let Ok(resolved) = literal.canonicalize() else { return false };
     let rest = Path::new(allowed).strip_prefix(&literal).unwrap_or(Path::new(""));
-    let is_whole = rest.as_os_str().is_empty() || found == Path::new("/");
-    let whole = Pattern::escape(&found.to_string_lossy()) + if is_whole { "" } else { "/" };
-    Pattern::new(&(whole + &rest.to_string_lossy())).is_ok_and(|pattern| pattern.matches_path_with(program, options))
+    let omit_separator = rest.as_os_str().is_empty() || resolved == Path::new("/");
+    let prefix = Pattern::escape(&resolved.to_string_lossy()) + if omit_separator { "" } else { "/" };
+    Pattern::new(&(prefix + &rest.to_string_lossy())).is_ok_and(|pattern| pattern.matches_path_with(program, options))
 }
 
 /// The name of the user who is to run it. Where the node could run it as anybody, and names users, its own is none of them unless it is named.
-fn name<'n>(exec: &'n ExecTarget, rules: &'n Rules, is_root: bool) -> Option<&'n String> {
+fn user_name<'n>(exec: &'n ExecTarget, rules: &'n Rules, is_root: bool) -> Option<&'n String> {
     exec.user.as_ref().or_else(|| rules.users.first().filter(|_| is_root))
 }
 
 /// Who is to run it, if that is not who runs the node.
-fn user(exec: &ExecTarget, rules: &Rules) -> Result<Option<User>, String> {
-    let own = Uid::effective();
-    let Some(name) = name(exec, rules, own.is_root()) else { return Ok(None) };
+fn resolve_user(exec: &ExecTarget, rules: &Rules) -> Result<Option<User>, String> {
+    let current = Uid::effective();
+    let Some(name) = user_name(exec, rules, current.is_root()) else { return Ok(None) };
     let found = User::from_name(name).map_err(|error| format!("user {name}: {error}"))?;
     let Some(user) = found else { return Err(format!("there is no user {name} on this node")) };
-    let is_named = rules.users.contains(name);
-    if user.uid == own && (is_named || rules.users.is_empty() || !own.is_root()) {
+    let is_listed = rules.users.contains(name);
+    if user.uid == current && (is_listed || rules.users.is_empty() || !current.is_root()) {
         return Ok(None);
     }
-    if !is_named {
+    if !is_listed {
         return Err(format!("this node runs nothing as {name} (exec_users)"));
     }
-    if !own.is_root() {
+    if !current.is_root() {
         return Err(format!("this node cannot run anything as {name}: it is not root"));
     }
     Ok(Some(user))
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_allowed_is_run_wherever_links_lead() {
+    fn allow_list_is_matched_after_resolving_links() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().canonicalize().unwrap();
         let at = |path: &str| root.join(path).display().to_string();
@@ -145,7 +147,7 @@ mod tests {
         std::os::unix::fs::symlink(at("jobs"), at("linked")).unwrap();
         let rules = |allowed: &str| Rules { programs: vec![at(allowed)], ..Rules::default() };
         let is_allowed = |program: &str, allowed| check(&ExecTarget::new(vec![at(program)]), &rules(allowed)).is_ok();
-        for (program, allowed, may) in [
+        for (program, allowed, expected) in [
             ("jobs/a", "jobs/*", true),
             ("jobs/a", "jobs/a", true),
             ("jobs/a", "linked/*", true),
@@ -158,9 +160,9 @@ mod tests {
             ("jobs/a", "job", false),
             ("jobs/nothing", "jobs/*", false),
         ] {
-            assert_eq!(is_allowed(program, allowed), may, "{program} by {allowed}");
+            assert_eq!(is_allowed(program, allowed), expected, "{program} by {allowed}");
         }
-        assert!(is_one_of(Path::new("/opt/jobs/a"), "/*/jobs/*") && !is_one_of(Path::new("/opt/a"), "/*"));
+        assert!(matches_pattern(Path::new("/opt/jobs/a"), "/*/jobs/*") && !matches_pattern(Path::new("/opt/a"), "/*"));
         let shell = ExecTarget { shell: true, ..ExecTarget::new(vec!["echo $1".into(), "x".into()]) };
         assert!(check(&shell, &rules("*")).is_err());
         let allowed = check(&shell, &Rules { shell: true, ..Rules::default() }).unwrap();
@@ -168,79 +170,80 @@ mod tests {
     }
 
     #[test]
-    fn a_link_runs_by_its_own_name_where_that_is_allowed() {
+    fn allowed_link_is_executed_by_its_own_name() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().canonicalize().unwrap();
         std::fs::write(root.join("wrapper"), "").unwrap();
         std::os::unix::fs::symlink("wrapper", root.join("dump")).unwrap();
         let at = |path: &str| root.join(path).display().to_string();
-        for (allowed, starts) in [("dump", "dump"), ("*", "dump"), ("wrapper", "wrapper")] {
+        for (allowed, expected) in [("dump", "dump"), ("*", "dump"), ("wrapper", "wrapper")] {
             let rules = Rules { programs: vec![at(allowed)], ..Rules::default() };
             let started = check(&ExecTarget::new(vec![at("dump")]), &rules).unwrap().program;
-            assert_eq!(started, root.join(starts), "by {allowed}");
+            assert_eq!(started, root.join(expected), "by {allowed}");
         }
     }
 
     #[test]
-    fn no_variable_leads_around_what_is_allowed() {
+    fn unsafe_variables_are_rejected_unless_shell_is_allowed() {
         let rules = |shell| Rules { programs: vec!["/bin/*".into()], shell, ..Rules::default() };
         let exec = |name: &str| ExecTarget {
             env: [(name.to_owned(), "$(id)".to_owned())].into(),
             ..ExecTarget::new(vec!["/bin/sh".into()])
         };
         for name in ["BASH_ENV", "LD_PRELOAD", "BASH_FUNC_ls%%", "PATH"] {
-            let why = check(&exec(name), &rules(false)).unwrap_err();
-            assert!(why.contains(name) && why.contains("exec_shell"), "{why}");
+            let reason = check(&exec(name), &rules(false)).unwrap_err();
+            assert!(reason.contains(name) && reason.contains("exec_shell"), "{reason}");
             assert!(check(&exec(name), &rules(true)).is_ok(), "{name}");
         }
         assert!(check(&exec("PATHS"), &rules(false)).is_ok());
         let guide = include_str!("../../../docs/guide/commands.md");
-        let unsaid: Vec<_> = MISLEADING.split(' ').filter(|name| !guide.contains(&format!("`{name}`"))).collect();
-        assert!(unsaid.is_empty(), "the guide does not name {unsaid:?}");
+        let undocumented: Vec<_> =
+            UNSAFE_VARIABLES.split(' ').filter(|name| !guide.contains(&format!("`{name}`"))).collect();
+        assert!(undocumented.is_empty(), "the guide does not name {undocumented:?}");
     }
 
     #[test]
-    fn what_is_missing_is_known_before_the_start() {
+    fn missing_paths_are_detected_before_the_start() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().canonicalize().unwrap();
         let job = root.join("job");
         fs::write(&job, "").unwrap();
         let rules = Rules { programs: vec![job.display().to_string()], ..Rules::default() };
-        let missing = |cwd: &str| {
+        let path_error = |cwd: &str| {
             let exec = ExecTarget { cwd: Some(cwd.into()), ..ExecTarget::new(vec![job.display().to_string()]) };
-            missing(&exec, &check(&exec, &rules).unwrap())
+            check_paths(&exec, &check(&exec, &rules).unwrap())
         };
-        assert!(missing("/").is_some_and(|why| why.ends_with("job is not executable")));
+        assert!(path_error("/").is_some_and(|reason| reason.ends_with("job is not executable")));
         fs::set_permissions(&job, fs::Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(missing("/"), None);
+        assert_eq!(path_error("/"), None);
         for cwd in ["/nowhere", "/etc/passwd", "/etc/passwd/jobs"] {
-            assert!(missing(cwd).is_some_and(|why| why.contains(&format!("no directory {cwd} "))), "{cwd}");
+            assert!(path_error(cwd).is_some_and(|reason| reason.contains(&format!("no directory {cwd} "))), "{cwd}");
         }
         fs::remove_file(&job).unwrap();
         fs::create_dir(&job).unwrap();
-        assert!(missing("/").is_some_and(|why| why.ends_with("job is not executable")), "a directory");
+        assert!(path_error("/").is_some_and(|reason| reason.ends_with("job is not executable")), "a directory");
     }
 
     #[test]
-    fn users_are_named_by_the_node() {
+    fn commands_run_only_as_listed_users() {
         let exec = |user: &str| ExecTarget { user: Some(user.into()), ..ExecTarget::new(vec!["/bin/sh".into()]) };
         let rules = |users: &[&str]| Rules {
             programs: vec!["/bin/*".into()],
             users: users.iter().map(|user| (*user).to_owned()).collect(),
             ..Rules::default()
         };
-        let refused = |user, users: &[&str]| check(&exec(user), &rules(users)).unwrap_err();
-        assert!(refused("nobody", &[]).contains("exec_users"));
-        assert!(refused("no such user", &["no such user"]).contains("there is no user"));
-        let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
-        assert!(check(&exec(&own), &rules(&[])).unwrap().user.is_none());
-        let unsaid = ExecTarget::new(vec!["/bin/sh".into()]);
-        let runs_as = |users: &[&str], is_root| name(&unsaid, &rules(users), is_root).cloned();
+        let rejection = |user, users: &[&str]| check(&exec(user), &rules(users)).unwrap_err();
+        assert!(rejection("nobody", &[]).contains("exec_users"));
+        assert!(rejection("no such user", &["no such user"]).contains("there is no user"));
+        let current = User::from_uid(Uid::effective()).unwrap().unwrap().name;
+        assert!(check(&exec(&current), &rules(&[])).unwrap().user.is_none());
+        let no_user = ExecTarget::new(vec!["/bin/sh".into()]);
+        let runs_as = |users: &[&str], is_root| user_name(&no_user, &rules(users), is_root).cloned();
         assert_eq!(runs_as(&["backup", "daily"], true).as_deref(), Some("backup"), "and not as root");
         assert_eq!((runs_as(&["backup"], false), runs_as(&[], true)), (None, None));
         if Uid::effective().is_root() {
-            assert!(refused(&own, &["nobody"]).contains("exec_users"), "who asks for root gets no more");
-            assert!(check(&exec(&own), &rules(&["nobody", &own])).unwrap().user.is_none());
+            assert!(rejection(&current, &["nobody"]).contains("exec_users"), "who asks for root gets no more");
+            assert!(check(&exec(&current), &rules(&["nobody", &current])).unwrap().user.is_none());
         }
     }
 }

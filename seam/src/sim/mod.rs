@@ -6,15 +6,15 @@
 mod bounds;
 #[cfg(madsim)]
 mod bugs;
-mod marks;
-mod named;
-mod rows;
 #[cfg(madsim)]
-mod told;
+mod hooks;
+mod marks;
+mod named_enum;
+mod rows;
 
 pub use {bounds::Bound, marks::Mark, rows::*};
 #[cfg(madsim)]
-pub use {bugs::Bug, told::*};
+pub use {bugs::Bug, hooks::*};
 
 /// Whether a sabotage is switched on. Always `false` in a real build.
 #[cfg(not(madsim))]
@@ -59,14 +59,14 @@ macro_rules! sometimes {
 /// Tells the simulator of a row that is written, as a value of `sim::Row`. Nothing in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
-macro_rules! wrote {
+macro_rules! probe_row {
     ($row:ident, $value:expr) => {};
 }
 
 /// Tells the simulator of a row that is written, as a value of `sim::Row`. Details are made only where they are judged.
 #[cfg(madsim)]
 #[macro_export]
-macro_rules! wrote {
+macro_rules! probe_row {
     (Detail, $value:expr) => {
         if $crate::sim::wants_details() {
             $crate::sim::wrote($crate::sim::Row::Detail($value))
@@ -80,14 +80,14 @@ macro_rules! wrote {
 /// Tells the simulator how full something bounded is, by name, with its limit. Nothing in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
-macro_rules! filled {
+macro_rules! probe_fill {
     ($name:expr, $most:expr, $limit:expr) => {};
 }
 
 /// Tells the simulator how full something bounded is, by name, with its limit.
 #[cfg(madsim)]
 #[macro_export]
-macro_rules! filled {
+macro_rules! probe_fill {
     ($name:expr, $most:expr, $limit:expr) => {
         $crate::sim::filled($name, $most, $limit)
     };
@@ -112,7 +112,7 @@ macro_rules! granted {
 /// A bound: its constant, or what this simulation has drawn in its place. The constant in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
-macro_rules! bound {
+macro_rules! knob {
     ($bound:ident, $usual:expr) => {
         $usual
     };
@@ -122,7 +122,7 @@ macro_rules! bound {
 /// simulation, so `apply` may use it.
 #[cfg(madsim)]
 #[macro_export]
-macro_rules! bound {
+macro_rules! knob {
     ($bound:ident, $usual:expr) => {
         $crate::sim::bound($crate::sim::Bound::$bound, $usual)
     };

@@ -13,7 +13,7 @@ pub enum Row {
     Lapse(Lapse),
     Node(NodeState),
     /// A task whose row the entry took away.
-    Gone(TaskId),
+    TaskDeleted(TaskId),
     /// What no history has. It is judged on the spot.
     Detail(Detail),
 }
@@ -41,7 +41,7 @@ pub enum Detail {
     Stored(&'static str, Vec<u8>, Option<Vec<u8>>),
     Hint(Hint),
     /// All since the last of these was done by one command.
-    Answered,
+    CommandEnd,
 }
 
 /// What an effect of `apply` is about.
@@ -49,7 +49,7 @@ pub enum Detail {
 pub enum Hint {
     TaskArmed(TaskId, Timestamp),
     TaskDisarmed(TaskId),
-    RetryArmed(RunId, Token, Timestamp),
+    RunTimerArmed(RunId, Token, Timestamp),
     ExpiryArmed(TaskId, Timestamp),
     LeasesArmed(Timestamp),
     AttemptReady(RunId, Token),
@@ -59,8 +59,8 @@ pub enum Hint {
     /// Namespace and queue; and the sets of labels of which a worker has to have one, if any.
     QueueReady(String, String, Vec<Labels>),
     WorkCancelled(RunId),
-    WorkerOrdered,
-    LimitEased,
+    WorkerModeSet,
+    LimitRaised,
     TrimDue(TaskId),
     NodeFenced(NodeId, Token),
     ShardsMoved,

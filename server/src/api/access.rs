@@ -11,21 +11,24 @@ use campanile_store::AuditQuery;
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::extract::{NoBody, Nothing, Params, ReadParams, Segments, json, page_position, page_size, page_token};
-use super::{Answer, Api};
+use super::extract::{Empty, NoBody, Params, ReadParams, Segments, json, page_position, page_size, page_token};
+use super::{Api, ServiceResult};
 use crate::service::{Consistency, Principal};
 
 /// Who the caller is, and what it may do.
 #[utoipa::path(get, path = "/v1/whoami", tag = "access", operation_id = "whoami", responses((status = 200, body = Whoami)))]
-pub async fn whoami(State(api): State<Api>, by: Principal, Params(Nothing {}): Params<Nothing>) -> Json<Whoami> {
-    Json(api.service.whoami(&by))
+pub async fn whoami(State(api): State<Api>, caller: Principal, Params(Empty {}): Params<Empty>) -> Json<Whoami> {
+    Json(api.service.whoami(&caller))
 }
 
 /// All tokens, by name. Their secrets are nowhere.
 #[utoipa::path(get, path = "/v1/tokens", tag = "access", operation_id = "list_tokens",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = Page<TokenView>)))]
-pub async fn list_tokens(State(api): State<Api>, Params(params): Params<ReadParams>) -> Answer<Json<Page<TokenView>>> {
+pub async fn list_tokens(
+    State(api): State<Api>,
+    Params(params): Params<ReadParams>,
+) -> ServiceResult<Json<Page<TokenView>>> {
     let items = api.service.list_tokens(params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
@@ -35,11 +38,11 @@ pub async fn list_tokens(State(api): State<Api>, Params(params): Params<ReadPara
     responses((status = 201, body = TokenCreated), (status = 409, description = "There is one of this name", body = Problem)))]
 pub async fn create_token(
     State(api): State<Api>,
-    by: Principal,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<(StatusCode, Json<TokenCreated>)> {
-    let created = api.service.create_token(&by, json(request, &[]).await?).await?;
+) -> ServiceResult<(StatusCode, Json<TokenCreated>)> {
+    let created = api.service.create_token(&caller, json(request, &[]).await?).await?;
     Ok((StatusCode::CREATED, Json(created)))
 }
 
@@ -52,7 +55,7 @@ pub async fn get_token(
     State(api): State<Api>,
     Segments(name): Segments<String>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<TokenView>> {
+) -> ServiceResult<Json<TokenView>> {
     api.service.get_token(&name, params.consistency).await.map(Json)
 }
 
@@ -62,18 +65,18 @@ pub async fn get_token(
     responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]
 pub async fn revoke_token(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<StatusCode> {
-    api.service.revoke_token(&by, name).await?;
+) -> ServiceResult<StatusCode> {
+    api.service.revoke_token(&caller, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct MadeBy {
+pub struct MadeByParams {
     made_by: String,
 }
 
@@ -83,11 +86,11 @@ pub struct MadeBy {
     responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
 pub async fn revoke_tokens_made_by(
     State(api): State<Api>,
-    by: Principal,
-    Params(MadeBy { made_by }): Params<MadeBy>,
+    caller: Principal,
+    Params(MadeByParams { made_by }): Params<MadeByParams>,
     _: NoBody,
-) -> Answer<Json<Page<TokenView>>> {
-    let items = api.service.revoke_tokens_made_by(&by, &made_by).await?;
+) -> ServiceResult<Json<Page<TokenView>>> {
+    let items = api.service.revoke_tokens_made_by(&caller, &made_by).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
 
@@ -97,19 +100,22 @@ pub async fn revoke_tokens_made_by(
     responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
 pub async fn replace_file_token(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<Json<TokenCreated>> {
-    api.service.replace_file_token(&by, name).await.map(Json)
+) -> ServiceResult<Json<TokenCreated>> {
+    api.service.replace_file_token(&caller, name).await.map(Json)
 }
 
 /// All roles, with their rights.
 #[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = Page<RoleView>)))]
-pub async fn list_roles(State(api): State<Api>, Params(params): Params<ReadParams>) -> Answer<Json<Page<RoleView>>> {
+pub async fn list_roles(
+    State(api): State<Api>,
+    Params(params): Params<ReadParams>,
+) -> ServiceResult<Json<Page<RoleView>>> {
     let items = api.service.list_roles(params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
@@ -120,12 +126,12 @@ pub async fn list_roles(State(api): State<Api>, Params(params): Params<ReadParam
     responses((status = 200, body = RoleView)))]
 pub async fn put_role(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<RoleView>> {
-    api.service.put_role(&by, name, json(request, &ROLE_READ_ONLY_FIELDS).await?).await.map(Json)
+) -> ServiceResult<Json<RoleView>> {
+    api.service.put_role(&caller, name, json(request, &ROLE_READ_ONLY_FIELDS).await?).await.map(Json)
 }
 
 /// Deletes a role that no token has.
@@ -135,12 +141,12 @@ pub async fn put_role(
         (status = 409, description = "A token has it", body = Problem)))]
 pub async fn delete_role(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<StatusCode> {
-    api.service.delete_role(&by, name).await?;
+) -> ServiceResult<StatusCode> {
+    api.service.delete_role(&caller, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -172,13 +178,22 @@ pub struct AuditParams {
         ("page_token" = Option<String>, Query, description = "From the page before"),
         ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = AuditPage)))]
-pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditParams>) -> Answer<Json<AuditPage>> {
+pub async fn list_audit(State(api): State<Api>, Params(params): Params<AuditParams>) -> ServiceResult<Json<AuditPage>> {
     let AuditParams { by, namespace, to, after: from, before: until, refused: refused_only, .. } = params;
     let list = format!("audit?{by:?}{namespace:?}{to:?}{from:?}{until:?}{refused_only}");
     let after = page_position(&list, params.page_token.as_deref())?;
-    let query = AuditQuery { by, namespace, to, from, until, refused_only, after, max: page_size(params.limit)? };
+    let query = AuditQuery {
+        actor: by,
+        namespace,
+        resource: to,
+        from,
+        until,
+        denied_only: refused_only,
+        after,
+        max: page_size(params.limit)?,
+    };
     let (items, next) = api.service.list_audit(query, params.consistency).await?;
-    let why = "this node runs without --tokens: nobody is asked who he is, and what is done is not written down";
-    let note = (!api.service.access.is_on()).then(|| why.to_owned());
+    let reason = "this node runs without --tokens: nobody is asked who he is, and what is done is not written down";
+    let note = (!api.service.auth.is_enabled()).then(|| reason.to_owned());
     Ok(Json(AuditPage { items, next_page_token: next.map(|position| page_token(&list, &position)), note }))
 }

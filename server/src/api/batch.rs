@@ -14,27 +14,27 @@ use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
 use super::admission;
-use super::extract::{Nothing, Params, Segments, body, fingerprint, idempotency_key, without};
+use super::extract::{Empty, Params, Segments, body, fingerprint, idempotency_key, reject_conditions};
 use super::problem;
-use super::tasks::{carried, written};
-use super::{Answer, Api};
-use crate::definition::{self, Past};
-use crate::service::{Principal, Refusal};
+use super::tasks::{run_context, write_response};
+use super::{Api, ServiceResult};
+use crate::definition::{self, PastInstants};
+use crate::service::{Principal, ServiceError};
 
 /// Tasks of one proposal, and about how many bytes of definitions.
-const CHUNK: usize = 500;
+const CHUNK_TASKS: usize = 500;
 const CHUNK_BYTES: usize = 1 << 20;
 /// About how long the answer to a line is.
-const ANSWER_BYTES: usize = 256;
+const RESULT_LINE_BYTES: usize = 256;
 const NDJSON: &str = "application/x-ndjson";
 
 /// A line on its way.
-struct Line {
+struct BatchItem {
     number: usize,
     bytes: usize,
     task: TaskName,
     warnings: Vec<Warning>,
-    past: Past,
+    past: PastInstants,
     put: Result<PutTask, Rejection>,
 }
 
@@ -46,34 +46,34 @@ struct Line {
     responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One answer a line, in order")))]
 pub async fn post(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<Response> {
-    without(&headers, &["If-Match", "If-None-Match"])?;
+) -> ServiceResult<Response> {
+    reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
     let key = idempotency_key(&headers)?;
-    let Some(_place) = api.batches.admit(&ns, &request) else { return Err(admission::refuse(request).await) };
+    let Some(_permit) = api.batches.admit(&ns, &request) else { return Err(admission::reject(request).await) };
     let bytes = body(request, limits::BATCH_BODY_BYTES).await?;
     api.service.check_namespace(&ns).await?;
     let now = api.service.clock.now();
-    let of = ns.clone();
-    let mut lines = api.batches.compute(move || read(&bytes, &of, key.as_deref(), now)).await??;
-    let carried = carried(&api, &headers);
-    for put in lines.iter_mut().filter_map(|line| line.put.as_mut().ok()) {
-        put.spec.carried.clone_from(&carried);
+    let namespace = ns.clone();
+    let mut items = api.batches.compute(move || parse_batch(&bytes, &namespace, key.as_deref(), now)).await??;
+    let context = run_context(&api, &headers);
+    for put in items.iter_mut().filter_map(|item| item.put.as_mut().ok()) {
+        put.spec.carried.clone_from(&context);
     }
     // Committed side by side: they share entries and fsyncs.
-    let chunks = chunks(lines).into_iter().map(|chunk| commit(&api, &by, chunk));
-    let answers: Vec<(usize, Result<TaskWritten, Rejection>)> = join_all(chunks).await.into_iter().flatten().collect();
-    if let Some(refusal) = common_refusal(&answers) {
-        return Err(Refusal(refusal.clone()));
+    let chunks = chunks(items).into_iter().map(|chunk| commit(&api, &caller, chunk));
+    let results: Vec<(usize, Result<TaskWritten, Rejection>)> = join_all(chunks).await.into_iter().flatten().collect();
+    if let Some(rejection) = common_server_error(&results) {
+        return Err(ServiceError(rejection.clone()));
     }
     let is_forbidden = |code: &Code| matches!(code, Code::Unauthenticated | Code::Forbidden);
-    let forbidden = answers.iter().filter_map(|(_, answer)| Some(answer.as_ref().err()?.code)).find(is_forbidden);
-    let text = api.batches.compute(move || write(answers)).await?;
-    let mut response = text.map_err(unwritten)?.into_response();
+    let forbidden = results.iter().filter_map(|(_, result)| Some(result.as_ref().err()?.code)).find(is_forbidden);
+    let text = api.batches.compute(move || encode_results(results)).await?;
+    let mut response = text.map_err(encoding_error)?.into_response();
     // As of a request that is refused as a whole.
     if let Some(code) = forbidden {
         response.extensions_mut().insert(code);
@@ -82,82 +82,82 @@ pub async fn post(
     Ok(response)
 }
 
-fn write(answers: Vec<(usize, Result<TaskWritten, Rejection>)>) -> serde_json::Result<Vec<u8>> {
-    let mut text = Vec::with_capacity(answers.len() * ANSWER_BYTES);
-    for (line, answer) in answers {
-        serde_json::to_writer(&mut text, &answered(line, answer))?;
+fn encode_results(results: Vec<(usize, Result<TaskWritten, Rejection>)>) -> serde_json::Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(results.len() * RESULT_LINE_BYTES);
+    for (line, result) in results {
+        serde_json::to_writer(&mut text, &result_line(line, result))?;
         text.push(b'\n');
     }
     Ok(text)
 }
 
-fn unwritten(error: serde_json::Error) -> Refusal {
-    Refusal::new(Code::Internal, format!("an answer cannot be written: {error}"))
+fn encoding_error(error: serde_json::Error) -> ServiceError {
+    ServiceError::new(Code::Internal, format!("an answer cannot be written: {error}"))
 }
 
 /// Why the cluster took none of the lines, if that is the same for all: then it is the answer to the request, so that
 /// a client that looks at the status alone waits before it sends the batch again.
-fn common_refusal(answers: &[(usize, Result<TaskWritten, Rejection>)]) -> Option<&Rejection> {
-    let (_, first) = answers.first()?;
-    let first = first.as_ref().err().filter(|refusal| problem::status(refusal.code).is_server_error())?;
-    let same = |answer: &Result<TaskWritten, Rejection>| answer.as_ref().is_err_and(|other| other.code == first.code);
-    answers.iter().all(|(_, answer)| same(answer)).then_some(first)
+fn common_server_error(results: &[(usize, Result<TaskWritten, Rejection>)]) -> Option<&Rejection> {
+    let (_, first) = results.first()?;
+    let first = first.as_ref().err().filter(|rejection| problem::status(rejection.code).is_server_error())?;
+    let same = |result: &Result<TaskWritten, Rejection>| result.as_ref().is_err_and(|other| other.code == first.code);
+    results.iter().all(|(_, result)| same(result)).then_some(first)
 }
 
-fn answered(line: usize, answer: Result<TaskWritten, Rejection>) -> BatchLine {
-    match answer {
+fn result_line(line: usize, result: Result<TaskWritten, Rejection>) -> BatchLine {
+    match result {
         Ok(task) => {
             let status = if task.change == Change::Created { 201 } else { 200 };
             BatchLine::Written { line, status, task }
         }
         Err(rejection) => {
-            let error = Refusal(rejection);
+            let error = ServiceError(rejection);
             BatchLine::Refused { line, status: error.status().as_u16(), error: error.problem() }
         }
     }
 }
 
 /// Cuts lines into proposals. One line is always one, however large.
-fn chunks(lines: Vec<Line>) -> Vec<Vec<Line>> {
-    let mut chunks: Vec<Vec<Line>> = Vec::new();
+fn chunks(items: Vec<BatchItem>) -> Vec<Vec<BatchItem>> {
+    let mut chunks: Vec<Vec<BatchItem>> = Vec::new();
     let mut bytes = 0;
-    for line in lines {
-        bytes += line.bytes;
+    for item in items {
+        bytes += item.bytes;
         match chunks.last_mut() {
-            Some(chunk) if chunk.len() < CHUNK && bytes <= CHUNK_BYTES => chunk.push(line),
+            Some(chunk) if chunk.len() < CHUNK_TASKS && bytes <= CHUNK_BYTES => chunk.push(item),
             _ => {
-                bytes = line.bytes;
-                chunks.push(vec![line]);
+                bytes = item.bytes;
+                chunks.push(vec![item]);
             }
         }
     }
     chunks
 }
 
-fn read(bytes: &Bytes, ns: &str, key: Option<&str>, now: Timestamp) -> Answer<Vec<Line>> {
-    let mut lines = Vec::new();
+fn parse_batch(bytes: &Bytes, ns: &str, key: Option<&str>, now: Timestamp) -> ServiceResult<Vec<BatchItem>> {
+    let mut items = Vec::new();
     for (position, text) in bytes.split(|byte| *byte == b'\n').enumerate() {
         if text.trim_ascii().is_empty() {
             continue;
         }
-        if lines.len() == limits::BATCH_TASKS {
+        if items.len() == limits::BATCH_TASKS {
             let message = format!("the batch has more than {} tasks", limits::BATCH_TASKS);
-            return Err(Refusal::new(Code::LimitExceeded, message));
+            return Err(ServiceError::new(Code::LimitExceeded, message));
         }
         // No header has a line's end in it, so that no other request has such a key.
-        let of_line = |key: &str| Idempotency {
+        let line_idempotency = |key: &str| Idempotency {
             key: format!("{key}\n{}", position + 1),
             fingerprint: fingerprint(&[b"create", ns.as_bytes(), text]),
         };
-        lines.push(read_line(position + 1, text, ns, key.map(of_line), now));
+        items.push(parse_item(position + 1, text, ns, key.map(line_idempotency), now));
     }
-    if lines.is_empty() {
-        return Err(Refusal::new(Code::MalformedJson, "the batch has no line"));
+    if items.is_empty() {
+        return Err(ServiceError::new(Code::MalformedJson, "the batch has no line"));
     }
-    Ok(lines)
+    Ok(items)
 }
 
-fn read_line(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempotency>, now: Timestamp) -> Line {
+fn parse_item(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempotency>, now: Timestamp) -> BatchItem {
     let mut task = TaskName { namespace: ns.to_owned(), name: String::new() };
     let definition = if text.len() > limits::BATCH_LINE_BYTES {
         let message = format!("the line has {} bytes, the limit is {}", text.len(), limits::BATCH_LINE_BYTES);
@@ -169,14 +169,19 @@ fn read_line(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempoten
         })
     };
     match definition {
-        Err(rejection) => {
-            Line { number, bytes: text.len(), task, warnings: Vec::new(), past: Past::default(), put: Err(rejection) }
-        }
+        Err(rejection) => BatchItem {
+            number,
+            bytes: text.len(),
+            task,
+            warnings: Vec::new(),
+            past: PastInstants::default(),
+            put: Err(rejection),
+        },
         Ok(definition) => {
             task.name = definition.name.unwrap_or_default();
             // Lines create.
-            let (begins, decided_until) = (definition.begins, definition.decided_until);
-            let past = Past::of(&definition.spec, now);
+            let (begins, decided_until) = (definition.initial_status, definition.decided_until);
+            let past = PastInstants::of(&definition.spec, now);
             let put = PutTask {
                 task: task.clone(),
                 spec: definition.spec,
@@ -185,44 +190,44 @@ fn read_line(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempoten
                 idempotency,
                 prepared: decided_until.map(PreparedPut::restored),
             };
-            Line { number, bytes: text.len(), task, warnings: definition.warnings, past, put: Ok(put) }
+            BatchItem { number, bytes: text.len(), task, warnings: definition.warnings, past, put: Ok(put) }
         }
     }
 }
 
 /// What became of each line, under its number.
-async fn commit(api: &Api, by: &Principal, lines: Vec<Line>) -> Vec<(usize, Result<TaskWritten, Rejection>)> {
-    let mut puts = Vec::with_capacity(lines.len());
-    let mut rest = Vec::with_capacity(lines.len());
-    for line in lines {
-        let refused = line.put.map(|put| puts.push(put)).err();
-        rest.push((line.number, line.task, (line.warnings, line.past), refused));
+async fn commit(api: &Api, caller: &Principal, items: Vec<BatchItem>) -> Vec<(usize, Result<TaskWritten, Rejection>)> {
+    let mut puts = Vec::with_capacity(items.len());
+    let mut rest = Vec::with_capacity(items.len());
+    for item in items {
+        let rejected = item.put.map(|put| puts.push(put)).err();
+        rest.push((item.number, item.task, (item.warnings, item.past), rejected));
     }
-    let mut doubts = {
+    let mut unmatched_warnings = {
         let namespace = puts.first().map_or("", |put| put.task.namespace.as_str());
         let specs: Vec<&TaskSpec> = puts.iter().map(|put| &put.spec).collect();
-        api.service.unmatched(namespace, &specs).await.into_iter()
+        api.service.selector_warnings(namespace, &specs).await.into_iter()
     };
-    let replies = if puts.is_empty() { Ok(Vec::new()) } else { api.service.create_tasks(by, puts).await };
+    let replies = if puts.is_empty() { Ok(Vec::new()) } else { api.service.create_tasks(caller, puts).await };
     // What went wrong with all of them went wrong with each.
     let (mut replies, failed) = match replies {
         Ok(replies) => (replies.into_iter(), None),
         Err(error) => (Vec::new().into_iter(), Some(error.0)),
     };
     rest.into_iter()
-        .map(|(line, task, (mut warnings, past), refused)| {
-            let reply = match (refused, &failed) {
+        .map(|(line, task, (mut warnings, past), rejected)| {
+            let reply = match (rejected, &failed) {
                 (Some(rejection), _) => Err(rejection),
                 (None, Some(rejection)) => Err(rejection.clone()),
                 (None, None) => {
-                    warnings.extend(doubts.next().flatten());
+                    warnings.extend(unmatched_warnings.next().flatten());
                     let missing = || Rejection::new(Code::Internal, "the log answered fewer lines than it was given");
                     replies.next().unwrap_or_else(|| Err(missing()))
                 }
             };
             let task = reply.map(|reply| {
                 warnings.extend(past.warnings(&reply));
-                TaskWritten { warnings, ..written(&task, reply) }
+                TaskWritten { warnings, ..write_response(&task, reply) }
             });
             (line, task)
         })

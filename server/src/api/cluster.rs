@@ -6,13 +6,13 @@ use axum::extract::State;
 use campanile_model::api::{AddNode, ClusterView, DigestView, TransferLeader};
 use campanile_model::{Code, NodeId};
 
-use super::extract::{NoBody, Nothing, Params, Segments, json};
-use super::{Answer, Api};
-use crate::service::{Principal, Refusal};
+use super::extract::{Empty, NoBody, Params, Segments, json};
+use super::{Api, ServiceResult};
+use crate::service::{Principal, ServiceError};
 
 /// The cluster as this node sees it; answered without a leader too.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", operation_id = "get_cluster", responses((status = 200, body = ClusterView)))]
-pub async fn status(State(api): State<Api>, Params(Nothing {}): Params<Nothing>) -> Answer<Json<ClusterView>> {
+pub async fn status(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<ClusterView>> {
     api.service.cluster().map(Json)
 }
 
@@ -21,11 +21,11 @@ pub async fn status(State(api): State<Api>, Params(Nothing {}): Params<Nothing>)
     responses((status = 200, body = ClusterView)))]
 pub async fn add(
     State(api): State<Api>,
-    by: Principal,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<ClusterView>> {
-    api.service.add_node(&by, json(request, &[]).await?).await.map(Json)
+) -> ServiceResult<Json<ClusterView>> {
+    api.service.add_node(&caller, json(request, &[]).await?).await.map(Json)
 }
 
 /// Removes a node. Its id is never used again.
@@ -33,14 +33,14 @@ pub async fn add(
     responses((status = 200, body = ClusterView)))]
 pub async fn remove(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(id): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<Json<ClusterView>> {
+) -> ServiceResult<Json<ClusterView>> {
     let node = id.parse().map(NodeId);
-    let node = node.map_err(|_| Refusal::new(Code::NodeNotFound, format!("{id:?} is not a node's number")))?;
-    api.service.remove_node(&by, node).await.map(Json)
+    let node = node.map_err(|_| ServiceError::new(Code::NodeNotFound, format!("{id:?} is not a node's number")))?;
+    api.service.remove_node(&caller, node).await.map(Json)
 }
 
 /// Hands leadership to another voter.
@@ -48,16 +48,16 @@ pub async fn remove(
     responses((status = 200, body = ClusterView)))]
 pub async fn transfer(
     State(api): State<Api>,
-    by: Principal,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<ClusterView>> {
+) -> ServiceResult<Json<ClusterView>> {
     let transfer: TransferLeader = json(request, &[]).await?;
-    api.service.transfer_leader(&by, transfer.to).await.map(Json)
+    api.service.transfer_leader(&caller, transfer.to).await.map(Json)
 }
 
 /// Digest of this node's replicated state at an applied index: equal on every node at an equal index.
 #[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_digest", responses((status = 200, body = DigestView)))]
-pub async fn digest(State(api): State<Api>, Params(Nothing {}): Params<Nothing>) -> Answer<Json<DigestView>> {
+pub async fn digest(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<DigestView>> {
     api.service.digest().await.map(Json)
 }

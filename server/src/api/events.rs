@@ -11,75 +11,75 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::api::{EventId, RunEventPage};
 use campanile_model::{Code, Millis, RunState, limits};
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 use futures::stream;
 use http::HeaderMap;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName};
 use serde::Deserialize;
 
 use super::extract::{Params, Segments};
-use super::{Answer, Api};
-use crate::service::{EventQuery, Principal, Refusal};
+use super::{Api, ServiceResult};
+use crate::service::{EventQuery, Principal, ServiceError};
 
 /// A stream says that it lives so often, if there is nothing else to say.
-const ALIVE: Millis = Millis::from_secs(15);
+const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 /// A stream waits so long between two looks for each that follows. What happens meanwhile is told together: if every
 /// entry of the log had hundreds look for themselves, other requests would wait for seconds.
-const FOR_EACH: Duration = Duration::from_millis(1);
+const PAUSE_PER_SUBSCRIBER: Duration = Duration::from_millis(1);
 
 /// Nobody has more than so many times the places that he leaves to others: three quarters, where he is the only one.
-const TIMES_THOSE_LEFT: usize = 3;
+const FREE_SLOTS_MULTIPLE: usize = 3;
 
 /// Places for those who follow a stream, and how many each of them has. Clones are the same.
 #[derive(Clone, Default)]
-pub struct Followers(Arc<Mutex<BTreeMap<String, usize>>>);
+pub struct Subscribers(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Somebody's, for as long as it is held.
-pub struct Place {
-    followers: Followers,
-    of: String,
+pub struct SubscriberSlot {
+    subscribers: Subscribers,
+    caller: String,
 }
 
-impl Followers {
+impl Subscribers {
     /// Without a name for the one who asks, it may be anybody: he may have all.
-    pub fn take(&self, of: Option<&str>) -> Answer<Place> {
-        let (mut taken, name) = (self.taken(), of.unwrap_or_default());
-        let left = bound!(EventStreams, limits::EVENT_STREAMS).saturating_sub(taken.values().sum());
-        let own = taken.get(name).copied().unwrap_or_default();
-        if left == 0 || (of.is_some() && own >= TIMES_THOSE_LEFT * left) {
-            sometimes!(FollowerRefused, left > 0);
+    pub fn acquire(&self, caller: Option<&str>) -> ServiceResult<SubscriberSlot> {
+        let (mut counts, name) = (self.counts(), caller.unwrap_or_default());
+        let free = knob!(EventStreams, limits::EVENT_STREAMS).saturating_sub(counts.values().sum());
+        let held = counts.get(name).copied().unwrap_or_default();
+        if free == 0 || (caller.is_some() && held >= FREE_SLOTS_MULTIPLE * free) {
+            sometimes!(SubscriberRefused, free > 0);
             let message = "too many follow events on this node; another may have room";
-            return Err(Refusal::new(Code::Overloaded, message));
+            return Err(ServiceError::new(Code::Overloaded, message));
         }
-        taken.insert(name.to_owned(), own + 1);
-        Ok(Place { followers: self.clone(), of: name.to_owned() })
+        counts.insert(name.to_owned(), held + 1);
+        Ok(SubscriberSlot { subscribers: self.clone(), caller: name.to_owned() })
     }
 
     /// The same for a caller, if he was asked who he is.
-    pub fn admit(&self, api: &Api, by: &Principal) -> Answer<Place> {
-        self.take(api.service.access.is_on().then_some(&*by.actor().name))
+    pub fn admit(&self, api: &Api, caller: &Principal) -> ServiceResult<SubscriberSlot> {
+        self.acquire(api.service.auth.is_enabled().then_some(&*caller.actor().name))
     }
 
-    fn taken(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
+    fn counts(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Place {
+impl SubscriberSlot {
     /// How long it waits between two looks.
     fn pause(&self) -> Duration {
-        let followers: usize = self.followers.taken().values().sum();
-        FOR_EACH * followers as u32
+        let subscribers: usize = self.subscribers.counts().values().sum();
+        PAUSE_PER_SUBSCRIBER * subscribers as u32
     }
 }
 
-impl Drop for Place {
+impl Drop for SubscriberSlot {
     fn drop(&mut self) {
-        let mut taken = self.followers.taken();
-        match taken.get_mut(&self.of) {
-            Some(own) if *own > 1 => *own -= 1,
-            _ => drop(taken.remove(&self.of)),
+        let mut counts = self.subscribers.counts();
+        match counts.get_mut(&self.caller) {
+            Some(held) if *held > 1 => *held -= 1,
+            _ => drop(counts.remove(&self.caller)),
         }
     }
 }
@@ -105,21 +105,21 @@ pub struct EventParams {
         (status = 410, description = "The node does not have them any more, or the cluster not yet", body = campanile_model::api::Problem)))]
 pub async fn follow(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(namespace): Segments<String>,
     Params(params): Params<EventParams>,
     headers: HeaderMap,
-) -> Answer<Response> {
+) -> ServiceResult<Response> {
     let EventParams { after, task, state, wait } = params;
     if wait > limits::CLAIM_WAIT {
         let message = format!("{wait} is more than {}", limits::CLAIM_WAIT);
-        return Err(Refusal::field(Code::LimitExceeded, "wait", message));
+        return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
     }
     let after = match headers.get("last-event-id").and_then(|id| id.to_str().ok()) {
         // A browser that connects again says so, and does not change the address.
-        Some(id) => {
-            Some(id.parse().map_err(|error| Refusal::field(Code::InvalidField, "Last-Event-ID", format!("{error}")))?)
-        }
+        Some(id) => Some(
+            id.parse().map_err(|error| ServiceError::field(Code::InvalidField, "Last-Event-ID", format!("{error}")))?,
+        ),
         None => after,
     };
     let query = EventQuery { namespace, task, state, after };
@@ -128,15 +128,16 @@ pub async fn follow(
         return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
     }
     // Those who wait look at whatever happens, as those do who follow a stream.
-    let place = api.followers.admit(&api, &by)?;
+    let slot = api.subscribers.admit(&api, &caller)?;
     if !wants_stream {
         return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
     }
     // What cannot be followed is refused at once, and not in the stream.
     let first = api.service.run_events(&query, Millis(0)).await?;
-    let following = Following { api, query, next: Some(text(&first)), place };
-    let following = Following { query: EventQuery { after: Some(first.next), ..following.query.clone() }, ..following };
-    Ok(event_stream(Body::from_stream(stream::unfold(following, Following::part))))
+    let subscription = Subscription { api, query, first_chunk: Some(encode_page(&first)), slot };
+    let subscription =
+        Subscription { query: EventQuery { after: Some(first.next), ..subscription.query.clone() }, ..subscription };
+    Ok(event_stream(Body::from_stream(stream::unfold(subscription, Subscription::next_chunk))))
 }
 
 /// A response of Server-Sent Events that caches and proxies pass on at once.
@@ -151,31 +152,31 @@ pub(super) fn event_stream(body: Body) -> Response {
 }
 
 /// A stream that goes on until the client leaves or the node stops.
-struct Following {
+struct Subscription {
     api: Api,
     query: EventQuery,
-    next: Option<String>,
-    place: Place,
+    first_chunk: Option<String>,
+    slot: SubscriberSlot,
 }
 
-impl Following {
-    async fn part(mut self) -> Option<(Result<String, Infallible>, Self)> {
-        if let Some(text) = self.next.take() {
+impl Subscription {
+    async fn next_chunk(mut self) -> Option<(Result<String, Infallible>, Self)> {
+        if let Some(text) = self.first_chunk.take() {
             return Some((Ok(text), self));
         }
-        self.api.service.clock.sleep(self.place.pause()).await;
+        self.api.service.clock.sleep(self.slot.pause()).await;
         if self.api.service.events.is_closed() {
             return None;
         }
         // Who fell so far behind connects again, and is told.
-        let page = self.api.service.run_events(&self.query, ALIVE).await.ok()?;
+        let page = self.api.service.run_events(&self.query, KEEP_ALIVE).await.ok()?;
         self.query.after = Some(page.next);
-        Some((Ok(text(&page)), self))
+        Some((Ok(encode_page(&page)), self))
     }
 }
 
 /// Events as they stand in a stream. Without any, a comment says how far it has come.
-fn text(page: &RunEventPage) -> String {
+fn encode_page(page: &RunEventPage) -> String {
     if page.items.is_empty() {
         return format!(": nothing until {}\nid: {}\n\n", page.next, page.next);
     }
@@ -191,17 +192,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_the_last_places_from_others() {
-        let followers = Followers::default();
-        let fill = |of| std::iter::from_fn(|| followers.take(of).ok()).collect::<Vec<_>>();
+    fn one_caller_cannot_take_every_slot() {
+        let subscribers = Subscribers::default();
+        let fill = |caller| std::iter::from_fn(|| subscribers.acquire(caller).ok()).collect::<Vec<_>>();
         let first = fill(Some("token:a"));
         assert_eq!(first.len(), limits::EVENT_STREAMS * 3 / 4);
         let second = fill(Some("token:b"));
         assert!(second.len() > limits::EVENT_STREAMS / 8, "{}", second.len());
-        assert_eq!(first[0].pause(), FOR_EACH * (first.len() + second.len()) as u32);
-        assert!(followers.take(Some("token:c")).is_ok(), "there is room for the next one");
+        assert_eq!(first[0].pause(), PAUSE_PER_SUBSCRIBER * (first.len() + second.len()) as u32);
+        assert!(subscribers.acquire(Some("token:c")).is_ok(), "there is room for the next one");
         drop((first, second));
-        assert!(followers.taken().is_empty());
+        assert!(subscribers.counts().is_empty());
         assert_eq!(fill(None).len(), limits::EVENT_STREAMS, "who is not known may be anybody");
     }
 }

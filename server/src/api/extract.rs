@@ -9,74 +9,75 @@ use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use campanile_model::json::{LEVELS, check, object};
+use campanile_model::json::{MAX_DEPTH, check, object};
 use campanile_model::{Code, Idempotency, Level, PutMode, Rejection, TaskName, limits};
-use campanile_seam::{self as seam, bound};
+use campanile_seam::{self as seam, knob};
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::service::{Consistency, Refusal};
-use crate::words::{in_words, malformed, unfit};
+use crate::json_errors::{humanize, invalid_body, invalid_json};
+use crate::service::{Consistency, ServiceError};
 
 /// Reads a body of at most `max` bytes, as long as it is sent fast enough.
-pub async fn body(body: Body, max: usize) -> Result<Bytes, Refusal> {
+pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
     let read = seam::timeout(limits::REQUEST_READ.to_std(), Limited::new(body, max).collect()).await;
     match read {
-        None => {
-            Err(Refusal::new(Code::RequestTimeout, format!("the body did not arrive within {}", limits::REQUEST_READ)))
-        }
+        None => Err(ServiceError::new(
+            Code::RequestTimeout,
+            format!("the body did not arrive within {}", limits::REQUEST_READ),
+        )),
         Some(Ok(collected)) => Ok(collected.to_bytes()),
         Some(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(max)),
-        Some(Err(error)) => Err(Refusal::new(Code::MalformedJson, format!("the body broke off: {error}"))),
+        Some(Err(error)) => Err(ServiceError::new(Code::MalformedJson, format!("the body broke off: {error}"))),
     }
 }
 
-pub fn too_large(max: usize) -> Refusal {
-    Refusal::new(Code::BodyTooLarge, format!("the body is larger than {max} bytes"))
+pub fn too_large(max: usize) -> ServiceError {
+    ServiceError::new(Code::BodyTooLarge, format!("the body is larger than {max} bytes"))
 }
 
 /// Lets a client send what it has begun to send, so that it reads its answer: at most so many bytes, and so long.
-pub async fn discard(body: &mut Body, mut left: usize, within: Duration) {
+pub async fn discard(body: &mut Body, mut remaining: usize, timeout: Duration) {
     let reading = async {
         while let Some(Ok(frame)) = body.frame().await {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            match left.checked_sub(bytes) {
-                Some(rest) => left = rest,
+            match remaining.checked_sub(bytes) {
+                Some(rest) => remaining = rest,
                 None => break,
             }
         }
     };
     // One that sends more, or too slowly, loses its connection.
-    let _ = seam::timeout(within, reading).await;
+    let _ = seam::timeout(timeout, reading).await;
 }
 
 /// A JSON object of at most [`limits::BODY_BYTES`]. What only the cluster says (`read_only`) may be in it, and is ignored.
-pub async fn json<T: DeserializeOwned>(request: Body, read_only: &[&str]) -> Result<T, Refusal> {
+pub async fn json<T: DeserializeOwned>(request: Body, read_only: &[&str]) -> Result<T, ServiceError> {
     read_json(&body(request, limits::BODY_BYTES).await?, read_only)
 }
 
 /// The same of a body that is there.
-pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Result<T, Refusal> {
-    let Some(mut fields) = check(bytes, LEVELS).map_err(|error| Refusal(unfit(error)))?.fields() else {
-        return Err(Refusal::new(Code::InvalidField, "the body is a JSON object"));
+pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Result<T, ServiceError> {
+    let Some(mut fields) = check(bytes, MAX_DEPTH).map_err(|error| ServiceError(invalid_json(error)))?.fields() else {
+        return Err(ServiceError::new(Code::InvalidField, "the body is a JSON object"));
     };
     fields.retain(|name, _| !read_only.contains(&name.as_str()));
-    serde_path_to_error::deserialize(object(fields)).map_err(|error| Refusal(malformed(error)))
+    serde_path_to_error::deserialize(object(fields)).map_err(|error| ServiceError(invalid_body(error)))
 }
 
 /// The body of a request that says everything in its path and query: none, or `{}`.
 pub struct NoBody;
 
 impl<S: Send + Sync> FromRequest<S> for NoBody {
-    type Rejection = Refusal;
+    type Rejection = ServiceError;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Refusal> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, ServiceError> {
         let bytes = body(request.into_body(), limits::BODY_BYTES).await?;
         if !bytes.is_empty() {
-            let Nothing {} = read_json(&bytes, &[])?;
+            let Empty {} = read_json(&bytes, &[])?;
         }
         Ok(Self)
     }
@@ -86,36 +87,36 @@ impl<S: Send + Sync> FromRequest<S> for NoBody {
 pub struct Params<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
-    type Rejection = Refusal;
+    type Rejection = ServiceError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
-        if !is_text(parts.uri.query().unwrap_or_default()) {
-            return Err(Refusal::new(Code::InvalidField, "in the query: what is percent-encoded is not UTF-8"));
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ServiceError> {
+        if !decodes_to_utf8(parts.uri.query().unwrap_or_default()) {
+            return Err(ServiceError::new(Code::InvalidField, "in the query: what is percent-encoded is not UTF-8"));
         }
         let Query(params) = Query::try_from_uri(&parts.uri).map_err(|error| {
             let message = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-            let message = in_words(&message);
+            let message = humanize(&message);
             let code = if message.contains("unknown field") { Code::UnknownField } else { Code::InvalidField };
-            let (field, why) = match message.split_once(": ") {
-                Some((field, why)) if !field.contains(' ') => (Some(field), why),
+            let (field, reason) = match message.split_once(": ") {
+                Some((field, reason)) if !field.contains(' ') => (Some(field), reason),
                 _ => {
-                    let twice = message.strip_prefix("duplicate field `").and_then(|rest| rest.strip_suffix('`'));
-                    (twice, message.as_str())
+                    let duplicate = message.strip_prefix("duplicate field `").and_then(|rest| rest.strip_suffix('`'));
+                    (duplicate, message.as_str())
                 }
             };
-            let why = match why {
+            let reason = match reason {
                 "invalid digit found in string" | "cannot parse integer from empty string" => "not a whole number",
                 "number too large to fit in target type" => "too large a number",
                 "provided string was not `true` or `false`" => "not true or false",
-                why => why.strip_suffix(", there are no fields").unwrap_or(why),
+                reason => reason.strip_suffix(", there are no fields").unwrap_or(reason),
             };
             // An offset is written with one, and read as a blank.
-            let has_plus = why.contains("RFC 3339") && parts.uri.query().is_some_and(|query| query.contains('+'));
+            let has_plus = reason.contains("RFC 3339") && parts.uri.query().is_some_and(|query| query.contains('+'));
             let hint = if has_plus { "; in a URL, + is written %2B" } else { "" };
-            let refused = Rejection::new(code, format!("in the query: {why}{hint}"));
-            Refusal(match field {
-                Some(field) => refused.with_field(field),
-                None => refused,
+            let rejection = Rejection::new(code, format!("in the query: {reason}{hint}"));
+            ServiceError(match field {
+                Some(field) => rejection.with_field(field),
+                None => rejection,
             })
         })?;
         Ok(Self(params))
@@ -123,7 +124,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
 }
 
 /// Whether a query is UTF-8 when it is decoded. A decoder puts something else in the place of what is not.
-fn is_text(query: &str) -> bool {
+fn decodes_to_utf8(query: &str) -> bool {
     let mut parts = query.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -142,7 +143,7 @@ fn is_text(query: &str) -> bool {
 /// The query of a request that takes no parameters, and what may be in its body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Nothing {}
+pub struct Empty {}
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -155,23 +156,23 @@ pub struct ReadParams {
 pub struct Segments<T>(pub T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
-    type Rejection = Refusal;
+    type Rejection = ServiceError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ServiceError> {
         let Path(segments) = Path::from_request_parts(parts, state)
             .await
-            .map_err(|error| Refusal::new(Code::InvalidField, format!("path: {}", error.body_text())))?;
+            .map_err(|error| ServiceError::new(Code::InvalidField, format!("path: {}", error.body_text())))?;
         Ok(Self(segments))
     }
 }
 
 #[derive(Deserialize)]
-pub struct TaskPath {
+pub struct ResourcePath {
     ns: String,
     name: String,
 }
 
-impl TaskPath {
+impl ResourcePath {
     pub fn task(self) -> TaskName {
         TaskName { namespace: self.ns, name: self.name }
     }
@@ -184,12 +185,12 @@ impl TaskPath {
 
 /// `If-Match` and `If-None-Match` of a `PUT`.
 /// `if_version` is what [`if_match`] returned.
-pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode, Refusal> {
+pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode, ServiceError> {
     match (headers.get(IF_MATCH), headers.get(IF_NONE_MATCH)) {
         (None, None) => Ok(PutMode::Upsert),
         (None, Some(value)) if value == "*" => Ok(PutMode::Create),
         (Some(_), None) => Ok(if_version.map_or(PutMode::Update, PutMode::UpdateVersion)),
-        _ => Err(Refusal::field(
+        _ => Err(ServiceError::field(
             Code::InvalidField,
             "If-None-Match",
             "a PUT takes If-Match with a version or *, or If-None-Match: *, not both",
@@ -199,7 +200,7 @@ pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode,
 
 /// The versions that `If-Match` allows, as `"3"`, `W/"3"` (proxies that compress weaken an ETag) or a bare 3. Empty
 /// without the header, or for `*`.
-pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, Refusal> {
+pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
     let lines: Vec<_> = headers.get_all(IF_MATCH).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
     let list = lines.join(",");
     if lines.is_empty() || list.trim() == "*" {
@@ -212,7 +213,7 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, Refusal> {
     // An empty item is allowed, and the tag of something else never matches (RFC 9110, sections 5.6.1 and 13.1.1).
     let versions: Vec<u32> = list.split(',').map(str::trim).filter_map(version).collect();
     if versions.is_empty() {
-        return Err(Refusal::field(
+        return Err(ServiceError::field(
             Code::InvalidField,
             "If-Match",
             format!("{list:?} is not a task's version, such as \"3\""),
@@ -222,29 +223,30 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, Refusal> {
 }
 
 /// Refuses a condition that the request does not look at. A handler that passed it over would do what was not asked for.
-pub fn without(headers: &HeaderMap, conditions: &[&str]) -> Result<(), Refusal> {
+pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(), ServiceError> {
     match conditions.iter().find(|name| headers.contains_key(**name)) {
-        Some(name) => Err(Refusal::field(Code::InvalidField, *name, "this request depends on no such condition")),
+        Some(name) => Err(ServiceError::field(Code::InvalidField, *name, "this request depends on no such condition")),
         None => Ok(()),
     }
 }
 
 /// The `Idempotency-Key`, with a hash of what it stands for.
-pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idempotency>, Refusal> {
+pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idempotency>, ServiceError> {
     let key = idempotency_key(headers)?;
     Ok(key.map(|key| Idempotency { key, fingerprint: fingerprint(request) }))
 }
 
-pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ServiceError> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let field = "Idempotency-Key";
-    let key = value.to_str().map_err(|_| Refusal::field(Code::InvalidField, field, "the key is not ASCII text"))?;
+    let key =
+        value.to_str().map_err(|_| ServiceError::field(Code::InvalidField, field, "the key is not ASCII text"))?;
     if key.is_empty() {
-        return Err(Refusal::field(Code::InvalidField, field, "the key is empty"));
+        return Err(ServiceError::field(Code::InvalidField, field, "the key is empty"));
     }
     if key.len() > limits::IDEMPOTENCY_KEY_BYTES {
         let message = format!("the key has {} bytes, the limit is {}", key.len(), limits::IDEMPOTENCY_KEY_BYTES);
-        return Err(Refusal::field(Code::LimitExceeded, field, message));
+        return Err(ServiceError::field(Code::LimitExceeded, field, message));
     }
     Ok(Some(key.to_owned()))
 }
@@ -287,11 +289,11 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
 }
 
 /// Items on a page: what the client asks for, within the limit.
-pub fn page_size(limit: Option<usize>) -> Result<usize, Refusal> {
+pub fn page_size(limit: Option<usize>) -> Result<usize, ServiceError> {
     match limit {
-        None => Ok(bound!(PageItems, limits::PAGE_ITEMS_DEFAULT)),
+        None => Ok(knob!(PageItems, limits::PAGE_ITEMS_DEFAULT)),
         Some(limit) if (1..=limits::PAGE_ITEMS).contains(&limit) => Ok(limit),
-        Some(limit) => Err(Refusal::field(
+        Some(limit) => Err(ServiceError::field(
             Code::LimitExceeded,
             "limit",
             format!("{limit} is not between 1 and {}", limits::PAGE_ITEMS),
@@ -301,21 +303,21 @@ pub fn page_size(limit: Option<usize>) -> Result<usize, Refusal> {
 
 /// An opaque page token: where the list goes on, tied to the list and filters it came from.
 pub fn page_token(list: &str, position: &[u8]) -> String {
-    let mut bytes = tie(list, position).to_be_bytes().to_vec();
+    let mut bytes = checksum(list, position).to_be_bytes().to_vec();
     bytes.extend_from_slice(position);
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// The position in a token that was made for the same list and filters.
-pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>, Refusal> {
+pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>, ServiceError> {
     let Some(token) = token else { return Ok(None) };
     let position = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| {
-        let (tied, position) = bytes.split_first_chunk::<4>()?;
-        (u32::from_be_bytes(*tied) == tie(list, position)).then(|| position.to_vec())
+        let (stored, position) = bytes.split_first_chunk::<4>()?;
+        (u32::from_be_bytes(*stored) == checksum(list, position)).then(|| position.to_vec())
     });
     match position {
         Some(position) => Ok(Some(position)),
-        None => Err(Refusal::field(
+        None => Err(ServiceError::field(
             Code::InvalidPageToken,
             "page_token",
             "the token does not come from this list with these filters",
@@ -323,7 +325,7 @@ pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>,
     }
 }
 
-fn tie(list: &str, position: &[u8]) -> u32 {
+fn checksum(list: &str, position: &[u8]) -> u32 {
     let mut hash = crc32fast::Hasher::new();
     hash.update(list.as_bytes());
     hash.update(&[0]);
@@ -342,24 +344,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_text() {
-        assert!(["", "prefix=a%20b&label=%C3%BC%3d1", "a=%", "a=%zz", "a=100%&b=%C3%A9"].into_iter().all(is_text));
-        assert!(!["prefix=%ff", "a=%C3", "a=%C3x%BC", "a=%C3&b=%BC"].into_iter().any(is_text));
+    fn queries_must_decode_to_utf8() {
+        assert!(
+            ["", "prefix=a%20b&label=%C3%BC%3d1", "a=%", "a=%zz", "a=100%&b=%C3%A9"].into_iter().all(decodes_to_utf8)
+        );
+        assert!(!["prefix=%ff", "a=%C3", "a=%C3x%BC", "a=%C3&b=%BC"].into_iter().any(decodes_to_utf8));
     }
 
-    async fn refused<T: DeserializeOwned>(uri: &str) -> Rejection {
+    async fn query_error<T: DeserializeOwned>(uri: &str) -> Rejection {
         let (mut parts, ()) = http::Request::builder().uri(uri).body(()).unwrap().into_parts();
-        let Err(Refusal(refused)) = Params::<T>::from_request_parts(&mut parts, &()).await else {
+        let Err(ServiceError(rejection)) = Params::<T>::from_request_parts(&mut parts, &()).await else {
             panic!("{uri} was taken");
         };
-        refused
+        rejection
     }
 
     #[tokio::test]
-    async fn what_is_wrong_with_a_query_is_said_in_words() {
-        let word = refused::<ReadParams>("/?consistency=maybe").await;
+    async fn query_errors_are_readable() {
+        let word = query_error::<ReadParams>("/?consistency=maybe").await;
         assert!(word.message.contains("unknown word `maybe`, expected `linearizable`"), "{word}");
-        let instant = refused::<BTreeMap<String, Timestamp>>("/?after=2026-12-01T09:00:00+01:00").await;
+        let instant = query_error::<BTreeMap<String, Timestamp>>("/?after=2026-12-01T09:00:00+01:00").await;
         assert!(instant.message.ends_with("+ is written %2B"), "{instant}");
         assert_eq!(instant.field.as_deref(), Some("after"));
     }
@@ -395,27 +399,27 @@ mod tests {
     #[test]
     fn only_a_valid_trace_is_kept() {
         let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let kept = |parent: &str, state: &str, level| {
+        let extracted = |parent: &str, state: &str, level| {
             let headers = [("traceparent", parent), ("tracestate", state)];
             trace(
                 &headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect(),
                 level,
             )
         };
-        assert_eq!(kept(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
-        assert_eq!(kept(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
-        assert_eq!(kept(valid, "a=1", Level::FLOW).as_deref(), Some(valid));
+        assert_eq!(extracted(valid, "a=1, b=2", Level::V16), Some(format!("{valid} a=1,b=2")));
+        assert_eq!(extracted(valid, &format!("a=1,b={}", "x".repeat(600)), Level::V16), Some(format!("{valid} a=1")));
+        assert_eq!(extracted(valid, "a=1", Level::FLOW).as_deref(), Some(valid));
         let zero_trace = format!("00-{}-b7ad6b7169203331-01", "0".repeat(32));
         for invalid in [valid.replacen("00", "ff", 1), valid.replace("b7ad6b7169203331", &"0".repeat(16)), zero_trace] {
-            assert_eq!(kept(&invalid, "a=1", Level::V16), None, "{invalid}");
+            assert_eq!(extracted(&invalid, "a=1", Level::V16), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_condition_is_kept_or_refused() {
+    fn unsupported_conditional_headers_are_rejected() {
         let headers = HeaderMap::from_iter([(IF_MATCH, HeaderValue::from_static("\"3\""))]);
-        assert!(without(&headers, &["If-None-Match"]).is_ok());
-        let refused = without(&headers, &["If-Match", "If-None-Match"]).unwrap_err().0;
-        assert_eq!((refused.code, refused.field.as_deref()), (Code::InvalidField, Some("If-Match")));
+        assert!(reject_conditions(&headers, &["If-None-Match"]).is_ok());
+        let rejection = reject_conditions(&headers, &["If-Match", "If-None-Match"]).unwrap_err().0;
+        assert_eq!((rejection.code, rejection.field.as_deref()), (Code::InvalidField, Some("If-Match")));
     }
 }

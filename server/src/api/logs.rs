@@ -13,14 +13,14 @@ use http::HeaderMap;
 use http::header::ACCEPT;
 use serde::Deserialize;
 
-use super::events::{Place, event_stream};
+use super::events::{SubscriberSlot, event_stream};
 use super::extract::{Params, Segments};
 use super::runs::RunPath;
-use super::{Answer, Api};
+use super::{Api, ServiceResult};
 use crate::service::Principal;
 
 /// How long a part of a stream waits for something new.
-const PATIENCE: Millis = Millis::from_secs(15);
+const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,53 +41,53 @@ pub struct LogParams {
     responses((status = 200, body = RunLog), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn read(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
     Params(params): Params<LogParams>,
     headers: HeaderMap,
-) -> Answer<Response> {
+) -> ServiceResult<Response> {
     let run = path.run()?;
     let mut log = api.service.run_log(&path.ns, run, params.attempt, params.from, params.wait).await?;
     let wants_stream = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
     if !wants_stream {
         return Ok(Json(log).into_response());
     }
-    if let Some((_, last)) = seen(&headers).filter(|(attempt, _)| *attempt == log.attempt) {
+    if let Some((_, last)) = resume_position(&headers).filter(|(attempt, _)| *attempt == log.attempt) {
         log.items.retain(|line| line.number > last);
     }
-    let place = api.followers.admit(&api, &by)?;
+    let slot = api.subscribers.admit(&api, &caller)?;
     let (namespace, attempt) = (path.ns, log.attempt.max(1));
-    let following = Following { api, namespace, run, attempt, log: Some(log), next: 0, _place: place };
-    Ok(event_stream(Body::from_stream(stream::unfold(following, Following::part))))
+    let subscription = LogSubscription { api, namespace, run, attempt, first_page: Some(log), next: 0, _slot: slot };
+    Ok(event_stream(Body::from_stream(stream::unfold(subscription, LogSubscription::next_chunk))))
 }
 
 /// What a client has that was cut off and follows on: the attempt and the line in the id of the last event that it got.
-fn seen(headers: &HeaderMap) -> Option<(u32, u64)> {
+fn resume_position(headers: &HeaderMap) -> Option<(u32, u64)> {
     let (attempt, line) = headers.get("last-event-id")?.to_str().ok()?.split_once('-')?;
     Some((attempt.parse().ok()?, line.parse().ok()?))
 }
 
 /// A stream that goes on until the command has ended, or the client leaves.
-struct Following {
+struct LogSubscription {
     api: Api,
     namespace: String,
     run: RunId,
     attempt: u32,
-    log: Option<RunLog>,
+    first_page: Option<RunLog>,
     next: u64,
-    _place: Place,
+    _slot: SubscriberSlot,
 }
 
-impl Following {
-    async fn part(mut self) -> Option<(Result<String, Infallible>, Self)> {
-        let log = match self.log.take() {
+impl LogSubscription {
+    async fn next_chunk(mut self) -> Option<(Result<String, Infallible>, Self)> {
+        let log = match self.first_page.take() {
             Some(log) => log,
             None if self.next == u64::MAX || self.api.service.events.is_closed() => return None,
             None => {
                 // If it is gone, a client that wants to know why asks again.
                 self.api
                     .service
-                    .run_log(&self.namespace, self.run, Some(self.attempt), self.next, PATIENCE)
+                    .run_log(&self.namespace, self.run, Some(self.attempt), self.next, KEEP_ALIVE)
                     .await
                     .ok()?
             }

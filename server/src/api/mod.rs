@@ -5,22 +5,22 @@
 
 mod access;
 mod admission;
+pub mod auth_layer;
 mod batch;
+mod batch_items;
 mod cluster;
+mod csrf;
 mod events;
 mod extract;
 mod forwarded;
-pub mod guard;
-mod lines;
 mod logs;
 mod namespaces;
 pub mod openapi;
-mod pace;
 pub mod problem;
+mod rate_limit;
 mod runs;
 mod secrets;
 mod tasks;
-mod website;
 mod work;
 
 use std::sync::Arc;
@@ -38,10 +38,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::certificates::Certificates;
 use crate::metrics::{Metrics, RequestLabels};
-use crate::service::{Answer, MAY_BE_AHEAD, Refusal, Service, is_taken_in, time_ahead};
-pub use admission::{Admission, Bodies};
-pub use events::Followers;
-pub use pace::Paces;
+use crate::service::{Service, ServiceError, ServiceResult, TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
+pub use admission::{BatchLimiter, BodyBudget};
+pub use events::Subscribers;
+pub use rate_limit::RateLimiter;
 
 /// What the handlers work with.
 #[derive(Clone)]
@@ -51,10 +51,10 @@ pub struct ApiState {
     pub service: Service,
     pub metrics: Arc<Metrics>,
     pub certificates: Certificates,
-    pub batches: Admission,
-    pub bodies: Bodies,
-    pub followers: Followers,
-    pub paces: Paces,
+    pub batches: BatchLimiter,
+    pub bodies: BodyBudget,
+    pub subscribers: Subscribers,
+    pub rate_limiter: RateLimiter,
     /// The reverse proxies whose `X-Forwarded-For` is believed.
     pub trusted_proxies: Vec<ipnet::IpNet>,
     /// What it is called, each with a port; nothing where it answers to any name.
@@ -131,15 +131,15 @@ pub fn router(state: ApiState) -> Router {
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .layer(from_fn_with_state(api.clone(), guard::guard))
+        .layer(from_fn_with_state(api.clone(), auth_layer::authorize_request))
         .layer(from_fn_with_state(api.clone(), measure))
         .with_state(api)
 }
 
 /// A load balancer that asks whether a node is ready has little time.
-const READY_WITHIN: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// No time is to be spent on a leader that has fallen silent; but one that was elected just now has yet to be heard.
-const READY_WITHIN_SILENCE: Duration = Duration::from_millis(200);
+const READY_TIMEOUT_SILENT_LEADER: Duration = Duration::from_millis(200);
 
 /// The process answers.
 async fn livez() -> &'static str {
@@ -149,39 +149,40 @@ async fn livez() -> &'static str {
 /// The node can take writes: there is a leader, and what it has committed is applied here. And the cluster counts on it.
 async fn readyz(State(api): State<Api>) -> Response {
     if api.draining.load(Ordering::Relaxed) {
-        return Refusal::new(Code::ShuttingDown, "this node is shutting down").into_response();
+        return ServiceError::new(Code::ShuttingDown, "this node is shutting down").into_response();
     }
     if api.service.replica.is_removed() {
         let node = api.service.node;
-        let why = format!("node {node} was removed from the cluster, for good: stop it, and delete its data");
-        return Refusal::new(Code::NotReady, why).into_response();
+        let message = format!("node {node} was removed from the cluster, for good: stop it, and delete its data");
+        return ServiceError::new(Code::NotReady, message).into_response();
     }
     if api.service.replica.leadership().borrow().leader.is_none() {
-        return Refusal::new(Code::NotReady, "nobody leads the cluster, as far as this node knows").into_response();
+        return ServiceError::new(Code::NotReady, "nobody leads the cluster, as far as this node knows")
+            .into_response();
     }
-    let is_heard = api.service.replica.status().leader.is_some();
-    let within = if is_heard { READY_WITHIN } else { READY_WITHIN_SILENCE };
-    match seam::timeout(within, api.service.replica.read_barrier()).await {
-        Some(Ok(())) if !is_taken_in(&api.service.replica) => {
-            Refusal::new(Code::NotReady, "this node is new, and the leader has yet to take it in").into_response()
+    let leader_responds = api.service.replica.status().leader.is_some();
+    let timeout = if leader_responds { READY_TIMEOUT } else { READY_TIMEOUT_SILENT_LEADER };
+    match seam::timeout(timeout, api.service.replica.read_barrier()).await {
+        Some(Ok(())) if !is_registered(&api.service.replica) => {
+            ServiceError::new(Code::NotReady, "this node is new, and the leader has yet to take it in").into_response()
         }
         Some(Ok(())) => {
             let (status, time) = (api.service.replica.status(), api.service.view().time());
-            if time_ahead(&status, time, api.service.clock.now()) <= MAY_BE_AHEAD {
+            if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
                 return "ok\n".into_response();
             }
             // It takes writes all the same.
             format!("ok, but the clocks were set back: nothing fires until {time}\n").into_response()
         }
-        Some(Err(error)) => Refusal::new(Code::NotReady, error.to_string()).into_response(),
-        None => Refusal::new(Code::NotReady, "no majority has confirmed the leader in time").into_response(),
+        Some(Err(error)) => ServiceError::new(Code::NotReady, error.to_string()).into_response(),
+        None => ServiceError::new(Code::NotReady, "no majority has confirmed the leader in time").into_response(),
     }
 }
 
 async fn metrics(State(api): State<Api>) -> Response {
-    api.metrics.show_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
-    api.certificates.show(&api.metrics);
-    api.metrics.show_issuers_without_keys(api.service.access.issuers_without_keys());
+    api.metrics.set_sealing_keys(api.service.sealed_with(), api.service.vault.missing());
+    api.certificates.update_metrics(&api.metrics);
+    api.metrics.set_issuers_without_keys(api.service.auth.issuers_without_keys());
     let mut response =
         api.metrics.render(api.service.replica.metrics(), &api.service.replica.databases()).into_response();
     let openmetrics = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");

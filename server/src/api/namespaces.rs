@@ -9,8 +9,8 @@ use campanile_model::limits;
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::extract::{NoBody, Nothing, Params, ReadParams, Segments, body, read_json};
-use super::{Answer, Api};
+use super::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_json};
+use super::{Api, ServiceResult};
 use crate::service::Principal;
 
 /// The namespaces that the caller may read, by name.
@@ -19,10 +19,10 @@ use crate::service::Principal;
     responses((status = 200, body = Namespaces)))]
 pub async fn list(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<Namespaces>> {
-    api.service.list_namespaces(&by, params.consistency).await.map(Json)
+) -> ServiceResult<Json<Namespaces>> {
+    api.service.list_namespaces(&caller, params.consistency).await.map(Json)
 }
 
 /// Reads a namespace.
@@ -34,7 +34,7 @@ pub async fn get(
     State(api): State<Api>,
     Segments(name): Segments<String>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<NamespaceView>> {
+) -> ServiceResult<Json<NamespaceView>> {
     api.service.get_namespace(&name, params.consistency).await.map(Json)
 }
 
@@ -45,14 +45,14 @@ pub async fn get(
         (status = 409, description = "It is being deleted", body = Problem)))]
 pub async fn put(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Response> {
+) -> ServiceResult<Response> {
     let bytes = body(request, limits::BODY_BYTES).await?;
     let put = if bytes.is_empty() { PutNamespace::default() } else { read_json(&bytes, &NAMESPACE_READ_ONLY_FIELDS)? };
-    let (view, is_new) = api.service.create_namespace(&by, &name, put).await?;
+    let (view, is_new) = api.service.create_namespace(&caller, &name, put).await?;
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, Json(view)).into_response())
 }
@@ -72,11 +72,11 @@ pub struct DeleteParams {
         (status = 409, description = "It is not empty", body = Problem)))]
 pub async fn delete(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(name): Segments<String>,
     Params(params): Params<DeleteParams>,
     _: NoBody,
-) -> Answer<StatusCode> {
-    api.service.delete_namespace(&by, &name, params.force).await?;
+) -> ServiceResult<StatusCode> {
+    api.service.delete_namespace(&caller, &name, params.force).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use super::extract::Segments;
-use super::{Answer, Api, access, batch, cluster, events, logs, namespaces, runs, secrets, tasks, work};
-use crate::service::Refusal;
+use super::{Api, ServiceResult, access, batch, cluster, events, logs, namespaces, runs, secrets, tasks, work};
+use crate::service::ServiceError;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -49,40 +49,41 @@ struct Document;
 
 /// The OpenAPI 3.1 document of this build, and of this node: one that asks nobody who he is needs no token. It is put together
 /// once: anyone may ask for it, as often as he likes.
-pub async fn document(State(api): State<Api>) -> Answer<Response> {
-    let text = once(api.service.access.is_on()).map_err(|error| Refusal::new(Code::Internal, error))?;
+pub async fn document(State(api): State<Api>) -> ServiceResult<Response> {
+    let text =
+        cached_document(api.service.auth.is_enabled()).map_err(|error| ServiceError::new(Code::Internal, error))?;
     let mut response = text.into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(response)
 }
 
-fn once(with_tokens: bool) -> Result<Bytes, String> {
-    static WITH_TOKENS: LazyLock<Result<Bytes, String>> = LazyLock::new(|| text(true));
-    static WITHOUT: LazyLock<Result<Bytes, String>> = LazyLock::new(|| text(false));
-    if with_tokens { WITH_TOKENS.clone() } else { WITHOUT.clone() }
+fn cached_document(auth_enabled: bool) -> Result<Bytes, String> {
+    static WITH_AUTH: LazyLock<Result<Bytes, String>> = LazyLock::new(|| render(true));
+    static WITHOUT_AUTH: LazyLock<Result<Bytes, String>> = LazyLock::new(|| render(false));
+    if auth_enabled { WITH_AUTH.clone() } else { WITHOUT_AUTH.clone() }
 }
 
-fn text(with_tokens: bool) -> Result<Bytes, String> {
-    let mut document = value().map_err(|error| error.to_string())?;
+fn render(auth_enabled: bool) -> Result<Bytes, String> {
+    let mut document = build_document().map_err(|error| error.to_string())?;
     generators::adapt(&mut document);
-    if !with_tokens {
+    if !auth_enabled {
         document["security"] = json!([]);
     }
     serde_json::to_vec(&document).map(Bytes::from).map_err(|error| error.to_string())
 }
 
 /// The same, to be walked through.
-pub fn value() -> serde_json::Result<Value> {
+pub fn build_document() -> serde_json::Result<Value> {
     let mut document = serde_json::to_value(Document::openapi())?;
-    bodies::put_right(&mut document["components"]["schemas"]);
+    bodies::add_constraints(&mut document["components"]["schemas"]);
     let schemas = document["components"]["schemas"].clone();
-    put_right(&mut document, &schemas);
-    bodies::add_sent_back(&mut document["components"]["schemas"]);
+    fix_schemas(&mut document, &schemas);
+    bodies::add_request_schemas(&mut document["components"]["schemas"]);
     let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
     for operation in operations.filter_map(Value::as_object_mut).flat_map(|methods| methods.values_mut()) {
         let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
-        let given = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
-        given.for_each(|parameter| parameters::put_right(&id, parameter));
+        let declared = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
+        declared.for_each(|parameter| parameters::add_constraints(&id, parameter));
         // Where a body may be left out, it is not null either.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(parts) = schema["anyOf"].as_array()
@@ -91,16 +92,17 @@ pub fn value() -> serde_json::Result<Value> {
             *schema = body;
         }
         if let Some(body) = operation.pointer_mut("/requestBody/content/application~1json/schema/$ref") {
-            bodies::as_sent_back(&id, body);
+            bodies::use_request_schema(&id, body);
         }
         // Any request may be refused: whatever is not listed is a problem too.
         operation["responses"]["default"] = json!({
             "description": "The request was refused or failed: see `code`",
             "content": {"application/json": {"schema": {"$ref": PROBLEM}}},
         });
-        for answer in operation["responses"].as_object_mut().into_iter().flat_map(|answers| answers.values_mut()) {
-            if answer["content"]["application/json"]["schema"]["$ref"] == PROBLEM {
-                answer["content"] = json!({"application/problem+json": {"schema": {"$ref": PROBLEM}}});
+        for response in operation["responses"].as_object_mut().into_iter().flat_map(|responses| responses.values_mut())
+        {
+            if response["content"]["application/json"]["schema"]["$ref"] == PROBLEM {
+                response["content"] = json!({"application/problem+json": {"schema": {"$ref": PROBLEM}}});
             }
         }
     }
@@ -113,38 +115,43 @@ pub fn value() -> serde_json::Result<Value> {
 const PROBLEM: &str = "#/components/schemas/Problem";
 
 /// Says with schemas what the types mean where their derivation does not.
-fn put_right(value: &mut Value, schemas: &Value) {
+fn fix_schemas(value: &mut Value, schemas: &Value) {
     match value {
         Value::Object(schema) => {
             // A definition takes no other fields. What has it beside fields of its own is one object with all of them.
             if let Some(Value::Array(parts)) = schema.remove("allOf") {
-                let mut whole = json!({"type": "object", "properties": {}, "required": []});
+                let mut merged = json!({"type": "object", "properties": {}, "required": []});
                 for part in &parts {
-                    let part =
-                        part["$ref"].as_str().and_then(|path| path.rsplit('/').next()).map_or(part, |of| &schemas[of]);
+                    let part = part["$ref"]
+                        .as_str()
+                        .and_then(|path| path.rsplit('/').next())
+                        .map_or(part, |name| &schemas[name]);
                     let fields = part["properties"].as_object().into_iter().flatten();
-                    fields.for_each(|(name, field)| whole["properties"][name] = field.clone());
+                    fields.for_each(|(name, field)| merged["properties"][name] = field.clone());
                     let required = part["required"].as_array().into_iter().flatten().cloned();
-                    whole["required"].as_array_mut().into_iter().for_each(|all| all.extend(required.clone()));
+                    merged["required"].as_array_mut().into_iter().for_each(|all| all.extend(required.clone()));
                 }
-                schema.extend(whole.as_object().cloned().unwrap_or_default());
+                schema.extend(merged.as_object().cloned().unwrap_or_default());
             }
             // What may be null may be so for two reasons.
-            if schema.get("oneOf").and_then(Value::as_array).is_some_and(|of| of.contains(&json!({"type": "null"})))
-                && let Some(either) = schema.remove("oneOf")
+            if schema
+                .get("oneOf")
+                .and_then(Value::as_array)
+                .is_some_and(|variants| variants.contains(&json!({"type": "null"})))
+                && let Some(variants) = schema.remove("oneOf")
             {
-                schema.insert("anyOf".into(), either);
+                schema.insert("anyOf".into(), variants);
             }
             // Those formats are of numbers with a sign, which go half as far.
-            if schema.get("minimum").is_some_and(|least| least.as_i64() >= Some(0))
+            if schema.get("minimum").is_some_and(|min| min.as_i64() >= Some(0))
                 && let Some(format) = schema.remove("format")
             {
-                let most = if format == "int32" { u32::MAX.into() } else { u64::MAX };
-                schema.entry("maximum").or_insert_with(|| most.into());
+                let max = if format == "int32" { u32::MAX.into() } else { u64::MAX };
+                schema.entry("maximum").or_insert_with(|| max.into());
             }
-            schema.values_mut().for_each(|part| put_right(part, schemas));
+            schema.values_mut().for_each(|part| fix_schemas(part, schemas));
         }
-        Value::Array(parts) => parts.iter_mut().for_each(|part| put_right(part, schemas)),
+        Value::Array(parts) => parts.iter_mut().for_each(|part| fix_schemas(part, schemas)),
         _ => {}
     }
 }
@@ -152,7 +159,7 @@ fn put_right(value: &mut Value, schemas: &Value) {
 /// The page of an error code.
 pub async fn error_page(Segments(code): Segments<String>) -> Response {
     let Some(code) = Code::ALL.iter().copied().find(|known| known.as_str() == code) else {
-        return Refusal::new(Code::NotFound, format!("there is no error code {code:?}")).into_response();
+        return ServiceError::new(Code::NotFound, format!("there is no error code {code:?}")).into_response();
     };
     let mut response = crate::error_pages::page(code).into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/markdown; charset=utf-8"));
@@ -166,14 +173,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_put_together_once() {
-        assert_eq!(once(true).unwrap().as_ptr(), once(true).unwrap().as_ptr());
-        assert_ne!(once(true), once(false), "a node without tokens needs none");
+    fn the_document_is_cached() {
+        assert_eq!(cached_document(true).unwrap().as_ptr(), cached_document(true).unwrap().as_ptr());
+        assert_ne!(cached_document(true), cached_document(false), "a node without tokens needs none");
     }
 
     #[test]
-    fn the_document_is_whole() {
-        let document = value().unwrap();
+    fn references_resolve_and_operation_ids_are_unique() {
+        let document = build_document().unwrap();
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
         let schemas = &document["components"]["schemas"];

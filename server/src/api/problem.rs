@@ -10,9 +10,9 @@ use campanile_model::text::shorten;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 
-use crate::service::Refusal;
+use crate::service::ServiceError;
 
-impl Refusal {
+impl ServiceError {
     pub fn status(&self) -> StatusCode {
         status(self.0.code)
     }
@@ -170,7 +170,7 @@ fn retry_after(code: Code) -> u32 {
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {
         let problem = self.problem();
         let body = serde_json::to_vec(&problem).unwrap_or_default();
@@ -194,12 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_fits_is_not_to_be_sent_again() {
-        let full = Refusal::new(Code::QuotaExceeded, "there are 10 tasks already");
-        let too_long = Refusal::field(Code::QuotaExceeded, "payload", "it has 9 bytes");
-        for (refusal, passes) in [(full, true), (too_long, false)] {
-            assert_eq!(refusal.problem().retryable, passes);
-            assert_eq!(refusal.into_response().headers().contains_key(RETRY_AFTER), passes);
+    fn a_request_larger_than_the_quota_is_not_retryable() {
+        let full = ServiceError::new(Code::QuotaExceeded, "there are 10 tasks already");
+        let too_long = ServiceError::field(Code::QuotaExceeded, "payload", "it has 9 bytes");
+        for (error, retryable) in [(full, true), (too_long, false)] {
+            assert_eq!(error.problem().retryable, retryable);
+            assert_eq!(error.into_response().headers().contains_key(RETRY_AFTER), retryable);
         }
     }
 }

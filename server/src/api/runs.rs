@@ -9,10 +9,10 @@ use campanile_store::{LedgerQuery, RunQuery};
 use serde::Deserialize;
 
 use super::extract::{
-    NoBody, Nothing, Params, ReadParams, Segments, TaskPath, json, page_position, page_size, page_token,
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json, page_position, page_size, page_token,
 };
-use super::{Answer, Api};
-use crate::service::{Consistency, Principal, Refusal};
+use super::{Api, ServiceResult};
+use crate::service::{Consistency, Principal, ServiceError};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,9 +33,9 @@ pub struct RunsParams {
     responses((status = 200, body = Page<RunView>)))]
 pub async fn list(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<RunsParams>,
-) -> Answer<Json<Page<RunView>>> {
+) -> ServiceResult<Json<Page<RunView>>> {
     let task = path.task();
     let list = format!("runs/{}/{}?{:?}", task.namespace, task.name, params.state);
     let query = RunQuery {
@@ -54,8 +54,8 @@ pub struct RunPath {
 }
 
 impl RunPath {
-    pub fn run(&self) -> Answer<RunId> {
-        self.id.parse().map_err(|_| Refusal::new(Code::RunNotFound, format!("{:?} is not a run's id", self.id)))
+    pub fn run(&self) -> ServiceResult<RunId> {
+        self.id.parse().map_err(|_| ServiceError::new(Code::RunNotFound, format!("{:?} is not a run's id", self.id)))
     }
 }
 
@@ -67,7 +67,7 @@ pub async fn get(
     State(api): State<Api>,
     Segments(path): Segments<RunPath>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<RunView>> {
+) -> ServiceResult<Json<RunView>> {
     api.service.get_run(&path.ns, path.run()?, params.consistency).await.map(Json)
 }
 
@@ -90,7 +90,7 @@ pub async fn parts(
     State(api): State<Api>,
     Segments(path): Segments<RunPath>,
     Params(params): Params<PartsParams>,
-) -> Answer<Json<Page<RunView>>> {
+) -> ServiceResult<Json<Page<RunView>>> {
     let run = path.run()?;
     let list = format!("parts/{}/{run}", path.ns);
     let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
@@ -113,12 +113,12 @@ pub struct CancelParams {
         (status = 409, description = "The run has finished", body = campanile_model::api::Problem)))]
 pub async fn cancel(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
     Params(params): Params<CancelParams>,
     _: NoBody,
-) -> Answer<Json<RunView>> {
-    api.service.cancel_run(&by, &path.ns, path.run()?, params.grace).await.map(Json)
+) -> ServiceResult<Json<RunView>> {
+    api.service.cancel_run(&caller, &path.ns, path.run()?, params.grace).await.map(Json)
 }
 
 /// Changes who goes before a run that waits, and whom it goes before.
@@ -128,13 +128,13 @@ pub async fn cancel(
         (status = 409, description = "The run has finished, or is a webhook under way", body = campanile_model::api::Problem)))]
 pub async fn prioritize(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<RunView>> {
+) -> ServiceResult<Json<RunView>> {
     let PriorityRequest { priority } = json(request, &[]).await?;
-    api.service.prioritize_run(&by, &path.ns, path.run()?, priority).await.map(Json)
+    api.service.prioritize_run(&caller, &path.ns, path.run()?, priority).await.map(Json)
 }
 
 /// Begins the next attempt of a run that waits for it after a failed one. It stays the same run.
@@ -144,12 +144,12 @@ pub async fn prioritize(
         (status = 409, description = "The run has finished, or does not wait for a retry", body = campanile_model::api::Problem)))]
 pub async fn retry_now(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<Json<RunView>> {
-    api.service.retry_now(&by, &path.ns, path.run()?).await.map(Json)
+) -> ServiceResult<Json<RunView>> {
+    api.service.retry_now(&caller, &path.ns, path.run()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -173,9 +173,9 @@ pub struct LedgerParams {
     responses((status = 200, body = LedgerView)))]
 pub async fn ledger(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<LedgerParams>,
-) -> Answer<Json<LedgerView>> {
+) -> ServiceResult<Json<LedgerView>> {
     let task = path.task();
     let list = format!("ledger/{}/{}?{:?}{:?}", task.namespace, task.name, params.after, params.before);
     let query = LedgerQuery {

@@ -6,8 +6,8 @@ use axum::extract::State;
 use campanile_model::api::{Page, Problem, SecretBody, SecretView};
 use http::StatusCode;
 
-use super::extract::{NoBody, Nothing, Params, ReadParams, Segments, TaskPath, json};
-use super::{Answer, Api};
+use super::extract::{Empty, NoBody, Params, ReadParams, ResourcePath, Segments, json};
+use super::{Api, ServiceResult};
 use crate::service::Principal;
 
 /// The names of all secrets.
@@ -19,7 +19,7 @@ pub async fn list(
     State(api): State<Api>,
     Segments(ns): Segments<String>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<Page<SecretView>>> {
+) -> ServiceResult<Json<Page<SecretView>>> {
     let items = api.service.list_secrets(&ns, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: None }))
 }
@@ -30,13 +30,13 @@ pub async fn list(
     responses((status = 200, body = SecretView)))]
 pub async fn put(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<SecretView>> {
+) -> ServiceResult<Json<SecretView>> {
     let (namespace, name) = path.parts();
-    api.service.put_secret(&by, namespace, name, json(request, &[]).await?).await.map(Json)
+    api.service.put_secret(&caller, namespace, name, json(request, &[]).await?).await.map(Json)
 }
 
 /// Deletes a secret. Attempts of tasks that name it fail from then on, and say so.
@@ -45,12 +45,12 @@ pub async fn put(
     responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]
 pub async fn delete(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<StatusCode> {
+) -> ServiceResult<StatusCode> {
     let (namespace, name) = path.parts();
-    api.service.delete_secret(&by, namespace, name).await?;
+    api.service.delete_secret(&caller, namespace, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use campanile_model::api::{Change, NextView, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
 use campanile_model::{
-    Carried, Code, DeleteTask, Idempotency, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, TaskId, TaskName,
+    Code, DeleteTask, Idempotency, PauseTask, PreparedPut, PutMode, PutTask, ResumeTask, RunContext, TaskId, TaskName,
     TaskReply, TaskSpec, TaskStatus, Timestamp, limits,
 };
 use campanile_store::TaskQuery;
@@ -15,12 +15,12 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 
 use super::extract::{
-    NoBody, Nothing, Params, ReadParams, Segments, TaskPath, body, idempotency, if_match, page_position, page_size,
-    page_token, put_mode, read_json, trace, without,
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, if_match, page_position, page_size,
+    page_token, put_mode, read_json, reject_conditions, trace,
 };
-use super::{Answer, Api};
-use crate::definition::{self, Definition, Past};
-use crate::service::{Consistency, Principal, Refusal};
+use super::{Api, ServiceResult};
+use crate::definition::{self, Definition, PastInstants};
+use crate::service::{Consistency, Principal, ServiceError};
 
 /// Creates a task, or updates it to this definition.
 #[utoipa::path(put, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "put_task", request_body = campanile_model::TaskSpec,
@@ -31,25 +31,25 @@ use crate::service::{Consistency, Principal, Refusal};
         (status = 412, description = "The task is at another version", body = campanile_model::api::Problem)))]
 pub async fn put(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<Response> {
+) -> ServiceResult<Response> {
     let task = path.task();
     let mode = put_mode(&headers, if_version(&api, &task, &headers).await?)?;
     let mut definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
-    definition.spec.carried = carried(&api, &headers);
+    definition.spec.carried = run_context(&api, &headers);
     if definition.name.as_ref().is_some_and(|name| *name != task.name) {
-        return Err(Refusal::field(Code::InvalidField, "name", "the name in the body is not the one in the path"));
+        return Err(ServiceError::field(Code::InvalidField, "name", "the name in the body is not the one in the path"));
     }
     // A task without a name is shown under its id: what was read of one is not to be written over another.
-    let is_another = |id: TaskId| task.name.parse::<TaskId>().is_ok_and(|written| written != id);
-    if definition.id.is_some_and(is_another) {
-        return Err(Refusal::field(Code::InvalidField, "id", "the id in the body is not the one in the path"));
+    let is_other_task = |id: TaskId| task.name.parse::<TaskId>().is_ok_and(|path_id| path_id != id);
+    if definition.id.is_some_and(is_other_task) {
+        return Err(ServiceError::field(Code::InvalidField, "id", "the id in the body is not the one in the path"));
     }
-    write(&api, &by, task, definition, mode, None).await
+    write_task(&api, &caller, task, definition, mode, None).await
 }
 
 /// Creates a task. Without a name it is called by its id.
@@ -61,24 +61,24 @@ pub async fn put(
         (status = 422, description = "The key was used for another request", body = campanile_model::api::Problem)))]
 pub async fn post(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<Response> {
-    without(&headers, &["If-Match"])?;
+) -> ServiceResult<Response> {
+    reject_conditions(&headers, &["If-Match"])?;
     let bytes = body(request, limits::BODY_BYTES).await?;
     let idempotency = idempotency(&headers, &[b"create", ns.as_bytes(), &bytes])?;
     let mut definition = definition::read(&bytes, api.service.clock.now())?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
-    definition.spec.carried = carried(&api, &headers);
+    definition.spec.carried = run_context(&api, &headers);
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
-    write(&api, &by, task, definition, PutMode::Create, idempotency).await
+    write_task(&api, &caller, task, definition, PutMode::Create, idempotency).await
 }
 
 /// The version that a write is conditional on. Of several in `If-Match`, it is the version that the task has now.
-async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> Answer<Option<u32>> {
+async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceResult<Option<u32>> {
     let allowed = if_match(headers)?;
     if allowed.len() > 1 {
         api.service.barrier(Consistency::Linearizable).await?;
@@ -91,40 +91,40 @@ async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> Answer<O
 }
 
 /// The trace of a request that writes tasks, which their runs belong to.
-pub(super) fn carried(api: &Api, headers: &HeaderMap) -> Option<Box<Carried>> {
-    let trace = trace(headers, api.service.replica.levels().current()).filter(|_| api.service.keeps_traces());
-    trace.map(|trace| Box::new(Carried { trace: Some(trace), ..Carried::default() }))
+pub(super) fn run_context(api: &Api, headers: &HeaderMap) -> Option<Box<RunContext>> {
+    let trace = trace(headers, api.service.replica.levels().current()).filter(|_| api.service.supports_traces());
+    trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }))
 }
 
-async fn write(
+async fn write_task(
     api: &Api,
-    by: &Principal,
+    caller: &Principal,
     task: TaskName,
     definition: Definition,
     mode: PutMode,
     idempotency: Option<Idempotency>,
-) -> Answer<Response> {
-    let Definition { spec, warnings, begins, decided_until, .. } = definition;
+) -> ServiceResult<Response> {
+    let Definition { spec, warnings, initial_status: begins, decided_until, .. } = definition;
     let now = api.service.clock.now();
     let prepared = decided_until.map(PreparedPut::restored);
     let put = PutTask { task: task.clone(), spec: spec.clone(), mode, begins, idempotency, prepared };
-    let reply = api.service.put_task(by, put).await?;
-    let past = Past::of(&spec, now).warnings(&reply);
-    let unmatched = api.service.unmatched(&task.namespace, &[&spec]).await;
-    let mut written = advised(api, &task, reply, Some(&spec)).await;
-    written.warnings.extend(warnings);
-    written.warnings.extend(unmatched.into_iter().flatten());
-    if written.change != Change::Unchanged {
-        written.warnings.extend(past);
+    let reply = api.service.put_task(caller, put).await?;
+    let past = PastInstants::of(&spec, now).warnings(&reply);
+    let unmatched = api.service.selector_warnings(&task.namespace, &[&spec]).await;
+    let mut result = write_response_with_advice(api, &task, reply, Some(&spec)).await;
+    result.warnings.extend(warnings);
+    result.warnings.extend(unmatched.into_iter().flatten());
+    if result.change != Change::Unchanged {
+        result.warnings.extend(past);
     }
-    if (written.change, written.state) == (Change::Updated, TaskStatus::Finished) {
-        written.warnings.extend(definition::spent_delays(&spec, now));
+    if (result.change, result.state) == (Change::Updated, TaskStatus::Finished) {
+        result.warnings.extend(definition::spent_delays(&spec, now));
     }
-    let status = if written.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = (status, Json(&written)).into_response();
-    set_etag(&mut response, written.version);
+    let status = if result.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK };
+    let mut response = (status, Json(&result)).into_response();
+    set_etag(&mut response, result.version);
     // A name is one part of a path.
-    let name = written.name.replace('/', "%2F");
+    let name = result.name.replace('/', "%2F");
     if status == StatusCode::CREATED
         && let Ok(location) = HeaderValue::from_str(&format!("/v1/namespaces/{}/tasks/{name}", task.namespace))
     {
@@ -134,7 +134,7 @@ async fn write(
 }
 
 /// The answer to a write, from the log's reply to it.
-pub(super) fn written(task: &TaskName, reply: TaskReply) -> TaskWritten {
+pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {
     TaskWritten {
         id: reply.id,
         namespace: task.namespace.clone(),
@@ -150,9 +150,19 @@ pub(super) fn written(task: &TaskName, reply: TaskReply) -> TaskWritten {
 }
 
 /// The same, with the consequences of the write.
-async fn advised(api: &Api, task: &TaskName, reply: TaskReply, spec: Option<&TaskSpec>) -> TaskWritten {
+async fn write_response_with_advice(
+    api: &Api,
+    task: &TaskName,
+    reply: TaskReply,
+    spec: Option<&TaskSpec>,
+) -> TaskWritten {
     let advice = api.service.advise(&task.namespace, &reply, spec).await;
-    TaskWritten { warnings: advice.warnings, fired: advice.fired, live_runs: advice.live_runs, ..written(task, reply) }
+    TaskWritten {
+        warnings: advice.warnings,
+        fired: advice.fired,
+        live_runs: advice.live_runs,
+        ..write_response(task, reply)
+    }
 }
 
 fn set_etag(response: &mut Response, version: u32) {
@@ -168,9 +178,9 @@ fn set_etag(response: &mut Response, version: u32) {
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn get(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<ReadParams>,
-) -> Answer<Response> {
+) -> ServiceResult<Response> {
     let task = api.service.get_task(&path.task(), params.consistency).await?;
     let version = task.version;
     let mut response = Json(task).into_response();
@@ -182,7 +192,7 @@ pub async fn get(
 #[serde(deny_unknown_fields)]
 pub struct ListParams {
     prefix: Option<String>,
-    state: Option<Listed>,
+    state: Option<StateFilter>,
     due_after: Option<Timestamp>,
     due_before: Option<Timestamp>,
     label: Option<String>,
@@ -195,18 +205,18 @@ pub struct ListParams {
 /// The states of tasks that are listed: deleted ones are not.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Listed {
+enum StateFilter {
     Active,
     Paused,
     Finished,
 }
 
-impl From<Listed> for TaskStatus {
-    fn from(listed: Listed) -> Self {
-        match listed {
-            Listed::Active => Self::Active,
-            Listed::Paused => Self::Paused,
-            Listed::Finished => Self::Finished,
+impl From<StateFilter> for TaskStatus {
+    fn from(filter: StateFilter) -> Self {
+        match filter {
+            StateFilter::Active => Self::Active,
+            StateFilter::Paused => Self::Paused,
+            StateFilter::Finished => Self::Finished,
         }
     }
 }
@@ -227,7 +237,7 @@ pub async fn list(
     State(api): State<Api>,
     Segments(ns): Segments<String>,
     Params(params): Params<ListParams>,
-) -> Answer<Json<Page<TaskView>>> {
+) -> ServiceResult<Json<Page<TaskView>>> {
     let label = params
         .label
         .as_deref()
@@ -235,7 +245,7 @@ pub async fn list(
             label
                 .split_once('=')
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .ok_or_else(|| Refusal::field(Code::InvalidField, "label", "a label filter is key=value"))
+                .ok_or_else(|| ServiceError::field(Code::InvalidField, "label", "a label filter is key=value"))
         })
         .transpose()?;
     let list = format!(
@@ -243,7 +253,7 @@ pub async fn list(
         params.prefix, params.state, params.due_after, params.due_before, params.label
     );
     let query = TaskQuery {
-        no_parts: label.is_none() && params.prefix.is_none(),
+        exclude_parts: label.is_none() && params.prefix.is_none(),
         name_prefix: params.prefix.unwrap_or_default(),
         status: params.state.map(TaskStatus::from),
         due_from: params.due_after,
@@ -261,12 +271,12 @@ pub async fn list(
 #[serde(deny_unknown_fields)]
 pub struct DeleteParams {
     #[serde(default)]
-    runs: RunsOfDeleted,
+    runs: LiveRunsPolicy,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum RunsOfDeleted {
+enum LiveRunsPolicy {
     #[default]
     Keep,
     Cancel,
@@ -281,18 +291,18 @@ enum RunsOfDeleted {
     responses((status = 200, body = TaskWritten), (status = 404, body = campanile_model::api::Problem)))]
 pub async fn delete(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<DeleteParams>,
     headers: HeaderMap,
     _: NoBody,
-) -> Answer<Json<TaskWritten>> {
-    without(&headers, &["If-None-Match"])?;
+) -> ServiceResult<Json<TaskWritten>> {
+    reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
-    let cancel_runs = params.runs == RunsOfDeleted::Cancel;
+    let cancel_runs = params.runs == LiveRunsPolicy::Cancel;
     let delete = DeleteTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await?, cancel_runs };
-    let reply = api.service.delete_task(&by, delete).await?;
-    Ok(Json(advised(&api, &task, reply, None).await))
+    let reply = api.service.delete_task(&caller, delete).await?;
+    Ok(Json(write_response_with_advice(&api, &task, reply, None).await))
 }
 
 /// Pauses a task: its occurrences are skipped until it is resumed. A one-shot is held, and fires when it is resumed.
@@ -302,17 +312,17 @@ pub async fn delete(
     responses((status = 200, body = TaskWritten)))]
 pub async fn pause(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     _: NoBody,
-) -> Answer<Json<TaskWritten>> {
-    without(&headers, &["If-None-Match"])?;
+) -> ServiceResult<Json<TaskWritten>> {
+    reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let pause = PauseTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
-    let reply = api.service.pause_task(&by, pause).await?;
-    Ok(Json(advised(&api, &task, reply, None).await))
+    let reply = api.service.pause_task(&caller, pause).await?;
+    Ok(Json(write_response_with_advice(&api, &task, reply, None).await))
 }
 
 #[derive(Deserialize)]
@@ -330,16 +340,16 @@ pub struct ResumeParams {
     responses((status = 200, body = TaskWritten)))]
 pub async fn resume(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
     Params(ResumeParams { skip }): Params<ResumeParams>,
     headers: HeaderMap,
     _: NoBody,
-) -> Answer<Json<TaskWritten>> {
-    without(&headers, &["If-None-Match"])?;
+) -> ServiceResult<Json<TaskWritten>> {
+    reject_conditions(&headers, &["If-None-Match"])?;
     let task = path.task();
     let resume = ResumeTask { task: task.clone(), if_version: if_version(&api, &task, &headers).await? };
-    Ok(Json(written(&task, api.service.resume_task(&by, resume, skip).await?)))
+    Ok(Json(write_response(&task, api.service.resume_task(&caller, resume, skip).await?)))
 }
 
 /// Fires a task now, whatever its schedules and whether it is paused: with another payload, if one is given.
@@ -349,13 +359,13 @@ pub async fn resume(
     responses((status = 202, body = Triggered)))]
 pub async fn trigger(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<Response> {
-    without(&headers, &["If-Match", "If-None-Match"])?;
+) -> ServiceResult<Response> {
+    reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
     let (task, bytes) = (path.task(), body(request, limits::BODY_BYTES).await?);
     let (namespace, name) = (task.namespace.as_bytes(), task.name.as_bytes());
     let idempotency = if bytes.is_empty() {
@@ -366,7 +376,7 @@ pub async fn trigger(
     let TriggerRequest { payload } = if bytes.is_empty() { TriggerRequest::default() } else { read_json(&bytes, &[])? };
     let triggered = api
         .service
-        .trigger_task(&by, task, (payload, trace(&headers, api.service.replica.levels().current())), idempotency)
+        .trigger_task(&caller, task, (payload, trace(&headers, api.service.replica.levels().current())), idempotency)
         .await?;
     Ok((StatusCode::ACCEPTED, Json(triggered)).into_response())
 }
@@ -381,11 +391,11 @@ pub struct PreviewParams {
 }
 
 impl PreviewParams {
-    fn count(&self) -> Answer<usize> {
+    fn count(&self) -> ServiceResult<usize> {
         match self.count {
             None => Ok(10),
             Some(count) if (1..=limits::PREVIEW_COUNT).contains(&count) => Ok(count),
-            Some(count) => Err(Refusal::field(
+            Some(count) => Err(ServiceError::field(
                 Code::LimitExceeded,
                 "count",
                 format!("{count} is not between 1 and {}", limits::PREVIEW_COUNT),
@@ -402,9 +412,9 @@ impl PreviewParams {
     responses((status = 200, body = Preview)))]
 pub async fn preview(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<PreviewParams>,
-) -> Answer<Json<Preview>> {
+) -> ServiceResult<Json<Preview>> {
     let count = params.count()?;
     api.service.preview_task(&path.task(), params.after, count, params.consistency).await.map(Json)
 }
@@ -420,7 +430,7 @@ pub async fn preview_definition(
     Segments(ns): Segments<String>,
     Params(params): Params<PreviewParams>,
     request: Body,
-) -> Answer<Json<Preview>> {
+) -> ServiceResult<Json<Preview>> {
     let count = params.count()?;
     let definition = definition::read(&body(request, limits::BODY_BYTES).await?, api.service.clock.now())?;
     let task = TaskName { namespace: ns, name: definition.name.unwrap_or_default() };

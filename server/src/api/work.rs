@@ -13,20 +13,20 @@ use campanile_store::WorkerQuery;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 
+use super::batch_items::{InvalidItem, WorkerReport, read_report};
 use super::extract::{
-    NoBody, Nothing, Params, ReadParams, Segments, TaskPath, body, idempotency, json, page_position, page_size,
+    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position, page_size,
     page_token, read_json,
 };
-use super::lines::{Said, Unread, said};
 use super::runs::RunPath;
-use super::{Answer, Api};
-use crate::service::{Consistency, Principal, Refusal, not_completed};
+use super::{Api, ServiceResult};
+use crate::service::{Consistency, Principal, ServiceError, rejected_completion};
 
 /// An answer in parts. If a right is missing for one of them, that is written down as of a request that is refused as a whole.
-type InParts<T> = (Option<Extension<Code>>, Json<T>);
+type PartialResponse<T> = (Option<Extension<Code>>, Json<T>);
 
-fn in_parts<T>(answer: T, is_forbidden: bool) -> InParts<T> {
-    (is_forbidden.then_some(Extension(Code::Forbidden)), Json(answer))
+fn partial_response<T>(response: T, is_forbidden: bool) -> PartialResponse<T> {
+    (is_forbidden.then_some(Extension(Code::Forbidden)), Json(response))
 }
 
 fn is_forbidden(code: &str) -> bool {
@@ -39,14 +39,14 @@ fn is_forbidden(code: &str) -> bool {
     responses((status = 200, body = Claimed), (status = 404, description = "None of the queues is there", body = Problem)))]
 pub async fn claim(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<InParts<Claimed>> {
-    let claimed = api.service.claim(&by, ns, json(request, &[]).await?).await?;
+) -> ServiceResult<PartialResponse<Claimed>> {
+    let claimed = api.service.claim(&caller, ns, json(request, &[]).await?).await?;
     let is_forbidden = claimed.refused.iter().any(|queue| is_forbidden(&queue.code));
-    Ok(in_parts(claimed, is_forbidden))
+    Ok(partial_response(claimed, is_forbidden))
 }
 
 /// Renews a worker's leases, and tells it which runs it has no longer. Each run is answered for itself.
@@ -54,37 +54,39 @@ pub async fn claim(
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten)))]
 pub async fn beat(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<InParts<Beaten>> {
-    let Said { worker, runs } = said::<BeatRun>(request, limits::BEAT_RUNS).await?;
-    let (mut lines, mut unread) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
-    for line in runs {
+) -> ServiceResult<PartialResponse<Beaten>> {
+    let WorkerReport { worker, runs } = read_report::<BeatRun>(request, limits::BEAT_RUNS).await?;
+    let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
+    for item in runs {
         // Whatever else is wrong with a line: if it says whose run it is, the worker lives.
-        let held = line.as_ref().err().and_then(|line| line.run.zip(line.token));
-        lines.extend(held.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
-        match line {
-            Ok(line) => {
-                lines.push(line);
-                unread.push(None);
+        let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
+        items.extend(lease.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
+        match item {
+            Ok(item) => {
+                items.push(item);
+                invalid.push(None);
             }
-            Err(line) => unread.push(Some(line)),
+            Err(item) => invalid.push(Some(item)),
         }
     }
-    let mut told = api.service.beat(&by, ns, BeatRequest { worker, runs: lines }).await?.runs.into_iter();
-    let answer = |unread: Option<Unread>| {
-        let Some(Unread { run, token, why }) = unread else { return told.next() };
-        let (code, detail) = (why.code, Refusal(why).detail());
+    let mut results = api.service.heartbeat(&caller, ns, BeatRequest { worker, runs: items }).await?.runs.into_iter();
+    let item_result = |invalid: Option<InvalidItem>| {
+        let Some(InvalidItem { run, token, error }) = invalid else { return results.next() };
+        let (code, detail) = (error.code, ServiceError(error).detail());
         match run.zip(token) {
-            Some(_) => told.next().map(|told| told.but(code, format!("the rest of the line was not taken: {detail}"))),
+            Some(_) => results
+                .next()
+                .map(|result| result.with_error(code, format!("the rest of the line was not taken: {detail}"))),
             None => Some(BeatenRun::refused(run.unwrap_or(RunId(0)), code, detail)),
         }
     };
-    let runs: Vec<BeatenRun> = unread.into_iter().filter_map(answer).collect();
+    let runs: Vec<BeatenRun> = invalid.into_iter().filter_map(item_result).collect();
     let is_forbidden = runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
-    Ok(in_parts(Beaten { runs }, is_forbidden))
+    Ok(partial_response(Beaten { runs }, is_forbidden))
 }
 
 /// Takes in how runs ended. Each is answered for itself, and a completion that is repeated as it was the first time.
@@ -92,17 +94,17 @@ pub async fn beat(
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed)))]
 pub async fn complete(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(ns): Segments<String>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<InParts<Completed>> {
-    let Said { worker, runs } = said::<CompleteRun>(request, limits::CLAIM_RUNS as usize).await?;
-    let unread = |line: Unread| not_completed(line.run.unwrap_or(RunId(0)), Refusal(line.why));
-    let runs = runs.into_iter().map(|line| line.map_err(unread)).collect();
-    let completed = api.service.complete(&by, ns, worker, runs).await?;
+) -> ServiceResult<PartialResponse<Completed>> {
+    let WorkerReport { worker, runs } = read_report::<CompleteRun>(request, limits::CLAIM_RUNS as usize).await?;
+    let reject_item = |item: InvalidItem| rejected_completion(item.run.unwrap_or(RunId(0)), ServiceError(item.error));
+    let runs = runs.into_iter().map(|item| item.map_err(reject_item)).collect();
+    let completed = api.service.complete(&caller, ns, worker, runs).await?;
     let is_forbidden = completed.runs.iter().filter_map(|run| run.code.as_deref()).any(is_forbidden);
-    Ok(in_parts(completed, is_forbidden))
+    Ok(partial_response(completed, is_forbidden))
 }
 
 /// All queues, by name.
@@ -112,7 +114,7 @@ pub async fn list_queues(
     State(api): State<Api>,
     Segments(ns): Segments<String>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<Page<QueueView>>> {
+) -> ServiceResult<Json<Page<QueueView>>> {
     api.service.list_queues(&ns, params.consistency).await.map(Json)
 }
 
@@ -122,9 +124,9 @@ pub async fn list_queues(
     responses((status = 200, body = QueueView), (status = 404, body = Problem)))]
 pub async fn get_queue(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<QueueView>> {
+) -> ServiceResult<Json<QueueView>> {
     let (ns, name) = path.parts();
     api.service.get_queue(&ns, &name, params.consistency).await.map(Json)
 }
@@ -135,13 +137,13 @@ pub async fn get_queue(
     responses((status = 200, body = QueueView)))]
 pub async fn put_queue(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<QueueView>> {
+) -> ServiceResult<Json<QueueView>> {
     let (ns, name) = path.parts();
-    api.service.put_queue(&by, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?).await.map(Json)
+    api.service.put_queue(&caller, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?).await.map(Json)
 }
 
 /// Deletes a queue in which nothing waits, and of which no worker has a run.
@@ -151,13 +153,13 @@ pub async fn put_queue(
         (status = 409, description = "It is not empty", body = Problem)))]
 pub async fn delete_queue(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     _: NoBody,
-) -> Answer<StatusCode> {
+) -> ServiceResult<StatusCode> {
     let (ns, name) = path.parts();
-    api.service.delete_queue(&by, ns, name).await?;
+    api.service.delete_queue(&caller, ns, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -178,9 +180,9 @@ pub struct PageParams {
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_queued(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<PageParams>,
-) -> Answer<Json<Page<RunView>>> {
+) -> ServiceResult<Json<Page<RunView>>> {
     let queue = path.parts();
     let list = format!("queued/{}/{}", queue.0, queue.1);
     let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
@@ -207,18 +209,18 @@ pub struct DeadParams {
     responses((status = 200, body = Page<RunView>), (status = 404, body = Problem)))]
 pub async fn list_dead(
     State(api): State<Api>,
-    Segments(path): Segments<TaskPath>,
+    Segments(path): Segments<ResourcePath>,
     Params(params): Params<DeadParams>,
-) -> Answer<Json<Page<RunView>>> {
+) -> ServiceResult<Json<Page<RunView>>> {
     let queue = path.parts();
     let list = format!("dead/{}/{}?{:?}", queue.0, queue.1, params.task);
     let page = (page_size(params.limit)?, page_position(&list, params.page_token.as_deref())?);
-    let (items, next) = api.service.list_dead(queue, params.task, page, params.consistency).await?;
+    let (items, next) = api.service.list_dead_letters(queue, params.task, page, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
 /// Without a body the oldest of all.
-fn which_dead(bytes: &[u8]) -> Answer<DeadRequest> {
+fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
     if bytes.is_empty() { Ok(DeadRequest::default()) } else { read_json(bytes, &[]) }
 }
 
@@ -229,15 +231,15 @@ fn which_dead(bytes: &[u8]) -> Answer<DeadRequest> {
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
 pub async fn replay_dead(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<Json<DeadAnswer>> {
+) -> ServiceResult<Json<DeadAnswer>> {
     let (bytes, queue) = (body(request, limits::BODY_BYTES).await?, path.parts());
     let idempotency = idempotency(&headers, &[b"replay", queue.0.as_bytes(), queue.1.as_bytes(), &bytes])?;
-    api.service.settle_dead(&by, queue, (which_dead(&bytes)?, idempotency), true).await.map(Json)
+    api.service.replay_or_purge(&caller, queue, (parse_dead_request(&bytes)?, idempotency), true).await.map(Json)
 }
 
 /// Takes runs from the dead letters. They stay as long as their tasks keep them.
@@ -246,13 +248,13 @@ pub async fn replay_dead(
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
 pub async fn purge_dead(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
     request: Body,
-) -> Answer<Json<DeadAnswer>> {
-    let request = which_dead(&body(request, limits::BODY_BYTES).await?)?;
-    api.service.settle_dead(&by, path.parts(), (request, None), false).await.map(Json)
+) -> ServiceResult<Json<DeadAnswer>> {
+    let request = parse_dead_request(&body(request, limits::BODY_BYTES).await?)?;
+    api.service.replay_or_purge(&caller, path.parts(), (request, None), false).await.map(Json)
 }
 
 /// Starts a finished run again: as a new run of its task as it is now, with another payload if one is given.
@@ -263,12 +265,12 @@ pub async fn purge_dead(
         (status = 409, description = "The run has not finished", body = Problem)))]
 pub async fn retry(
     State(api): State<Api>,
-    by: Principal,
+    caller: Principal,
     Segments(path): Segments<RunPath>,
-    Params(Nothing {}): Params<Nothing>,
+    Params(Empty {}): Params<Empty>,
     headers: HeaderMap,
     request: Body,
-) -> Answer<(StatusCode, Json<Triggered>)> {
+) -> ServiceResult<(StatusCode, Json<Triggered>)> {
     let bytes = body(request, limits::BODY_BYTES).await?;
     let run = path.run()?;
     let idempotency = idempotency(&headers, &[b"retry", run.to_string().as_bytes(), &bytes])?;
@@ -276,7 +278,7 @@ pub async fn retry(
     let text = if bytes.is_empty() { b"{}" } else { &bytes[..] };
     let RetryRequest { payload } = read_json(text, &[])?;
     let retry = RetryRun { namespace: path.ns, run, payload, idempotency };
-    Ok((StatusCode::ACCEPTED, Json(api.service.retry_run(&by, retry).await?)))
+    Ok((StatusCode::ACCEPTED, Json(api.service.retry_run(&caller, retry).await?)))
 }
 
 /// Workers that have claimed, by name.
@@ -289,7 +291,7 @@ pub async fn list_workers(
     State(api): State<Api>,
     Segments(namespace): Segments<String>,
     Params(params): Params<PageParams>,
-) -> Answer<Json<Page<WorkerView>>> {
+) -> ServiceResult<Json<Page<WorkerView>>> {
     let list = format!("workers/{namespace}");
     let after = page_position(&list, params.page_token.as_deref())?;
     let query = WorkerQuery { namespace, after, max: page_size(params.limit)? };
@@ -303,12 +305,12 @@ pub async fn list_workers(
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn pause_worker(
     api: State<Api>,
-    by: Principal,
-    path: Segments<TaskPath>,
-    params: Params<Nothing>,
+    caller: Principal,
+    path: Segments<ResourcePath>,
+    params: Params<Empty>,
     _: NoBody,
-) -> Answer<Json<WorkerView>> {
-    order(api, by, path, params, WorkerOrder::Pause).await
+) -> ServiceResult<Json<WorkerView>> {
+    set_worker_mode(api, caller, path, params, WorkerOrder::Pause).await
 }
 
 /// Gives a worker nothing more, and tells it to end when it has done what it has.
@@ -317,12 +319,12 @@ pub async fn pause_worker(
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn drain_worker(
     api: State<Api>,
-    by: Principal,
-    path: Segments<TaskPath>,
-    params: Params<Nothing>,
+    caller: Principal,
+    path: Segments<ResourcePath>,
+    params: Params<Empty>,
     _: NoBody,
-) -> Answer<Json<WorkerView>> {
-    order(api, by, path, params, WorkerOrder::Drain).await
+) -> ServiceResult<Json<WorkerView>> {
+    set_worker_mode(api, caller, path, params, WorkerOrder::Drain).await
 }
 
 /// Lets a worker claim again.
@@ -331,23 +333,23 @@ pub async fn drain_worker(
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
 pub async fn resume_worker(
     api: State<Api>,
-    by: Principal,
-    path: Segments<TaskPath>,
-    params: Params<Nothing>,
+    caller: Principal,
+    path: Segments<ResourcePath>,
+    params: Params<Empty>,
     _: NoBody,
-) -> Answer<Json<WorkerView>> {
-    order(api, by, path, params, WorkerOrder::Work).await
+) -> ServiceResult<Json<WorkerView>> {
+    set_worker_mode(api, caller, path, params, WorkerOrder::Work).await
 }
 
-async fn order(
+async fn set_worker_mode(
     State(api): State<Api>,
-    by: Principal,
-    Segments(path): Segments<TaskPath>,
-    Params(Nothing {}): Params<Nothing>,
-    order: WorkerOrder,
-) -> Answer<Json<WorkerView>> {
+    caller: Principal,
+    Segments(path): Segments<ResourcePath>,
+    Params(Empty {}): Params<Empty>,
+    mode: WorkerOrder,
+) -> ServiceResult<Json<WorkerView>> {
     let (namespace, name) = path.parts();
-    api.service.order_worker(&by, WorkerName { namespace, name }, order).await.map(Json)
+    api.service.set_worker_mode(&caller, WorkerName { namespace, name }, mode).await.map(Json)
 }
 
 /// What a run is waiting for.
@@ -358,6 +360,6 @@ pub async fn why(
     State(api): State<Api>,
     Segments(path): Segments<RunPath>,
     Params(params): Params<ReadParams>,
-) -> Answer<Json<WhyView>> {
-    api.service.why(&path.ns, path.run()?, params.consistency).await.map(Json)
+) -> ServiceResult<Json<WhyView>> {
+    api.service.explain_run(&path.ns, path.run()?, params.consistency).await.map(Json)
 }

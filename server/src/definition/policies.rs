@@ -3,8 +3,8 @@
 use campanile_model::templates::check_templates;
 use campanile_model::{Millis, Ratio, Rejection, Target, TaskId, TaskSpec, limits};
 
-use super::receivers::check_http;
-use super::{check_labels, check_name, invalid, limit, within};
+use super::webhook::check_http;
+use super::{check_labels, check_name, check_range, invalid, limit};
 
 pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
     let retry = &spec.retry;
@@ -12,16 +12,16 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
         let message = format!("{} is not between 1 and {}", retry.max_attempts, limits::MAX_ATTEMPTS);
         return Err(limit("retry.max_attempts", message));
     }
-    within("retry.initial", retry.initial, Millis(0), Millis::from_days(1))?;
-    within("retry.max", retry.max, Millis(0), Millis::from_days(7))?;
+    check_range("retry.initial", retry.initial, Millis(0), Millis::from_days(1))?;
+    check_range("retry.max", retry.max, Millis(0), Millis::from_days(7))?;
     if retry.factor < Ratio::ONE || retry.factor > Ratio(100_000) {
         return Err(limit("retry.factor", "the factor is between 1 and 100"));
     }
     if retry.jitter > Ratio::ONE {
         return Err(limit("retry.jitter", "the jitter is between 0 and 1"));
     }
-    within("catch_up.grace", spec.catch_up.grace, limits::GRACE_MIN, Millis::from_days(1))?;
-    within("catch_up.window", spec.catch_up.window, Millis(0), Millis::from_days(366))?;
+    check_range("catch_up.grace", spec.catch_up.grace, limits::GRACE_MIN, Millis::from_days(1))?;
+    check_range("catch_up.window", spec.catch_up.window, Millis(0), Millis::from_days(366))?;
     if spec.remaining == Some(0) {
         return Err(invalid("remaining", "a task that may not fire is a paused one; remaining starts at 1"));
     }
@@ -47,22 +47,22 @@ fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
         return Err(invalid("concurrency.limit", "nothing could ever begin; to hold a task back, pause it"));
     }
     if let Some(dedup) = &spec.dedup {
-        within("dedup.ttl", dedup.ttl, Millis(1), limits::DEDUP_TTL_MAX)?;
+        check_range("dedup.ttl", dedup.ttl, Millis(1), limits::DEDUP_TTL_MAX)?;
     }
     if let Some(start_by) = spec.start_by {
-        within("start_by", start_by, Millis(1), Millis::from_days(365))?;
+        check_range("start_by", start_by, Millis(1), Millis::from_days(365))?;
     }
-    check_parts(spec)?;
-    let followers = [("on_success", &spec.on_success), ("on_failure", &spec.on_failure), ("on_end", &spec.on_end)];
-    for (field, name) in followers {
+    check_fan_out(spec)?;
+    let successors = [("on_success", &spec.on_success), ("on_failure", &spec.on_failure), ("on_end", &spec.on_end)];
+    for (field, name) in successors {
         if let Some(name) = name.as_ref().filter(|name| name.parse::<TaskId>().is_err()) {
-            check_name(name).map_err(|refused| refused.with_field(field))?;
+            check_name(name).map_err(|rejection| rejection.with_field(field))?;
         }
     }
     spec.callback.as_ref().map_or(Ok(()), |callback| check_http("callback", callback))
 }
 
-fn check_parts(spec: &TaskSpec) -> Result<(), Rejection> {
+fn check_fan_out(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some(shards) = spec.shards.filter(|shards| !(1..=limits::SHARDS).contains(shards)) {
         return Err(limit("shards", format!("{shards} is not between 1 and {}", limits::SHARDS)));
     }

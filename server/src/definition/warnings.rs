@@ -15,7 +15,7 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
             message,
             field: Some(format!("schedules[{position}].cron")),
         };
-        campanile_timer::surprises(expression).into_iter().map(warning).collect()
+        campanile_timer::cron_warnings(expression).into_iter().map(warning).collect()
     };
     spec.schedules.iter().enumerate().flat_map(of_schedule).collect()
 }
@@ -35,7 +35,7 @@ pub(super) fn overridden_zones(written: Option<Text<'_>>) -> Vec<Warning> {
 
 /// Instants of a definition that were in the past when it was written, and what of it decides what becomes of them.
 #[derive(Debug, Default)]
-pub struct Past {
+pub struct PastInstants {
     /// Each with the position of its schedule.
     instants: Vec<(usize, Timestamp)>,
     start_at: Option<Timestamp>,
@@ -47,7 +47,7 @@ pub struct Past {
     one_shot: bool,
 }
 
-impl Past {
+impl PastInstants {
     pub fn of(spec: &TaskSpec, now: Timestamp) -> Self {
         let TaskSpec { start_at, end_at, jitter, remaining, overlap, .. } = *spec;
         let past = spec.schedules.iter().enumerate().filter_map(|(position, schedule)| match schedule {
@@ -73,13 +73,13 @@ impl Past {
         let was_past = |at: Timestamp| reply.next.is_none_or(|next| at < next.due_at);
         let past = self.instants.iter().filter(|(_, at)| was_past(*at));
         past.map(|(position, at)| {
-            let message = format!("{at} is in the past: {}", self.becomes(*at, reply));
+            let message = format!("{at} is in the past: {}", self.outcome(*at, reply));
             Warning { code: "past_at".into(), message, field: Some(format!("schedules[{position}].at")) }
         })
         .collect()
     }
 
-    fn becomes(&self, at: Timestamp, reply: &TaskReply) -> String {
+    fn outcome(&self, at: Timestamp, reply: &TaskReply) -> String {
         let is_within =
             |at: Timestamp| self.start_at.is_none_or(|from| at >= from) && self.end_at.is_none_or(|to| at < to);
         if !is_within(at) {
@@ -117,9 +117,9 @@ impl Past {
 /// What an update of a finished task leaves as it was: its delays have come, and do not begin anew. Those that would end too late, if they
 /// did, may never have come.
 pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
-    let may_come = |delay: Millis| spec.end_at.is_none_or(|end| now.saturating_add(delay) < end);
+    let may_fire = |delay: Millis| spec.end_at.is_none_or(|end| now.saturating_add(delay) < end);
     let delays = spec.schedules.iter().enumerate();
-    let delays = delays.filter(|(_, schedule)| matches!(schedule, Schedule::Delay(delay) if may_come(*delay)));
+    let delays = delays.filter(|(_, schedule)| matches!(schedule, Schedule::Delay(delay) if may_fire(*delay)));
     let message = "it has come, and begins anew only with other schedules; to have the task run again, trigger it";
     let warning = |(position, _): (usize, &Schedule)| Warning {
         code: "has_come".into(),
@@ -131,7 +131,7 @@ pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPlace, Next, Partition, Target, TaskId};
+    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, Target, TaskId};
 
     use super::*;
 
@@ -151,7 +151,7 @@ mod tests {
         let next = next.map(|scheduled_at| Next { scheduled_at, due_at: NOW });
         let status = if next.is_some() { TaskStatus::Active } else { TaskStatus::Finished };
         TaskReply {
-            id: TaskId::at(LogPlace::new(Partition::FIRST, 1, 0)),
+            id: TaskId::at(LogPosition::new(Partition::FIRST, 1, 0)),
             version: 1,
             change,
             status,
@@ -162,7 +162,7 @@ mod tests {
 
     /// Whether each is said to fire, in the order of the schedules.
     fn fires(spec: &TaskSpec, reply: &TaskReply) -> Vec<bool> {
-        let warnings = Past::of(spec, NOW).warnings(reply);
+        let warnings = PastInstants::of(spec, NOW).warnings(reply);
         warnings.iter().map(|warning| !warning.message.ends_with("does not fire then")).collect()
     }
 
@@ -170,15 +170,16 @@ mod tests {
     fn an_instant_in_the_past_fires_when_the_warning_says() {
         let created = reply(TaskChange::Created, Some(ago(60)));
         let mut spec = at(&[ago(60)]);
-        let says = |spec: &TaskSpec, reply: &TaskReply| Past::of(spec, NOW).warnings(reply).remove(0).message;
-        assert!(says(&spec, &created).ends_with("fires at once"));
+        let message =
+            |spec: &TaskSpec, reply: &TaskReply| PastInstants::of(spec, NOW).warnings(reply).remove(0).message;
+        assert!(message(&spec, &created).ends_with("fires at once"));
         let paused = TaskReply { status: TaskStatus::Paused, ..created.clone() };
-        assert!(says(&spec, &paused).ends_with("fires when it is resumed"));
+        assert!(message(&spec, &paused).ends_with("fires when it is resumed"));
         spec.jitter = Millis::from_hours(1);
-        assert!(says(&spec, &created).ends_with("fires within its jitter, 1h"));
-        assert!(says(&spec, &paused).ends_with("fires when it is resumed"));
+        assert!(message(&spec, &created).ends_with("fires within its jitter, 1h"));
+        assert!(message(&spec, &paused).ends_with("fires when it is resumed"));
         spec.start_at = Some(NOW);
-        assert!(says(&spec, &created).ends_with("does not fire then"));
+        assert!(message(&spec, &created).ends_with("does not fire then"));
     }
 
     #[test]
@@ -192,21 +193,21 @@ mod tests {
         let twice = TaskSpec { remaining: Some(2), ..spec };
         assert_eq!(fires(&twice, &reply(TaskChange::Created, Some(ago(60)))), [false, true, true, true]);
         let alone = TaskSpec { overlap: Overlap::Skip, ..at(&[ago(60), ago(30)]) };
-        let warnings = Past::of(&alone, NOW).warnings(&reply(TaskChange::Created, Some(ago(60))));
+        let warnings = PastInstants::of(&alone, NOW).warnings(&reply(TaskChange::Created, Some(ago(60))));
         assert!(warnings[0].message.ends_with("fires at once"), "{warnings:?}");
         assert!(warnings[1].message.contains("`overlap` decides"), "{warnings:?}");
         let dedup = Some(Dedup { key: "k".into(), ttl: Millis::from_secs(60), mode: DedupMode::Reject });
         let shared = TaskSpec { dedup, ..at(&[ago(60)]) };
-        let warnings = Past::of(&shared, NOW).warnings(&reply(TaskChange::Created, Some(ago(60))));
+        let warnings = PastInstants::of(&shared, NOW).warnings(&reply(TaskChange::Created, Some(ago(60))));
         assert!(warnings[0].message.contains("`dedup` decides"), "{warnings:?}");
     }
 
     #[test]
-    fn an_instant_that_has_come_since_the_first_answer_is_not_in_its_past() {
+    fn an_instant_that_passed_after_the_first_reply_gets_no_warning() {
         let first = |due_at| {
             let next = Some(Next { scheduled_at: ago(60), due_at });
             let reply = TaskReply { next, ..reply(TaskChange::Created, None) };
-            Past::of(&at(&[ago(60)]), NOW).warnings(&reply).len()
+            PastInstants::of(&at(&[ago(60)]), NOW).warnings(&reply).len()
         };
         assert_eq!((first(NOW), first(ago(60))), (1, 0));
     }

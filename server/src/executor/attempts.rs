@@ -17,9 +17,9 @@ use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
 use super::handlers::{HandlerContext, HandlerError, Handlers};
-use super::unable::Unable;
-use crate::logs::Logs;
-use crate::service::Taken;
+use super::unrunnable::Unrunnable;
+use crate::output::Logs;
+use crate::service::LocalRun;
 
 /// Which programs a node runs, and how.
 #[derive(Clone, Debug)]
@@ -35,34 +35,34 @@ pub struct CommandsConfig {
 
 /// How long an attempt may go on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leave {
-    pub until: Instant,
+pub(super) struct AttemptDeadline {
+    pub lease_end: Instant,
     /// It is asked to end, and ended then if it has not: it was cancelled, or its node ends.
-    pub stop: Option<Instant>,
-    ends_with_node: bool,
+    pub stop_by: Option<Instant>,
+    is_shutdown: bool,
 }
 
-impl Leave {
-    pub fn until(until: Instant) -> Self {
-        Self { until, stop: None, ends_with_node: false }
+impl AttemptDeadline {
+    pub fn new(lease_end: Instant) -> Self {
+        Self { lease_end, stop_by: None, is_shutdown: false }
     }
 
     /// It was cancelled, and is to end by then, or earlier if somebody has said so before.
-    pub fn stop_by(&mut self, by: Instant) {
-        self.stop = Some(self.stop.map_or(by, |known| known.min(by)));
-        self.ends_with_node = false;
+    pub fn cancel(&mut self, by: Instant) {
+        self.stop_by = Some(self.stop_by.map_or(by, |earlier| earlier.min(by)));
+        self.is_shutdown = false;
     }
 
     /// Nobody has cancelled it, but its node will not be there any longer.
-    pub fn end_with_node(&mut self, by: Instant) {
-        let was_cancelled = self.stop.is_some() && !self.ends_with_node;
-        self.stop_by(by);
-        self.ends_with_node = !was_cancelled;
+    pub fn stop_for_shutdown(&mut self, by: Instant) {
+        let was_cancelled = self.stop_by.is_some() && !self.is_shutdown;
+        self.cancel(by);
+        self.is_shutdown = !was_cancelled;
     }
 
     /// What there is to say of one that has ended because it was asked to.
-    pub fn stopped(&self) -> Completion {
-        if self.ends_with_node {
+    pub fn stop_completion(&self) -> Completion {
+        if self.is_shutdown {
             return failed("its node was stopped before it had ended".to_owned(), RetryAsked::Auto);
         }
         // The caller who has cancelled it waits for this.
@@ -71,53 +71,54 @@ impl Leave {
 }
 
 /// What attempts are made with.
-pub(super) struct Hands {
+pub(super) struct Backends {
     pub commands: Option<runner::Commands>,
     pub handlers: Handlers,
     pub logs: Logs,
     pub clock: Clock,
     /// Handlers are called where the service is that registered them.
     pub threads: Threads,
-    pub unable: Unable,
+    pub unrunnable: Unrunnable,
 }
 
-impl Hands {
+impl Backends {
     /// Runs a command, and hides these secrets in what it prints. Nothing, if there is nothing to be said of it: somebody
-    /// else has the run, or soon will. `log_knows` says whether the log knows which nodes cannot do a run.
+    /// else has the run, or soon will. `log_tracks_declines` says whether the log knows which nodes cannot do a run.
     pub async fn exec(
         &self,
-        taken: &Taken,
-        (exec, hidden): (&ExecTarget, Vec<String>),
-        mut leave: watch::Receiver<Leave>,
-        log_knows: bool,
+        claimed: &LocalRun,
+        (exec, secrets): (&ExecTarget, Vec<String>),
+        mut deadline: watch::Receiver<AttemptDeadline>,
+        log_tracks_declines: bool,
     ) -> Option<Completion> {
         let Some(commands) = &self.commands else { return Some(Completion::Released) };
-        if let Some(why) = commands.refuses(exec).await {
-            let is_for_any = taken.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
+        if let Some(reason) = commands.unrunnable_reason(exec).await {
+            let is_for_any_node = claimed.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
             // While there is another node nobody reads it.
-            let why = if is_for_any { format!("no node can run it; the last one says: {why}") } else { why };
-            return Some(self.unable.judge(taken.run.id, why, self.clock.instant(), log_knows));
+            let reason =
+                if is_for_any_node { format!("no node can run it; the last one says: {reason}") } else { reason };
+            return Some(self.unrunnable.decline(claimed.run.id, reason, self.clock.instant(), log_tracks_declines));
         }
-        self.unable.forget();
-        let log = self.logs.begin(taken.run.id, taken.run.attempt);
-        log.hide(hidden);
-        let said = log.clone();
-        let program = program(taken, exec);
-        let Leave { until, stop, .. } = *leave.borrow_and_update();
-        let mut running = commands.start(program, until, Box::new(move |stream, bytes| said.add(stream, bytes)));
-        if let Some(by) = stop {
+        self.unrunnable.reset();
+        let log = self.logs.begin(claimed.run.id, claimed.run.attempt);
+        log.redact(secrets);
+        let sink = log.clone();
+        let program = program(claimed, exec);
+        let AttemptDeadline { lease_end, stop_by, .. } = *deadline.borrow_and_update();
+        let mut running = commands.start(program, lease_end, Box::new(move |stream, bytes| sink.add(stream, bytes)));
+        if let Some(by) = stop_by {
             running.stop(by);
         }
         let end = loop {
             tokio::select! {
                 biased;
                 end = running.ended() => break end,
-                changed = leave.changed() => match changed {
+                changed = deadline.changed() => match changed {
                     Ok(()) => {
-                        let now = *leave.borrow_and_update();
+                        let current = *deadline.borrow_and_update();
                         // Also while it ends.
-                        running.renew(now.until);
-                        if let Some(by) = now.stop {
+                        running.renew(current.lease_end);
+                        if let Some(by) = current.stop_by {
                             running.stop(by);
                         }
                     }
@@ -129,90 +130,90 @@ impl Hands {
         if let End::ExitedLeaving(_, killed) = &end {
             log.add(Stream::Error, format!("campanile: {}\n", killed_note(killed)).as_bytes());
         }
-        self.logs.end(taken.run.id, &log).await;
-        let leave = *leave.borrow();
-        judge(end, exec, taken.spec.timeout, leave)
+        self.logs.end(claimed.run.id, &log).await;
+        let deadline = *deadline.borrow();
+        completion_of(end, exec, claimed.spec.timeout, deadline)
     }
 
     /// Calls a handler.
-    pub async fn handle(
+    pub async fn call_handler(
         &self,
-        taken: &Taken,
+        claimed: &LocalRun,
         target: &HandlerTarget,
-        mut leave: watch::Receiver<Leave>,
+        mut deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Completion> {
         let Some(handler) = self.handlers.get(&target.name) else { return Some(Completion::Released) };
-        let (ask, asked) = watch::channel(false);
-        let run = &taken.run;
+        let (cancel_tx, cancel_rx) = watch::channel(false);
+        let run = &claimed.run;
         let context = HandlerContext {
             run: run.id,
-            task: taken.task.clone(),
+            task: claimed.task.clone(),
             attempt: run.attempt,
             token: run.token,
             occurrence: run.occurrence(),
             scheduled_at: run.scheduled_for(),
             part: run.part(),
-            leave: asked,
+            cancel_rx,
         };
-        let (name, payload) = (target.name.clone(), taken.payload.clone());
+        let (name, payload) = (target.name.clone(), claimed.payload.clone());
         // It is called there too: its first part is no future, and can panic or block as well.
         let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind();
-        let (done, mut ended) = oneshot::channel();
-        let (hold, let_go) = oneshot::channel::<()>();
-        let over = over(leave.clone(), self.clock.clone());
+        let (result_tx, mut result_rx) = oneshot::channel();
+        let (abort_tx, abort_rx) = oneshot::channel::<()>();
+        let expiry = lease_expired(deadline.clone(), self.clock.clone());
         self.threads.spawn(async move {
             tokio::select! {
                 biased;
                 // First, so that one that was held up does not go on.
-                () = over => {
+                () = expiry => {
                     sometimes!(HandlerAbandoned);
                 }
-                _ = let_go => {}
-                worked = work => {
+                _ = abort_rx => {}
+                result = work => {
                     let panicked = |panic: Box<dyn Any + Send>| {
                         sometimes!(HandlerPanicked);
                         Err(HandlerError::Failed(format!("handler {name} panicked: {}", panic_message(panic.as_ref()))))
                     };
-                    drop(done.send(worked.unwrap_or_else(panicked)));
+                    drop(result_tx.send(result.unwrap_or_else(panicked)));
                 }
             }
         });
         let clock = &self.clock;
-        let (mut hold, mut end_by) = (Some(hold), clock.instant() + taken.spec.timeout.to_std());
+        let (mut abort_tx, mut end_by) = (Some(abort_tx), clock.instant() + claimed.spec.timeout.to_std());
         // What it was asked to end for.
-        let mut why = None;
+        let mut stop_result = None;
         loop {
-            let now = *leave.borrow_and_update();
-            let Leave { until, stop, .. } = now;
-            if let Some(by) = stop {
+            let current = *deadline.borrow_and_update();
+            let AttemptDeadline { lease_end, stop_by, .. } = current;
+            if let Some(by) = stop_by {
                 // However long it is given, it has no more time than it had.
-                let latest = if why.is_none() { end_by + limits::STOP_WITHIN.to_std() } else { end_by };
+                let latest = if stop_result.is_none() { end_by + limits::STOP_WITHIN.to_std() } else { end_by };
                 end_by = by.min(latest);
-                why.get_or_insert_with(|| now.stopped());
-                ask.send_replace(true);
+                stop_result.get_or_insert_with(|| current.stop_completion());
+                cancel_tx.send_replace(true);
             }
-            let left = |at: Instant| at.saturating_duration_since(clock.instant());
+            let time_until = |at: Instant| at.saturating_duration_since(clock.instant());
             tokio::select! {
                 biased;
-                worked = &mut ended => return Some(match (worked, why) {
+                result = &mut result_rx => return Some(match (result, stop_result) {
                     (Ok(Ok(output)), _) => succeeded(output),
-                    (_, Some(why)) => why,
+                    (_, Some(stop_result)) => stop_result,
                     (Ok(Err(HandlerError::Failed(error))), _) => failed(error, RetryAsked::Auto),
                     (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
                     (Err(_), None) => return None,
                 }),
                 // Somebody else has the run, or soon will.
-                () = clock.sleep(left(until)) => return None,
-                changed = leave.changed() => if changed.is_err() { return None },
-                () = clock.sleep(left(end_by)), if hold.is_some() => {
-                    if why.is_none() {
-                        let error = format!("handler {} took longer than {}", target.name, taken.spec.timeout);
-                        why = Some(failed(error, RetryAsked::TimedOut));
+                () = clock.sleep(time_until(lease_end)) => return None,
+                changed = deadline.changed() => if changed.is_err() { return None },
+                () = clock.sleep(time_until(end_by)), if abort_tx.is_some() => {
+                    if stop_result.is_none() {
+                        let error = format!("handler {} took longer than {}", target.name, claimed.spec.timeout);
+                        stop_result = Some(failed(error, RetryAsked::TimedOut));
                         end_by = clock.instant() + limits::STOP_WITHIN.to_std();
-                        ask.send_replace(true);
+                        cancel_tx.send_replace(true);
                     } else {
                         // Dropped at its next `await`.
-                        hold = None;
+                        abort_tx = None;
                     }
                 }
             }
@@ -222,14 +223,14 @@ impl Hands {
 
 /// Ends when this node has the run no longer. It looks at the clock, too: when the process has stood still, what a handler
 /// waits for may be there before the timer has rung.
-async fn over(mut leave: watch::Receiver<Leave>, clock: Clock) {
+async fn lease_expired(mut deadline: watch::Receiver<AttemptDeadline>, clock: Clock) {
     loop {
-        let until = leave.borrow_and_update().until;
-        let mut timer = pin!(clock.sleep(until.saturating_duration_since(clock.instant())));
-        let passed = poll_fn(|cx| if clock.instant() >= until { Poll::Ready(()) } else { timer.as_mut().poll(cx) });
+        let lease_end = deadline.borrow_and_update().lease_end;
+        let mut timer = pin!(clock.sleep(lease_end.saturating_duration_since(clock.instant())));
+        let passed = poll_fn(|cx| if clock.instant() >= lease_end { Poll::Ready(()) } else { timer.as_mut().poll(cx) });
         tokio::select! {
             () = passed => return,
-            changed = leave.changed() => if changed.is_err() { return },
+            changed = deadline.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -237,8 +238,8 @@ async fn over(mut leave: watch::Receiver<Leave>, clock: Clock) {
 fn succeeded(output: Option<Json>) -> Completion {
     match output {
         Some(output) if output.len() > limits::OUTPUT_BYTES => {
-            let why = format!("the output has {} bytes, the limit is {}", output.len(), limits::OUTPUT_BYTES);
-            failed(why, RetryAsked::Never)
+            let error = format!("the output has {} bytes, the limit is {}", output.len(), limits::OUTPUT_BYTES);
+            failed(error, RetryAsked::Never)
         }
         output => Completion::Succeeded { output },
     }
@@ -253,23 +254,23 @@ fn killed_note(killed: &str) -> String {
 }
 
 /// What an end means by the task's rules.
-fn judge(end: End, exec: &ExecTarget, timeout: Millis, leave: Leave) -> Option<Completion> {
+fn completion_of(end: End, exec: &ExecTarget, timeout: Millis, deadline: AttemptDeadline) -> Option<Completion> {
     Some(match end {
         End::Exited(code) if exec.success.contains(&code) => Completion::Succeeded { output: None },
         End::Exited(code) => {
-            let again = exec.retry.as_ref().is_none_or(|codes| codes.contains(&code));
-            failed(format!("exit code {code}"), if again { RetryAsked::Auto } else { RetryAsked::Never })
+            let is_retryable = exec.retry.as_ref().is_none_or(|codes| codes.contains(&code));
+            failed(format!("exit code {code}"), if is_retryable { RetryAsked::Auto } else { RetryAsked::Never })
         }
-        End::ExitedLeaving(code, killed) => match judge(End::Exited(code), exec, timeout, leave)? {
+        End::ExitedLeaving(code, killed) => match completion_of(End::Exited(code), exec, timeout, deadline)? {
             Completion::Failed { error, retry, .. } => failed(format!("{error}; {}", killed_note(&killed)), retry),
             _ => succeeded(Some(Json::from_value(&serde_json::json!({ "warning": killed_note(&killed) })))),
         },
         End::Killed(signal) => failed(format!("ended by signal {signal}"), RetryAsked::Auto),
         End::TimedOut => failed(format!("it took longer than {timeout}"), RetryAsked::TimedOut),
-        End::Failed(why) => failed(why, RetryAsked::Auto),
+        End::Failed(error) => failed(error, RetryAsked::Auto),
         End::Stopped => {
-            sometimes!(CommandStopped, leave.ends_with_node);
-            leave.stopped()
+            sometimes!(CommandStopped, deadline.is_shutdown);
+            deadline.stop_completion()
         }
         End::Abandoned => {
             sometimes!(CommandAbandoned);
@@ -278,28 +279,28 @@ fn judge(end: End, exec: &ExecTarget, timeout: Millis, leave: Leave) -> Option<C
     })
 }
 
-fn program(taken: &Taken, exec: &ExecTarget) -> Program {
-    let run = &taken.run;
-    let mut about = BTreeMap::from([
-        ("CAMPANILE_TASK".to_owned(), taken.task.clone()),
+fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
+    let run = &claimed.run;
+    let mut variables = BTreeMap::from([
+        ("CAMPANILE_TASK".to_owned(), claimed.task.clone()),
         ("CAMPANILE_RUN_ID".to_owned(), run.id.to_string()),
         ("CAMPANILE_ATTEMPT".to_owned(), run.attempt.to_string()),
-        (runner::MARK.to_owned(), run.token.to_string()),
+        (runner::ATTEMPT_VAR.to_owned(), run.token.to_string()),
         ("CAMPANILE_OCCURRENCE_ID".to_owned(), run.occurrence().to_string()),
         ("CAMPANILE_SCHEDULED_AT".to_owned(), run.scheduled_for().to_string()),
     ]);
     if let Some((parent, state)) = run.trace() {
-        about.insert("TRACEPARENT".to_owned(), parent.to_owned());
-        about.extend(state.map(|state| ("TRACESTATE".to_owned(), state.to_owned())));
+        variables.insert("TRACEPARENT".to_owned(), parent.to_owned());
+        variables.extend(state.map(|state| ("TRACESTATE".to_owned(), state.to_owned())));
     }
     if let Some(part) = run.part() {
-        about.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
-        about.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
+        variables.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
+        variables.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
     }
     // Text as it is, and everything else as JSON.
     let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
-    let input = taken.payload.as_ref().map(text).unwrap_or_default().into_bytes();
-    Program { exec: exec.clone(), input, about, timeout: taken.spec.timeout, grace: limits::STOP_WITHIN }
+    let input = claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes();
+    Program { exec: exec.clone(), input, run_env: variables, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }
 }
 
 #[cfg(all(test, not(madsim)))]
@@ -307,15 +308,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_over_is_over_before_a_timer_says_so() {
+    async fn expired_lease_is_noticed_before_its_timer_fires() {
         let clock = Clock::system();
-        let (_leave, left) = watch::channel(Leave::until(clock.instant()));
-        assert!(over(left, clock).now_or_never().is_some());
+        let (_sender, deadline) = watch::channel(AttemptDeadline::new(clock.instant()));
+        assert!(lease_expired(deadline, clock).now_or_never().is_some());
     }
 
     #[test]
-    fn exit_codes_mean_what_the_task_says() {
-        let leave = Leave::until(Clock::system().instant());
+    fn exit_codes_follow_the_tasks_success_and_retry_lists() {
+        let deadline = AttemptDeadline::new(Clock::system().instant());
         let [succeeds, again, never] = [None, Some(RetryAsked::Auto), Some(RetryAsked::Never)];
         let cases = [
             (vec![0], None, [succeeds, again, again]),
@@ -324,7 +325,7 @@ mod tests {
         ];
         for (success, retry, expected) in cases {
             let exec = ExecTarget { success, retry, ..ExecTarget::new(Vec::new()) };
-            let ends = [0, 24, 75].map(|code| match judge(End::Exited(code), &exec, Millis(1), leave) {
+            let ends = [0, 24, 75].map(|code| match completion_of(End::Exited(code), &exec, Millis(1), deadline) {
                 Some(Completion::Failed { error, retry, .. }) => {
                     assert_eq!(error, format!("exit code {code}"));
                     Some(retry)

@@ -26,27 +26,27 @@ pub struct HandlerContext {
     pub scheduled_at: Timestamp,
     /// Which part of another run it is, if it is one.
     pub part: Option<Part>,
-    pub(super) leave: watch::Receiver<bool>,
+    pub(super) cancel_rx: watch::Receiver<bool>,
 }
 
 impl HandlerContext {
     /// Of an attempt that no log knows, for tests that try a handler by itself; and by what it is cancelled.
     pub fn alone(task: &str, scheduled_at: Timestamp) -> (Self, watch::Sender<bool>) {
-        let (ask, leave) = watch::channel(false);
+        let (cancel_tx, cancel_rx) = watch::channel(false);
         let occurrence = OccurrenceId { task: TaskId(1), scheduled_at, origin: Origin::Schedule };
         let (run, task, attempt, token) = (RunId(1), task.to_owned(), 1, Token(1));
-        (Self { run, task, attempt, token, occurrence, scheduled_at, part: None, leave }, ask)
+        (Self { run, task, attempt, token, occurrence, scheduled_at, part: None, cancel_rx }, cancel_tx)
     }
 
     /// Ends when the run is cancelled, takes too long, or is not this node's any more, or when the node is about to stop.
     /// A handler that goes on is dropped a little later, at its next `await`.
     pub async fn cancelled(&mut self) {
         // An error says that nobody waits for it any more.
-        let _ = self.leave.wait_for(|leave| *leave).await;
+        let _ = self.cancel_rx.wait_for(|cancelled| *cancelled).await;
     }
 
     pub fn is_cancelled(&self) -> bool {
-        *self.leave.borrow()
+        *self.cancel_rx.borrow()
     }
 }
 
@@ -75,13 +75,13 @@ pub struct Handlers(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    known: Mutex<BTreeMap<String, Handler>>,
+    by_name: Mutex<BTreeMap<String, Handler>>,
     changed: Notify,
 }
 
 impl Handlers {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Handler>> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Handler>> {
+        self.0.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has runs with this name call a function, from now on. A payload that does not read as `P` fails the run for good. What
@@ -95,24 +95,24 @@ impl Handlers {
     {
         let call = move |context: HandlerContext, payload: Option<Json>| {
             let text = payload.as_ref().map_or("null", |json| json.as_str());
-            let begun = serde_json::from_str(text).map(|payload| function(context, payload));
-            let done: BoxFuture<'static, _> = Box::pin(async move {
-                let begun = begun.map_err(|error| HandlerError::Refused(format!("the payload: {error}")))?;
-                let output = Json::of(&begun.await?)?;
+            let started = serde_json::from_str(text).map(|payload| function(context, payload));
+            let future: BoxFuture<'static, _> = Box::pin(async move {
+                let started = started.map_err(|error| HandlerError::Refused(format!("the payload: {error}")))?;
+                let output = Json::of(&started.await?)?;
                 Ok(Some(output).filter(|output| output.as_str() != "null"))
             });
-            done
+            future
         };
-        self.known().insert(name.into(), Arc::new(call));
+        self.lock().insert(name.into(), Arc::new(call));
         self.0.changed.notify_one();
     }
 
-    pub fn knows(&self, name: &str) -> bool {
-        self.known().contains_key(name)
+    pub fn contains(&self, name: &str) -> bool {
+        self.lock().contains_key(name)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Handler> {
-        self.known().get(name).cloned()
+        self.lock().get(name).cloned()
     }
 
     pub(super) async fn changed(&self) {
@@ -129,12 +129,12 @@ mod tests {
     struct NoOrder(#[source] std::num::ParseIntError);
 
     #[test]
-    fn whatever_a_handler_meets_is_its_failure() {
+    fn errors_and_strings_convert_to_retryable_failures() {
         let order = |text: &str| text.parse::<u32>().map_err(NoOrder);
         let works = || -> Result<u32, HandlerError> { Ok(order("5")? + order("five")?) };
-        let says = |text: &str| Err(HandlerError::Failed(text.to_owned()));
-        assert_eq!(works(), says("no such order: invalid digit found in string"));
+        let failed = |text: &str| Err(HandlerError::Failed(text.to_owned()));
+        assert_eq!(works(), failed("no such order: invalid digit found in string"));
         let gives_up = || -> Result<(), HandlerError> { Err("nobody is there".into()) };
-        assert_eq!(gives_up().map(|()| 0), says("nobody is there"));
+        assert_eq!(gives_up().map(|()| 0), failed("nobody is there"));
     }
 }

@@ -6,8 +6,8 @@
 
 mod attempts;
 mod handlers;
-mod serving;
-mod unable;
+mod registration;
+mod unrunnable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use campanile_model::api::{BeatRequest, BeatRun, Holding, RetryAsked};
 use campanile_model::secrets::is_secret_variable;
 use campanile_model::{
-    Claim, Code, CompleteLine, Completion, EXEC_QUEUE, ExecTarget, Labels, Level, Millis, NodeId, RunId, Target, Token,
-    limits, node_labels, own_queue, suits,
+    Claim, Code, CompleteItem, Completion, EXEC_QUEUE, ExecTarget, Labels, Level, Millis, NodeId, RunId, Target, Token,
+    labels_match, limits, node_labels, private_queue,
 };
-use campanile_raft::{Delivery, EffectStream};
+use campanile_raft::{EffectEvent, EffectStream};
 use campanile_runner as runner;
-use campanile_seam::{self as seam, Clock, Threads, bound, planted};
+use campanile_seam::{self as seam, Clock, Threads, knob, planted};
 use campanile_store::{Effect, StoreError};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -32,102 +32,109 @@ use tokio::sync::{mpsc, watch};
 
 use crate::drain::Drain;
 use crate::metrics::Metrics;
-use crate::service::{Answer, Principal, Refusal, Service, Taken};
+use crate::service::{LocalRun, Principal, Service, ServiceError, ServiceResult};
 pub use attempts::CommandsConfig;
-use attempts::{Hands, Leave};
+use attempts::{AttemptDeadline, Backends};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
-use unable::Unable;
+use unrunnable::Unrunnable;
 
 /// Batches of effects that may wait; beyond that all queues are looked at.
-pub const EFFECTS: usize = 4096;
+pub const EFFECT_BUFFER: usize = 4096;
 /// Its runs are this node's for so long after each beat: as long as it takes others to go on with them when it is gone.
 const LEASE: Millis = Millis::from_secs(10);
 /// Handlers that run at one time, and runs claimed together.
-const HANDLERS_AT_ONCE: usize = 1024;
-const CLAIMED_TOGETHER: usize = 256;
+const MAX_CONCURRENT_HANDLERS: usize = 1024;
+const MAX_CLAIM_BATCH: usize = 256;
 /// After a call that nobody answered.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// So long a call waits: one to a leader that has fallen silent would else take longer than the leases last.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that has much to do leaves the others the first word: so long for each run that it has, and at most so long.
-const SHY: Duration = Duration::from_millis(1);
-const SHYEST: u32 = 25;
+const CLAIM_DELAY_PER_RUN: Duration = Duration::from_millis(1);
+const CLAIM_DELAY_MAX_RUNS: u32 = 25;
 /// One that could not run a command lately leaves it to them for so long.
-const YIELDS: Duration = Duration::from_millis(500);
+const UNRUNNABLE_DELAY: Duration = Duration::from_millis(500);
 /// Runs that have ended and wait to be heard here.
-const ENDED: usize = 1024;
+const RESULT_BUFFER: usize = 1024;
 
 /// A namespace and a queue in it.
 type QueueName = (String, String);
 
 /// A run that this node has.
-struct Running {
+struct ActiveRun {
     namespace: String,
     token: Token,
     is_command: bool,
-    beat_at: Instant,
-    leave: watch::Sender<Leave>,
+    next_heartbeat: Instant,
+    deadline: watch::Sender<AttemptDeadline>,
     /// It has ended, and the log has yet to hear how.
-    ended: Option<Completion>,
+    completion: Option<Completion>,
 }
 
-impl Running {
+impl ActiveRun {
     /// What the log says of it to the node that asked then, and how long it is this node's from there; and by when it has
     /// to end, if somebody has cancelled it.
-    fn hear(&mut self, asked: Instant, holding: Holding, lasts: Option<Duration>, stop: Option<Instant>) {
+    fn on_heartbeat(
+        &mut self,
+        sent_at: Instant,
+        holding: Holding,
+        expires_in: Option<Duration>,
+        stop_by: Option<Instant>,
+    ) {
         // Of one that is to end there is nothing more to hear. One that a clock's jump has left no time goes on for what it had.
-        self.beat_at = asked + lasts.map_or(LEASE.to_std(), |lasts| (lasts / 3).max(AGAIN));
-        self.leave.send_modify(|leave| {
-            if let Some(by) = stop {
-                leave.stop_by(by);
+        self.next_heartbeat =
+            sent_at + expires_in.map_or(LEASE.to_std(), |expires_in| (expires_in / 3).max(RETRY_DELAY));
+        self.deadline.send_modify(|deadline| {
+            if let Some(by) = stop_by {
+                deadline.cancel(by);
             }
-            leave.until = match lasts {
-                Some(lasts) => leave.until.max(asked + lasts),
+            deadline.lease_end = match expires_in {
+                Some(expires_in) => deadline.lease_end.max(sent_at + expires_in),
                 // Somebody else may have begun with it.
-                None if holding == Holding::Lost => asked,
-                None => leave.until,
+                None if holding == Holding::Lost => sent_at,
+                None => deadline.lease_end,
             };
         });
     }
 }
 
 /// What has become of a run: whether this node still has it, and for how long.
-type Beat = (RunId, Token, Holding, Option<Duration>);
+type HeartbeatResult = (RunId, Token, Holding, Option<Duration>);
 
 /// What a call has come to. Each says what it was about.
-enum Called {
-    Claimed { queue: QueueName, asked: Instant, answer: Answer<(Vec<Taken>, Option<Millis>)> },
-    Beaten { namespace: String, asked: Instant, answer: Answer<Vec<Beat>> },
-    Told { runs: Vec<(RunId, Token)>, answer: Answer<()> },
+enum CallResult {
+    Claim { queue: QueueName, sent_at: Instant, result: ServiceResult<(Vec<LocalRun>, Option<Millis>)> },
+    Heartbeat { namespace: String, sent_at: Instant, result: ServiceResult<Vec<HeartbeatResult>> },
+    Report { runs: Vec<(RunId, Token)>, result: ServiceResult<()> },
 }
 
 /// What is answered in time. All that is called here may be called again.
-async fn in_time<T>(within: Duration, call: impl Future<Output = Answer<T>>) -> Answer<T> {
-    let late = || Err(Refusal::new(Code::OutcomeUnknown, "nobody has answered in time"));
-    seam::timeout(within, call).await.unwrap_or_else(late)
+async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = ServiceResult<T>>) -> ServiceResult<T> {
+    let timed_out = || Err(ServiceError::new(Code::OutcomeUnknown, "nobody has answered in time"));
+    seam::timeout(timeout, call).await.unwrap_or_else(timed_out)
 }
 
 /// Asks again for a claim whose answer may be lost: until its leases are over, nobody else begins with what it brought.
-async fn until_heard<T, F>(clock: &Clock, until: Instant, ask: impl Fn() -> F) -> Answer<T>
+async fn retry_if_unknown<T, F>(clock: &Clock, until: Instant, call: impl Fn() -> F) -> ServiceResult<T>
 where
-    F: Future<Output = Answer<T>>,
+    F: Future<Output = ServiceResult<T>>,
 {
-    let (mut within, mut may_be_lost) = (ANSWERED_WITHIN, false);
+    let (mut timeout, mut may_be_lost) = (CALL_TIMEOUT, false);
     loop {
-        let answer = in_time(within, ask()).await;
-        may_be_lost |= matches!(&answer, Err(Refusal(rejection)) if rejection.code == Code::OutcomeUnknown);
-        if answer.is_ok() || !may_be_lost || clock.instant() >= until {
-            return answer;
+        let result = with_timeout(timeout, call()).await;
+        may_be_lost |= matches!(&result, Err(ServiceError(rejection)) if rejection.code == Code::OutcomeUnknown);
+        if result.is_ok() || !may_be_lost || clock.instant() >= until {
+            return result;
         }
-        clock.sleep(AGAIN).await;
+        clock.sleep(RETRY_DELAY).await;
         // The cluster may be slow, and not silent.
-        within *= 2;
+        timeout *= 2;
     }
 }
 
 /// What one definition brings about is no other's trouble, and its run is not left behind: the node would beat for it until its
 /// time is up.
-async fn unless_it_panics(work: impl Future<Output = Option<Completion>>) -> Option<Completion> {
+async fn catch_panic(work: impl Future<Output = Option<Completion>>) -> Option<Completion> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
         let error = "the node failed while it did this; see its log".to_owned();
         Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None })
@@ -140,38 +147,38 @@ pub struct Executor {
     labels: Labels,
     service: Service,
     clock: Clock,
-    hands: Arc<Hands>,
-    commands_at_once: usize,
+    backends: Arc<Backends>,
+    max_commands: usize,
     effects: EffectStream,
     /// Queues in which something may wait, and when to look.
-    wanted: BTreeMap<QueueName, Instant>,
+    claim_at: BTreeMap<QueueName, Instant>,
     /// All that this node serves, by namespace: what is for every worker is for it, too.
     served: BTreeMap<String, BTreeSet<String>>,
     /// When it says again that it is there.
-    introduces_at: Instant,
+    next_registration: Instant,
     /// Those that are being claimed from, and how many runs may come of it.
     claiming: BTreeMap<QueueName, usize>,
     /// Drawn for this life of the node, and how many claims it has made: so each has a name of its own.
-    life: u64,
+    claim_id_prefix: u64,
     claims: u64,
-    running: BTreeMap<RunId, Running>,
+    running: BTreeMap<RunId, ActiveRun>,
     /// The node waits for nothing any longer that takes time: what it is still given goes back.
-    ends: bool,
+    shutting_down: bool,
     /// Namespaces whose runs are beaten for just now.
-    beating: BTreeSet<String>,
+    heartbeating: BTreeSet<String>,
     /// Runs whose end is told just now.
-    telling: BTreeSet<RunId>,
-    calls: FuturesUnordered<BoxFuture<'static, Called>>,
-    ended: mpsc::Sender<(RunId, Token, Option<Completion>)>,
-    ended_inbox: mpsc::Receiver<(RunId, Token, Option<Completion>)>,
+    reporting: BTreeSet<RunId>,
+    calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
+    results_tx: mpsc::Sender<(RunId, Token, Option<Completion>)>,
+    results_rx: mpsc::Receiver<(RunId, Token, Option<Completion>)>,
 }
 
 /// What of the log it acts on.
-pub fn concerns(effect: &Effect) -> bool {
+pub fn is_relevant(effect: &Effect) -> bool {
     match effect {
         // The others are for workers that are no nodes.
         Effect::QueueReady { queue, .. } => queue.starts_with('@'),
-        effect => matches!(effect, Effect::WorkerOrdered { .. } | Effect::WorkCancelled { .. }),
+        effect => matches!(effect, Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. }),
     }
 }
 
@@ -186,82 +193,82 @@ impl Executor {
         metrics: Arc<Metrics>,
     ) -> Self {
         let clock = service.clock.clone();
-        let (ended, ended_inbox) = mpsc::channel(ENDED);
-        let told: runner::Told = Arc::new(move |means: &runner::Means| {
-            tracing::info!(cgroup = means.cgroup.as_deref(), "commands are limited {means}");
-            metrics.show_limits(means);
+        let (results_tx, results_rx) = mpsc::channel(RESULT_BUFFER);
+        let on_isolation: runner::IsolationCallback = Arc::new(move |isolation: &runner::Isolation| {
+            tracing::info!(cgroup = isolation.cgroup.as_deref(), "commands are limited {isolation}");
+            metrics.set_command_isolation(isolation);
         });
         let runner = |config: &CommandsConfig| {
-            runner::Commands::new(config.runner.clone(), config.rules.clone(), clock.clone(), told)
+            runner::Commands::new(config.runner.clone(), config.rules.clone(), clock.clone(), on_isolation)
         };
-        let hands = Hands {
+        let backends = Backends {
             commands: commands.map(runner),
             handlers,
             logs: service.logs.clone(),
             clock: clock.clone(),
             threads: Threads::current(),
-            unable: Unable::default(),
+            unrunnable: Unrunnable::default(),
         };
-        let introduces_at = clock.instant();
+        let next_registration = clock.instant();
         Self {
             node: service.node,
             labels: labels.into_iter().chain(node_labels(service.node)).collect(),
             clock,
-            hands: Arc::new(hands),
-            commands_at_once: commands.map_or(0, |config| config.at_once),
+            backends: Arc::new(backends),
+            max_commands: commands.map_or(0, |config| config.at_once),
             service,
             effects,
-            wanted: BTreeMap::new(),
+            claim_at: BTreeMap::new(),
             served: BTreeMap::new(),
-            introduces_at,
+            next_registration,
             claiming: BTreeMap::new(),
-            life: seam::rng().next_u64(),
+            claim_id_prefix: seam::rng().next_u64(),
             claims: 0,
             running: BTreeMap::new(),
-            ends: false,
-            beating: BTreeSet::new(),
-            telling: BTreeSet::new(),
+            shutting_down: false,
+            heartbeating: BTreeSet::new(),
+            reporting: BTreeSet::new(),
             calls: FuturesUnordered::new(),
-            ended,
-            ended_inbox,
+            results_tx,
+            results_rx,
         }
     }
 
     /// Runs until it is told to drain: then it takes nothing more, and ends when all that it has has ended and been told.
     /// What takes too long for that is asked to end, so that others can go on with it at once.
     pub async fn run(mut self, mut drain: Drain) -> Result<(), StoreError> {
-        self.look_everywhere()?;
-        let (mut drains, hands) = (false, self.hands.clone());
-        let mut last_call = drain.clone();
-        while !drains || !self.running.is_empty() || !self.calls.is_empty() {
+        self.scan_queues()?;
+        let (mut draining, backends) = (false, self.backends.clone());
+        let mut shutdown = drain.clone();
+        while !draining || !self.running.is_empty() || !self.calls.is_empty() {
             // A node that was removed would stand in the tables as a worker that does nothing.
-            if drains || self.service.replica.is_removed() {
-                self.wanted.clear();
+            if draining || self.service.replica.is_removed() {
+                self.claim_at.clear();
                 self.served.clear();
             }
-            let sleep = self.act();
+            let sleep = self.start_due_calls();
             tokio::select! {
                 biased;
-                Some((run, token, how)) = self.ended_inbox.recv() => {
-                    self.ended(run, token, how);
+                Some((run, token, completion)) = self.results_rx.recv() => {
+                    self.on_attempt_ended(run, token, completion);
                     // Whatever else has ended meanwhile is told together with it.
-                    while let Ok((run, token, how)) = self.ended_inbox.try_recv() {
-                        self.ended(run, token, how);
+                    while let Ok((run, token, completion)) = self.results_rx.try_recv() {
+                        self.on_attempt_ended(run, token, completion);
                     }
                 }
-                Some(called) = self.calls.next(), if !self.calls.is_empty() => self.called(called),
+                Some(call) = self.calls.next(), if !self.calls.is_empty() => self.on_call_result(call),
                 event = self.effects.next() => match event {
-                    Some(Delivery::Effects(effects)) => effects.list.iter().for_each(|effect| self.follow(effect)),
-                    Some(Delivery::Lagged { .. }) => self.look_everywhere()?,
+                    Some(EffectEvent::Effects(effects)) => effects.list.iter().for_each(|effect| self.on_effect(effect)),
+                    Some(EffectEvent::Lagged { .. }) => self.scan_queues()?,
                     None => break,
                 },
-                () = hands.handlers.changed() => self.look_everywhere()?,
-                () = drain.asked(), if !drains => drains = true,
-                within = last_call.asked_to_end(), if !self.ends => {
-                    self.ends = true;
-                    let by = self.clock.instant() + within;
+                () = backends.handlers.changed() => self.scan_queues()?,
+                () = drain.requested(), if !draining => draining = true,
+                timeout = shutdown.stop_requested(), if !self.shutting_down => {
+                    self.shutting_down = true;
+                    let by = self.clock.instant() + timeout;
                     for running in self.running.values() {
-                        running.leave.send_modify(|leave| leave.end_with_node(by));
+                        running.deadline.send_modify(|deadline| deadline.stop_for_shutdown(by));
                     }
                 }
                 () = self.clock.sleep(sleep) => {}
@@ -270,33 +277,34 @@ impl Executor {
         Ok(())
     }
 
-    fn follow(&mut self, effect: &Effect) {
+    fn on_effect(&mut self, effect: &Effect) {
         match effect {
-            Effect::QueueReady { namespace, queue, wanted } => {
-                let Some(queue) = self.mine(queue) else { return };
+            Effect::QueueReady { namespace, queue, selectors } => {
+                let Some(queue) = self.served_queue(queue) else { return };
                 if self.served.entry(namespace.clone()).or_default().insert(queue.clone()) {
-                    self.introduces_at = self.clock.instant();
+                    self.next_registration = self.clock.instant();
                 }
-                if !wanted.is_empty() && !wanted.iter().any(|wanted| suits(wanted, &self.labels)) {
+                if !selectors.is_empty() && !selectors.iter().any(|selectors| labels_match(selectors, &self.labels)) {
                     return;
                 }
                 let queue = (namespace.clone(), queue);
-                let shy = SHY * u32::try_from(self.running.len()).unwrap_or(SHYEST).min(SHYEST);
-                let at = self.clock.instant() + if self.yields(&queue) { YIELDS } else { shy };
-                let known = self.wanted.entry(queue).or_insert(at);
-                *known = at.min(*known);
+                let delay = CLAIM_DELAY_PER_RUN
+                    * u32::try_from(self.running.len()).unwrap_or(CLAIM_DELAY_MAX_RUNS).min(CLAIM_DELAY_MAX_RUNS);
+                let at = self.clock.instant() + if self.should_yield(&queue) { UNRUNNABLE_DELAY } else { delay };
+                let claim_at = self.claim_at.entry(queue).or_insert(at);
+                *claim_at = at.min(*claim_at);
             }
             // What it was not given meanwhile still waits.
-            Effect::WorkerOrdered { worker } if *worker == self.worker(&worker.namespace) => {
+            Effect::WorkerModeChanged { worker } if *worker == self.worker(&worker.namespace) => {
                 let now = self.clock.instant();
                 for queue in self.served.get(&worker.namespace).into_iter().flatten() {
-                    self.wanted.entry((worker.namespace.clone(), queue.clone())).or_insert(now);
+                    self.claim_at.entry((worker.namespace.clone(), queue.clone())).or_insert(now);
                 }
             }
             Effect::WorkCancelled { run, token, .. } => {
                 if let Some(running) = self.running.get(run).filter(|running| running.token == *token) {
-                    let by = self.ends_by(*run);
-                    running.leave.send_modify(|leave| leave.stop_by(by));
+                    let by = self.cancel_deadline(*run);
+                    running.deadline.send_modify(|deadline| deadline.cancel(by));
                 }
             }
             _ => {}
@@ -304,168 +312,173 @@ impl Executor {
     }
 
     /// By when a run has to end that was cancelled: anyone who did so may have said how long that may take.
-    fn ends_by(&self, run: RunId) -> Instant {
+    fn cancel_deadline(&self, run: RunId) -> Instant {
         let row = self.service.view().run(run).ok().flatten().filter(|row| !row.state.is_finished());
         let by = row.and_then(|row| row.flow.as_ref().and_then(|flow| flow.cancelled_by));
-        let within = by.map_or(limits::STOP_WITHIN, |by| by.since(self.clock.now()));
-        self.clock.instant() + within.min(limits::CANCEL_GRACE_MAX).to_std()
+        let timeout = by.map_or(limits::STOP_WITHIN, |by| by.since(self.clock.now()));
+        self.clock.instant() + timeout.min(limits::CANCEL_GRACE_MAX).to_std()
     }
 
     /// Makes all calls that are due. Says how long there is nothing to do.
-    fn act(&mut self) -> Duration {
-        self.tell();
+    fn start_due_calls(&mut self) -> Duration {
+        self.report_results();
         let now = self.clock.instant();
-        if self.introduces_at <= now {
-            self.introduce(now);
+        if self.next_registration <= now {
+            self.register(now);
         }
-        let mut next = self.introduces_at;
+        let mut next = self.next_registration;
         // Handlers, and commands. What is being claimed may all come.
-        let mut has = [0_usize; 2];
-        self.running.values().for_each(|running| has[usize::from(running.is_command)] += 1);
-        self.claiming.iter().for_each(|((_, queue), most)| has[usize::from(queue == EXEC_QUEUE)] += most);
+        let mut in_use = [0_usize; 2];
+        self.running.values().for_each(|running| in_use[usize::from(running.is_command)] += 1);
+        self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[usize::from(queue == EXEC_QUEUE)] += max_runs);
         // Namespaces share the room: who has waited longest is first.
-        let mut wanted: Vec<_> = std::mem::take(&mut self.wanted).into_iter().collect();
-        wanted.sort_by_key(|(_, at)| *at);
-        for (queue, at) in wanted {
+        let mut candidates: Vec<_> = std::mem::take(&mut self.claim_at).into_iter().collect();
+        candidates.sort_by_key(|(_, at)| *at);
+        for (queue, at) in candidates {
             let kind = usize::from(queue.1 == EXEC_QUEUE);
-            let room = [HANDLERS_AT_ONCE, self.commands_at_once][kind].saturating_sub(has[kind]);
-            if at > now || room == 0 || self.claiming.contains_key(&queue) {
-                if at > now && room > 0 {
+            let free = [MAX_CONCURRENT_HANDLERS, self.max_commands][kind].saturating_sub(in_use[kind]);
+            if at > now || free == 0 || self.claiming.contains_key(&queue) {
+                if at > now && free > 0 {
                     next = next.min(at);
                 }
-                self.wanted.insert(queue, at);
+                self.claim_at.insert(queue, at);
                 continue;
             }
-            let most = room.min(self.share(&queue));
-            has[kind] += most;
-            self.claim(queue, most);
+            let max_runs = free.min(self.claim_size(&queue));
+            in_use[kind] += max_runs;
+            self.claim(queue, max_runs);
         }
-        while let Some((at, namespace)) = self.next_beat() {
+        while let Some((at, namespace)) = self.next_heartbeat() {
             if at > now {
                 next = next.min(at);
                 break;
             }
-            self.beat(now, namespace);
+            self.send_heartbeat(now, namespace);
         }
         next.saturating_duration_since(now)
     }
 
     /// When the next beat is due, and for which namespace: no other waits for the answer of one.
-    fn next_beat(&self) -> Option<(Instant, String)> {
-        let open = self.running.values().filter(|running| !self.beating.contains(&running.namespace));
-        open.min_by_key(|running| running.beat_at).map(|running| (running.beat_at, running.namespace.clone()))
+    fn next_heartbeat(&self) -> Option<(Instant, String)> {
+        let candidates = self.running.values().filter(|running| !self.heartbeating.contains(&running.namespace));
+        candidates
+            .min_by_key(|running| running.next_heartbeat)
+            .map(|running| (running.next_heartbeat, running.namespace.clone()))
     }
 
     fn claim(&mut self, queue: QueueName, max: usize) {
-        let mut about = self.about(&queue.0);
+        let mut info = self.worker_info(&queue.0);
         if queue.1 == EXEC_QUEUE {
-            about.labels.extend(self.left_over(&queue.0).unwrap_or_default());
+            info.labels.extend(self.stranded_selector(&queue.0).unwrap_or_default());
         }
         self.claims += 1;
         let claim = Claim {
             worker: self.worker(&queue.0),
-            id: Some(format!("{:016x}-{}", self.life, self.claims)),
+            id: Some(format!("{:016x}-{}", self.claim_id_prefix, self.claims)),
             queues: vec![queue.1.clone()],
             max: max as u32,
-            lease: bound!(NodeLease, LEASE),
-            about,
+            lease: knob!(NodeLease, LEASE),
+            about: info,
         };
         self.claiming.insert(queue.clone(), max);
-        let (service, asked) = (self.service.clone(), self.clock.instant());
+        let (service, sent_at) = (self.service.clone(), self.clock.instant());
         self.calls.push(Box::pin(async move {
-            let until = asked + claim.lease.to_std();
+            let until = sent_at + claim.lease.to_std();
             // However often it asks, it counts from the first time: no lease has begun before.
-            let answer = until_heard(&service.clock, until, || service.take(claim.clone())).await;
-            Called::Claimed { queue, asked, answer }
+            let result = retry_if_unknown(&service.clock, until, || service.claim_local(claim.clone())).await;
+            CallResult::Claim { queue, sent_at, result }
         }));
     }
 
     /// Says that it has its runs of a namespace: of some the time is a third over.
-    fn beat(&mut self, now: Instant, namespace: String) {
+    fn send_heartbeat(&mut self, now: Instant, namespace: String) {
         let mut runs = Vec::new();
         for (run, running) in self.running.iter_mut().filter(|(_, running)| running.namespace == namespace) {
             if runs.len() < limits::BEAT_RUNS {
-                running.beat_at = now + AGAIN;
+                running.next_heartbeat = now + RETRY_DELAY;
                 runs.push(BeatRun { run: *run, token: running.token, progress: None, checkpoint: None });
             }
         }
-        self.beating.insert(namespace.clone());
+        self.heartbeating.insert(namespace.clone());
         let request = BeatRequest { worker: self.worker(&namespace).name, runs: runs.clone() };
         let service = self.service.clone();
         self.calls.push(Box::pin(async move {
-            let by = Principal::cluster();
-            let answer = in_time(ANSWERED_WITHIN, service.beat(&by, namespace.clone(), request)).await;
-            let answer = answer.map(|beaten| {
-                let told = beaten.runs.iter().map(|told| (told.state, told.expires_in.map(Millis::to_std)));
-                runs.iter().zip(told).map(|(run, (holding, lasts))| (run.run, run.token, holding, lasts)).collect()
+            let principal = Principal::cluster();
+            let result = with_timeout(CALL_TIMEOUT, service.heartbeat(&principal, namespace.clone(), request)).await;
+            let result = result.map(|response| {
+                let item = response.runs.iter().map(|item| (item.state, item.expires_in.map(Millis::to_std)));
+                runs.iter()
+                    .zip(item)
+                    .map(|(run, (holding, expires_in))| (run.run, run.token, holding, expires_in))
+                    .collect()
             });
-            Called::Beaten { namespace, asked: now, answer }
+            CallResult::Heartbeat { namespace, sent_at: now, result }
         }));
     }
 
     /// Tells the log of what has ended.
-    fn tell(&mut self) {
-        let mut by_namespace: BTreeMap<&str, Vec<CompleteLine>> = BTreeMap::new();
+    fn report_results(&mut self) {
+        let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
         for (run, running) in &self.running {
-            if let Some(result) = running.ended.clone().filter(|_| !self.telling.contains(run)) {
-                let lines = by_namespace.entry(&running.namespace).or_default();
-                if lines.len() < limits::CLAIM_RUNS as usize {
-                    lines.push(CompleteLine { run: *run, token: running.token, result });
+            if let Some(completion) = running.completion.clone().filter(|_| !self.reporting.contains(run)) {
+                let items = by_namespace.entry(&running.namespace).or_default();
+                if items.len() < limits::CLAIM_RUNS as usize {
+                    items.push(CompleteItem { run: *run, token: running.token, result: completion });
                 }
             }
         }
-        for (namespace, lines) in by_namespace {
-            let runs: Vec<_> = lines.iter().map(|line| (line.run, line.token)).collect();
-            self.telling.extend(runs.iter().map(|(run, _)| *run));
+        for (namespace, items) in by_namespace {
+            let runs: Vec<_> = items.iter().map(|item| (item.run, item.token)).collect();
+            self.reporting.extend(runs.iter().map(|(run, _)| *run));
             let (service, worker) = (self.service.clone(), self.worker(namespace));
             self.calls.push(Box::pin(async move {
                 // A refusal says that the run is somebody else's by now, or has ended otherwise.
-                let answer = in_time(ANSWERED_WITHIN, service.give(worker, lines)).await.map(drop);
-                if answer.is_err() {
-                    service.clock.sleep(AGAIN).await;
+                let result = with_timeout(CALL_TIMEOUT, service.complete_local(worker, items)).await.map(drop);
+                if result.is_err() {
+                    service.clock.sleep(RETRY_DELAY).await;
                 }
-                Called::Told { runs, answer }
+                CallResult::Report { runs, result }
             }));
         }
     }
 
-    fn called(&mut self, called: Called) {
-        match called {
-            Called::Claimed { queue, asked, answer } => {
+    fn on_call_result(&mut self, call: CallResult) {
+        match call {
+            CallResult::Claim { queue, sent_at, result } => {
                 self.claiming.remove(&queue);
                 let now = self.clock.instant();
-                let again = match answer {
-                    Ok((taken, again_in)) => {
-                        let has_more = !taken.is_empty() && self.waiting(&queue) != (0, 0);
-                        taken.into_iter().for_each(|taken| self.start(&queue.0, taken, asked));
-                        let next = now + if self.yields(&queue) { YIELDS } else { Duration::ZERO };
-                        again_in.map(|wait| now + wait.to_std()).or(has_more.then_some(next))
+                let retry_at = match result {
+                    Ok((claimed, retry_in)) => {
+                        let has_more = !claimed.is_empty() && self.waiting(&queue) != (0, 0);
+                        claimed.into_iter().for_each(|claimed| self.start(&queue.0, claimed, sent_at));
+                        let next = now + if self.should_yield(&queue) { UNRUNNABLE_DELAY } else { Duration::ZERO };
+                        retry_in.map(|wait| now + wait.to_std()).or(has_more.then_some(next))
                     }
-                    Err(Refusal(rejection)) => {
+                    Err(ServiceError(rejection)) => {
                         tracing::debug!(%rejection, queue = queue.1, "runs were not claimed; trying again");
-                        Some(now + AGAIN)
+                        Some(now + RETRY_DELAY)
                     }
                 };
-                if let Some(at) = again {
-                    self.wanted.entry(queue).or_insert(at);
+                if let Some(at) = retry_at {
+                    self.claim_at.entry(queue).or_insert(at);
                 }
             }
-            Called::Beaten { namespace, asked, answer } => {
-                self.beating.remove(&namespace);
-                for (run, token, holding, lasts) in answer.into_iter().flatten() {
-                    let stop = (holding != Holding::Ok).then(|| self.ends_by(run));
+            CallResult::Heartbeat { namespace, sent_at, result } => {
+                self.heartbeating.remove(&namespace);
+                for (run, token, holding, expires_in) in result.into_iter().flatten() {
+                    let stop_by = (holding != Holding::Ok).then(|| self.cancel_deadline(run));
                     if let Some(running) = self.running.get_mut(&run).filter(|running| running.token == token) {
-                        running.hear(asked, holding, lasts, stop);
+                        running.on_heartbeat(sent_at, holding, expires_in, stop_by);
                     }
                 }
             }
-            Called::Told { runs, answer } => {
+            CallResult::Report { runs, result } => {
                 for (run, token) in runs {
-                    self.telling.remove(&run);
+                    self.reporting.remove(&run);
                     // Without an answer it is told again, for as long as it is this node's.
-                    let is_over = |running: &Running| self.clock.instant() >= running.leave.borrow().until;
-                    let known = self.running.get(&run).filter(|running| running.token == token);
-                    if known.is_some_and(|running| answer.is_ok() || is_over(running)) {
+                    let lease_ended = |running: &ActiveRun| self.clock.instant() >= running.deadline.borrow().lease_end;
+                    let active = self.running.get(&run).filter(|running| running.token == token);
+                    if active.is_some_and(|running| result.is_ok() || lease_ended(running)) {
                         self.running.remove(&run);
                     }
                 }
@@ -476,68 +489,73 @@ impl Executor {
     /// What waits in a queue for any node, and for this one alone, as far as it knows. If that cannot be read, the next look
     /// says so.
     fn waiting(&self, (namespace, queue): &QueueName) -> (u64, u64) {
-        let (view, own) = (self.service.view(), own_queue(queue, &self.worker(namespace).name));
+        let (view, private) = (self.service.view(), private_queue(queue, &self.worker(namespace).name));
         let waiting = |queue: &str| view.queue(namespace, queue).ok().flatten().map_or(0, |row| row.waiting);
-        (waiting(queue), waiting(&own))
+        (waiting(queue), waiting(&private))
     }
 
     /// Whether others are to have the first word, because it could not do what was in this queue last.
-    fn yields(&self, (namespace, queue): &QueueName) -> bool {
-        queue == EXEC_QUEUE && self.hands.unable.is_known(self.clock.instant()) && !self.others(namespace).is_empty()
+    fn should_yield(&self, (namespace, queue): &QueueName) -> bool {
+        queue == EXEC_QUEUE
+            && self.backends.unrunnable.failed_recently(self.clock.instant())
+            && !self.other_exec_nodes(namespace).is_empty()
     }
 
     /// How many runs it claims together: it leaves the other nodes theirs. What they do not take is there for its next claim.
-    fn share(&self, queue: &QueueName) -> usize {
-        if self.yields(queue) {
+    fn claim_size(&self, queue: &QueueName) -> usize {
+        if self.should_yield(queue) {
             return 1;
         }
-        let (waiting, own) = self.waiting(queue);
+        let (waiting, private) = self.waiting(queue);
         let nodes = self.service.view().nodes().unwrap_or_default().iter().filter(|node| node.up).count();
-        let share = waiting.div_ceil(nodes.max(1) as u64) + own;
-        usize::try_from(share).unwrap_or(CLAIMED_TOGETHER).clamp(1, CLAIMED_TOGETHER)
+        let share = waiting.div_ceil(nodes.max(1) as u64) + private;
+        usize::try_from(share).unwrap_or(MAX_CLAIM_BATCH).clamp(1, MAX_CLAIM_BATCH)
     }
 
-    fn start(&mut self, namespace: &str, taken: Taken, asked: Instant) {
-        let (run, token) = (taken.run.id, taken.run.token);
-        let lasts = taken.lasts.to_std();
-        let until = if planted!(CommandsOutlive) { asked + lasts * 60 } else { asked + lasts };
-        let (leave, left) = watch::channel(Leave::until(until));
-        let is_command = matches!(taken.spec.target, Target::Exec(_));
-        let (namespace, of) = (namespace.to_owned(), namespace.to_owned());
+    fn start(&mut self, namespace: &str, claimed: LocalRun, sent_at: Instant) {
+        let (run, token) = (claimed.run.id, claimed.run.token);
+        let expires_in = claimed.lease_duration.to_std();
+        let until = if planted!(CommandsOutlive) { sent_at + expires_in * 60 } else { sent_at + expires_in };
+        let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
+        let is_command = matches!(claimed.spec.target, Target::Exec(_));
+        let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
         // It was claimed before that, and the answer came late.
-        let ended = self.ends.then_some(Completion::Released);
-        self.running.insert(run, Running { namespace, token, is_command, beat_at: asked + lasts / 3, leave, ended });
-        if self.ends {
+        let completion = self.shutting_down.then_some(Completion::Released);
+        self.running.insert(
+            run,
+            ActiveRun { namespace, token, is_command, next_heartbeat: sent_at + expires_in / 3, deadline, completion },
+        );
+        if self.shutting_down {
             return;
         }
-        let (hands, ended) = (self.hands.clone(), self.ended.clone());
+        let (backends, results_tx) = (self.backends.clone(), self.results_tx.clone());
         let secrets = self.service.secrets.clone();
-        let log_knows = self.service.view().level() >= Level::ROOM;
+        let log_tracks_declines = self.service.view().level() >= Level::ROOM;
         seam::spawn(async move {
             let work = async {
-                match &taken.spec.target {
-                    Target::Exec(exec) => match secrets.fill_in_variables(&of, &exec.env) {
+                match &claimed.spec.target {
+                    Target::Exec(exec) => match secrets.fill_in_variables(&secret_namespace, &exec.env) {
                         Ok(env) => {
-                            let hidden = secrets.hidden_in(&of, &exec.env, is_secret_variable);
+                            let hidden = secrets.values_to_redact(&secret_namespace, &exec.env, is_secret_variable);
                             let exec = ExecTarget { env: env.into_owned(), ..exec.clone() };
-                            hands.exec(&taken, (&exec, hidden), left, log_knows).await
+                            backends.exec(&claimed, (&exec, hidden), deadline_rx, log_tracks_declines).await
                         }
                         // The secret, or the key that opens it, may be put in its place yet.
                         Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
                     },
-                    Target::Handler(handler) => hands.handle(&taken, handler, left).await,
+                    Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,
                     Target::Http(_) | Target::Queue(_) => None,
                 }
             };
-            let how = unless_it_panics(work).await;
-            let _ = ended.send((run, token, how)).await;
+            let completion = catch_panic(work).await;
+            let _ = results_tx.send((run, token, completion)).await;
         });
     }
 
-    fn ended(&mut self, run: RunId, token: Token, how: Option<Completion>) {
+    fn on_attempt_ended(&mut self, run: RunId, token: Token, completion: Option<Completion>) {
         let Some(running) = self.running.get_mut(&run).filter(|running| running.token == token) else { return };
-        match how {
-            Some(how) => running.ended = Some(how),
+        match completion {
+            Some(completion) => running.completion = Some(completion),
             None => drop(self.running.remove(&run)),
         }
     }
@@ -551,8 +569,8 @@ mod tests {
     use campanile_model::{AboutWorker, HANDLER_QUEUE, HandlerTarget, TaskSpec};
 
     use super::*;
-    use crate::access::Access;
-    use crate::dispatcher::Deliveries;
+    use crate::auth::Auth;
+    use crate::delivery::DispatcherHandle;
     use crate::testing::OneNode;
     use crate::vault::Vault;
 
@@ -560,118 +578,127 @@ mod tests {
         let service = Service::new(
             (NodeId(1), true),
             (node.replica.clone(), Threads::current()),
-            (Access::default(), Vault::default()),
+            (Auth::default(), Vault::default()),
             node.clock.clone(),
             node.plans.clone(),
             Arc::default(),
-            (Default::default(), Deliveries::channel().0),
+            (Default::default(), DispatcherHandle::channel().0),
         );
-        let effects = node.replica.subscribe("a test", EFFECTS, concerns);
+        let effects = node.replica.subscribe("a test", EFFECT_BUFFER, is_relevant);
         Executor::new(service, Labels::new(), None, Handlers::default(), effects, Arc::default())
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_claim_has_a_name_by_which_it_is_answered_again() {
+    async fn repeated_claim_id_returns_the_same_runs() {
         let node = OneNode::start().await;
         node.put("a", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h")))).await;
         let run = node.trigger("a").await;
         let (mut executor, queue) = (executor(&node), format!("{HANDLER_QUEUE}h"));
         executor.claim(("default".to_owned(), queue.clone()), 1);
-        let Some(Called::Claimed { answer, .. }) = executor.calls.next().await else { panic!("it was not claimed") };
-        let taken = |answer: Answer<(Vec<Taken>, Option<Millis>)>| -> Vec<(RunId, Token)> {
-            answer.expect("an answer").0.iter().map(|taken| (taken.run.id, taken.run.token)).collect()
+        let Some(CallResult::Claim { result, .. }) = executor.calls.next().await else { panic!("it was not claimed") };
+        let claimed = |result: ServiceResult<(Vec<LocalRun>, Option<Millis>)>| -> Vec<(RunId, Token)> {
+            result.expect("an answer").0.iter().map(|claimed| (claimed.run.id, claimed.run.token)).collect()
         };
-        let first = taken(answer);
+        let first = claimed(result);
         assert_eq!(first.iter().map(|(run, _)| *run).collect::<Vec<_>>(), [run]);
         let worker = executor.worker("default");
-        let known = node.replica.store().view().worker(&worker).expect("a disk").expect("it has claimed");
-        let (id, queues, about) = (known.claims.last().cloned(), vec![queue], AboutWorker::default());
-        let again = Claim { worker, id, queues, max: 1, lease: LEASE, about };
-        assert_eq!(taken(executor.service.take(again).await), first);
+        let row = node.replica.store().view().worker(&worker).expect("a disk").expect("it has claimed");
+        let (id, queues, info) = (row.claims.last().cloned(), vec![queue], AboutWorker::default());
+        let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info };
+        assert_eq!(claimed(executor.service.claim_local(retry_at).await), first);
         node.stop().await;
     }
 
     #[tokio::test]
-    async fn a_run_at_which_the_node_panics_has_failed() {
-        let how = unless_it_panics(async { panic!("on purpose") }).await;
-        assert!(matches!(how, Some(Completion::Failed { retry: RetryAsked::Auto, .. })), "{how:?}");
+    async fn panic_fails_the_attempt() {
+        let completion = catch_panic(async { panic!("on purpose") }).await;
+        assert!(matches!(completion, Some(Completion::Failed { retry: RetryAsked::Auto, .. })), "{completion:?}");
     }
 
     #[tokio::test]
-    async fn what_may_have_been_claimed_is_asked_for_again() {
+    async fn claim_with_unknown_outcome_is_retried() {
         let clock = Clock::system();
         for (first, expected) in [(Code::OutcomeUnknown, (true, 3)), (Code::Overloaded, (false, 1))] {
-            let asked = Cell::new(0);
-            let ask = || {
-                asked.set(asked.get() + 1);
-                ready(match asked.get() {
-                    1 => Err(Refusal::new(first, "the first")),
-                    2 => Err(Refusal::new(Code::NoLeader, "the second")),
+            let calls = Cell::new(0);
+            let call = || {
+                calls.set(calls.get() + 1);
+                ready(match calls.get() {
+                    1 => Err(ServiceError::new(first, "the first")),
+                    2 => Err(ServiceError::new(Code::NoLeader, "the second")),
                     _ => Ok(()),
                 })
             };
-            let answer = until_heard(&clock, clock.instant() + LEASE.to_std(), ask).await;
-            assert_eq!((answer.is_ok(), asked.get()), expected, "{first}");
+            let result = retry_if_unknown(&clock, clock.instant() + LEASE.to_std(), call).await;
+            assert_eq!((result.is_ok(), calls.get()), expected, "{first}");
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_leader_that_is_silent_holds_back_no_other_beat() {
-        let late = in_time(Duration::from_millis(1), pending::<Answer<()>>()).await;
-        assert!(late.is_err_and(|Refusal(rejection)| rejection.code == Code::OutcomeUnknown));
+    async fn pending_heartbeat_does_not_block_other_namespaces() {
+        let timed_out = with_timeout(Duration::from_millis(1), pending::<ServiceResult<()>>()).await;
+        assert!(timed_out.is_err_and(|ServiceError(rejection)| rejection.code == Code::OutcomeUnknown));
         let node = OneNode::start().await;
         let mut executor = executor(&node);
-        let beat_at = executor.clock.instant();
+        let next_heartbeat = executor.clock.instant();
         for (run, namespace) in [(1, "a"), (2, "b")] {
-            let (namespace, token, leave) = (namespace.to_owned(), Token(run), watch::channel(Leave::until(beat_at)).0);
-            let running = Running { namespace, token, is_command: true, beat_at, leave, ended: None };
+            let (namespace, token, deadline) =
+                (namespace.to_owned(), Token(run), watch::channel(AttemptDeadline::new(next_heartbeat)).0);
+            let running = ActiveRun { namespace, token, is_command: true, next_heartbeat, deadline, completion: None };
             executor.running.insert(RunId(run), running);
         }
-        executor.act();
-        assert_eq!(executor.beating, ["a", "b"].map(str::to_owned).into());
+        executor.start_due_calls();
+        assert_eq!(executor.heartbeating, ["a", "b"].map(str::to_owned).into());
         node.stop().await;
     }
 
     #[test]
-    fn what_a_beat_says_is_over_is_asked_to_end() {
-        let asked = seam::clock::instant();
+    fn heartbeat_response_renews_or_stops_the_attempt() {
+        let sent_at = seam::clock::instant();
         let secs = Duration::from_secs;
-        let heard = |holding: Holding, lasts: Option<u64>| {
-            let (leave, left) = watch::channel(Leave::until(asked + secs(6)));
-            let (namespace, token, is_command, ended) = (String::new(), Token(1), true, None);
-            let mut running = Running { namespace, token, is_command, beat_at: asked, leave, ended };
-            let by = (holding != Holding::Ok).then_some(asked + secs(30));
-            running.hear(asked, holding, lasts.map(secs), by);
-            let Leave { until, stop, .. } = *left.borrow();
-            (stop == by, until.saturating_duration_since(asked), running.beat_at > asked)
+        let respond = |holding: Holding, expires_in: Option<u64>| {
+            let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(sent_at + secs(6)));
+            let (namespace, token, is_command, completion) = (String::new(), Token(1), true, None);
+            let mut running = ActiveRun { namespace, token, is_command, next_heartbeat: sent_at, deadline, completion };
+            let by = (holding != Holding::Ok).then_some(sent_at + secs(30));
+            running.on_heartbeat(sent_at, holding, expires_in.map(secs), by);
+            let AttemptDeadline { lease_end: until, stop_by, .. } = *deadline_rx.borrow();
+            (stop_by == by, until.saturating_duration_since(sent_at), running.next_heartbeat > sent_at)
         };
-        assert_eq!(heard(Holding::Ok, Some(9)), (true, secs(9), true));
-        assert_eq!(heard(Holding::Ok, Some(0)), (true, secs(6), true), "it has what it had, and asks again in a while");
-        assert_eq!(heard(Holding::Cancel, Some(9)), (true, secs(9), true), "it has time to end");
-        assert_eq!(heard(Holding::Cancel, None), (true, secs(6), true));
-        assert_eq!(heard(Holding::Lost, None), (true, Duration::ZERO, true), "another node may have it");
+        assert_eq!(respond(Holding::Ok, Some(9)), (true, secs(9), true));
+        assert_eq!(
+            respond(Holding::Ok, Some(0)),
+            (true, secs(6), true),
+            "it has what it had, and asks again in a while"
+        );
+        assert_eq!(respond(Holding::Cancel, Some(9)), (true, secs(9), true), "it has time to end");
+        assert_eq!(respond(Holding::Cancel, None), (true, secs(6), true));
+        assert_eq!(respond(Holding::Lost, None), (true, Duration::ZERO, true), "another node may have it");
     }
 
     #[test]
-    fn the_least_patient_is_heard() {
+    fn earliest_stop_deadline_wins() {
         let now = seam::clock::instant();
         let by = |second| now + Duration::from_secs(second);
-        let mut leave = Leave::until(now);
-        for (said, expected) in [(60, 60), (3600, 60), (5, 5)] {
-            leave.stop_by(by(said));
-            assert_eq!(leave.stop, Some(by(expected)));
+        let mut deadline = AttemptDeadline::new(now);
+        for (requested, expected) in [(60, 60), (3600, 60), (5, 5)] {
+            deadline.cancel(by(requested));
+            assert_eq!(deadline.stop_by, Some(by(expected)));
         }
-        leave.end_with_node(by(2));
-        assert_eq!((leave.stop, leave.stopped()), (Some(by(2)), Completion::Released), "it was cancelled before");
+        deadline.stop_for_shutdown(by(2));
+        assert_eq!(
+            (deadline.stop_by, deadline.stop_completion()),
+            (Some(by(2)), Completion::Released),
+            "it was cancelled before"
+        );
     }
 
     #[test]
-    fn what_ends_with_its_node_is_done_again() {
+    fn attempt_stopped_by_shutdown_is_retried() {
         let now = seam::clock::instant();
-        let mut leave = Leave::until(now);
-        leave.end_with_node(now);
-        assert!(matches!(leave.stopped(), Completion::Failed { retry: RetryAsked::Auto, .. }));
-        leave.stop_by(now);
-        assert_eq!(leave.stopped(), Completion::Released, "somebody has cancelled it meanwhile");
+        let mut deadline = AttemptDeadline::new(now);
+        deadline.stop_for_shutdown(now);
+        assert!(matches!(deadline.stop_completion(), Completion::Failed { retry: RetryAsked::Auto, .. }));
+        deadline.cancel(now);
+        assert_eq!(deadline.stop_completion(), Completion::Released, "somebody has cancelled it meanwhile");
     }
 }

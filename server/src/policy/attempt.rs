@@ -1,15 +1,15 @@
 //! What follows an attempt: another one, or the end of its run.
 
 use campanile_model::{
-    AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeLine, Run, TaskSpec, Timestamp, limits, text,
+    AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeItem, Run, TaskSpec, Timestamp, limits, text,
 };
 
 use super::backoff;
 
 /// How an attempt ended, as its target tells it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
-    pub how: How,
+pub struct SendResult {
+    pub kind: ResultKind,
     /// See [`campanile_model::AttemptRecord::status`].
     pub status: Option<i32>,
     /// Why it failed; empty if it did not.
@@ -17,18 +17,18 @@ pub struct Ended {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum ResultKind {
     Succeeded,
     /// Another attempt may do better, and not before the receiver wants one.
     Failed {
         wait: Option<Millis>,
     },
     /// Another attempt may do better, after just this time.
-    FailedFor {
+    RetryAfter {
         wait: Millis,
     },
     /// Another attempt would end the same way.
-    Refused,
+    Permanent,
     TimedOut,
     /// The receiver wants no more.
     Gone,
@@ -36,36 +36,38 @@ pub enum How {
 
 /// What to report of an attempt that ended at `now`. `draw` is a random number: it places the next attempt within the
 /// back-off's jitter.
-pub fn report(run: &Run, spec: &TaskSpec, ended: Ended, now: Timestamp, draw: u64) -> OutcomeLine {
-    let Ended { how, status, mut error } = ended;
-    let result = match how {
-        How::Succeeded => Outcome::Succeeded,
-        How::Gone => Outcome::Gone,
-        How::Refused => Outcome::Failed,
-        How::Failed { .. } | How::FailedFor { .. } => {
-            let delay = match how {
-                How::FailedFor { wait } => wait,
-                How::Failed { wait } => backoff::delay(&spec.retry, run.attempt, draw, wait),
+pub fn report(run: &Run, spec: &TaskSpec, result: AttemptResult, now: Timestamp, random: u64) -> OutcomeItem {
+    let AttemptResult { kind, status, mut error } = result;
+    let result = match kind {
+        ResultKind::Succeeded => Outcome::Succeeded,
+        ResultKind::Gone => Outcome::Gone,
+        ResultKind::Permanent => Outcome::Failed,
+        ResultKind::Failed { .. } | ResultKind::RetryAfter { .. } => {
+            let delay = match kind {
+                ResultKind::RetryAfter { wait } => wait,
+                ResultKind::Failed { wait } => backoff::delay(&spec.retry, run.attempt, random, wait),
                 _ => Millis(0),
             };
-            match next(run, spec, now, delay) {
-                Next::After(after) => Outcome::Retry { after, timed_out: false },
-                last => last.ends(Outcome::Failed, &mut error),
+            match next_attempt(run, spec, now, delay) {
+                NextAttempt::After(after) => Outcome::Retry { after, timed_out: false },
+                no_retry => no_retry.final_outcome(Outcome::Failed, &mut error),
             }
         }
-        How::TimedOut => match next(run, spec, now, backoff::delay(&spec.retry, run.attempt, draw, None)) {
-            Next::After(after) => Outcome::Retry { after, timed_out: true },
-            last => last.ends(Outcome::TimedOut, &mut error),
-        },
+        ResultKind::TimedOut => {
+            match next_attempt(run, spec, now, backoff::delay(&spec.retry, run.attempt, random, None)) {
+                NextAttempt::After(after) => Outcome::Retry { after, timed_out: true },
+                no_retry => no_retry.final_outcome(Outcome::TimedOut, &mut error),
+            }
+        }
     };
     let error = text::shorten(error, limits::ERROR_BYTES);
-    OutcomeLine { run: run.id, token: run.token, result, status, error }
+    OutcomeItem { run: run.id, token: run.token, result, status, error }
 }
 
 /// What becomes of a run whose attempt's owner was lost.
 pub fn after_loss(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
     let may_repeat = spec.delivery == Delivery::AtLeastOnce;
-    if may_repeat && has_another(run, spec) && !is_over(run, spec, now) {
+    if may_repeat && has_attempts_left(run, spec) && !is_past_deadline(run, spec, now) {
         AttemptAction::Repeat
     } else {
         AttemptAction::GiveUp
@@ -74,12 +76,12 @@ pub fn after_loss(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
 
 /// What becomes of a run whose attempt was handed out while its shard had no owner: as nobody has begun it, it does not
 /// count.
-pub fn after_none(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
-    if is_over(run, spec, now) { AttemptAction::GiveUp } else { AttemptAction::Return }
+pub fn after_unowned(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
+    if is_past_deadline(run, spec, now) { AttemptAction::GiveUp } else { AttemptAction::Return }
 }
 
 /// What becomes of a run whose worker's lease has ended.
-pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, draw: u64) -> AttemptAction {
+pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
     if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) {
         return AttemptAction::Cancel;
     }
@@ -87,71 +89,71 @@ pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, dr
     if !lease.confirmed {
         return AttemptAction::Return;
     }
-    if lease.is_last() { time_out(run, spec, now, draw) } else { after_loss(run, spec, now) }
+    if lease.ends_at_timeout() { time_out(run, spec, now, random) } else { after_loss(run, spec, now) }
 }
 
 /// What becomes of a run that waits for one node alone, which is lost: an attempt has failed.
-pub fn after_waiting_in_vain(run: &Run, spec: &TaskSpec, now: Timestamp, draw: u64) -> AttemptAction {
-    time_out(&Run { attempt: run.attempt + 1, ..run.clone() }, spec, now, draw)
+pub fn after_pinned_node_lost(run: &Run, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
+    time_out(&Run { attempt: run.attempt + 1, ..run.clone() }, spec, now, random)
 }
 
-fn time_out(run: &Run, spec: &TaskSpec, now: Timestamp, draw: u64) -> AttemptAction {
-    let delay = backoff::delay(&spec.retry, run.attempt, draw, None);
-    let retry_after = match next(run, spec, now, delay) {
-        Next::After(after) => Some(after),
-        Next::None | Next::TooLate => None,
+fn time_out(run: &Run, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
+    let delay = backoff::delay(&spec.retry, run.attempt, random, None);
+    let retry_after = match next_attempt(run, spec, now, delay) {
+        NextAttempt::After(after) => Some(after),
+        NextAttempt::Exhausted | NextAttempt::TooLate => None,
     };
     AttemptAction::TimeOut { retry_after }
 }
 
 /// What becomes of a run whose next attempt is due.
 pub fn when_due(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
-    if is_over(run, spec, now) { AttemptAction::Expire } else { AttemptAction::Retry }
+    if is_past_deadline(run, spec, now) { AttemptAction::Expire } else { AttemptAction::Retry }
 }
 
-fn has_another(run: &Run, spec: &TaskSpec) -> bool {
+fn has_attempts_left(run: &Run, spec: &TaskSpec) -> bool {
     run.attempt < spec.retry.max_attempts
 }
 
 /// When the run's deadline comes.
-fn ends_by(run: &Run, spec: &TaskSpec) -> Option<Timestamp> {
+fn deadline_of(run: &Run, spec: &TaskSpec) -> Option<Timestamp> {
     let deadline = spec.deadline?;
     Some(run.fired_at.saturating_add(deadline))
 }
 
 /// Whether the run's deadline has passed.
-fn is_over(run: &Run, spec: &TaskSpec, now: Timestamp) -> bool {
-    ends_by(run, spec).is_some_and(|until| now > until)
+fn is_past_deadline(run: &Run, spec: &TaskSpec, now: Timestamp) -> bool {
+    deadline_of(run, spec).is_some_and(|until| now > until)
 }
 
 /// What comes after a failed attempt.
-enum Next {
+enum NextAttempt {
     After(Millis),
     /// The policy has no other one.
-    None,
+    Exhausted,
     /// It would come after the run's deadline.
     TooLate,
 }
 
-impl Next {
+impl NextAttempt {
     /// The end of the run.
-    fn ends(self, last: Outcome, error: &mut String) -> Outcome {
+    fn final_outcome(self, outcome: Outcome, error: &mut String) -> Outcome {
         if matches!(self, Self::TooLate) {
             error.push_str("; the run's deadline leaves no retry");
         }
-        last
+        outcome
     }
 }
 
-fn next(run: &Run, spec: &TaskSpec, now: Timestamp, delay: Millis) -> Next {
-    if spec.delivery == Delivery::AtMostOnce || !has_another(run, spec) {
-        return Next::None;
+fn next_attempt(run: &Run, spec: &TaskSpec, now: Timestamp, delay: Millis) -> NextAttempt {
+    if spec.delivery == Delivery::AtMostOnce || !has_attempts_left(run, spec) {
+        return NextAttempt::Exhausted;
     }
-    let until = ends_by(run, spec);
+    let until = deadline_of(run, spec);
     if until.is_some_and(|until| now.saturating_add(delay) > until) {
-        return Next::TooLate;
+        return NextAttempt::TooLate;
     }
-    Next::After(delay)
+    NextAttempt::After(delay)
 }
 
 #[cfg(test)]
@@ -161,7 +163,7 @@ mod tests {
     use campanile_model::*;
 
     use super::*;
-    use crate::testing::begun;
+    use crate::testing::running_run;
 
     fn spec() -> TaskSpec {
         let http = HttpTarget {
@@ -180,34 +182,34 @@ mod tests {
 
     fn run(attempt: u32) -> Run {
         let at = Timestamp::from_millis(0);
-        Run { attempt, scheduled_at: at, due_at: at, fired_at: at, ..begun() }
+        Run { attempt, scheduled_at: at, due_at: at, fired_at: at, ..running_run() }
     }
 
-    fn result(attempt: u32, spec: &TaskSpec, how: How, at_ms: i64) -> Outcome {
-        let ended = Ended { how, status: None, error: "why".into() };
-        report(&run(attempt), spec, ended, Timestamp::from_millis(at_ms), 7).result
+    fn result(attempt: u32, spec: &TaskSpec, kind: ResultKind, at_ms: i64) -> Outcome {
+        let result = SendResult { kind, status: None, error: "why".into() };
+        report(&run(attempt), spec, result, Timestamp::from_millis(at_ms), 7).result
     }
 
     #[test]
-    fn another_attempt_follows_where_it_may_help() {
+    fn retryable_failures_are_retried_while_attempts_remain() {
         let retry = |timed_out| Outcome::Retry { after: Millis(1000), timed_out };
-        let failed = How::Failed { wait: None };
+        let failed = ResultKind::Failed { wait: None };
         assert_eq!(result(1, &spec(), failed, 0), retry(false));
-        assert_eq!(result(1, &spec(), How::TimedOut, 0), retry(true));
+        assert_eq!(result(1, &spec(), ResultKind::TimedOut, 0), retry(true));
         assert_eq!(result(2, &spec(), failed, 0), Outcome::Failed);
-        assert_eq!(result(2, &spec(), How::TimedOut, 0), Outcome::TimedOut);
+        assert_eq!(result(2, &spec(), ResultKind::TimedOut, 0), Outcome::TimedOut);
         let soon = Outcome::Retry { after: Millis(7), timed_out: false };
-        assert_eq!(result(1, &spec(), How::FailedFor { wait: Millis(7) }, 0), soon);
-        assert_eq!(result(2, &spec(), How::FailedFor { wait: Millis(7) }, 0), Outcome::Failed);
-        assert_eq!(result(1, &spec(), How::Refused, 0), Outcome::Failed);
-        assert_eq!(result(1, &spec(), How::Gone, 0), Outcome::Gone);
+        assert_eq!(result(1, &spec(), ResultKind::RetryAfter { wait: Millis(7) }, 0), soon);
+        assert_eq!(result(2, &spec(), ResultKind::RetryAfter { wait: Millis(7) }, 0), Outcome::Failed);
+        assert_eq!(result(1, &spec(), ResultKind::Permanent, 0), Outcome::Failed);
+        assert_eq!(result(1, &spec(), ResultKind::Gone, 0), Outcome::Gone);
         let once = TaskSpec { delivery: Delivery::AtMostOnce, ..spec() };
         assert_eq!(result(1, &once, failed, 0), Outcome::Failed);
         assert_eq!(after_loss(&run(1), &once, Timestamp::from_millis(0)), AttemptAction::GiveUp);
     }
 
     #[test]
-    fn what_follows_a_lease_depends_on_why_it_ended() {
+    fn action_after_a_lease_depends_on_why_it_ended() {
         let at = Timestamp::from_millis;
         let (worker, times_out) = ("w".to_owned(), at(60_000));
         let mut lease = Lease {
@@ -233,14 +235,15 @@ mod tests {
         let retry_after = Some(Millis(1000));
         assert_eq!(after(&lease, 1, &spec()), AttemptAction::TimeOut { retry_after });
         assert_eq!(after(&lease, 2, &spec()), AttemptAction::TimeOut { retry_after: None });
-        let flow = RunFlow { cancelled_by: Some(at(0)), ..RunFlow::default() };
-        let cancelled = Run { flow: codec::Later(Some(Box::new(flow))), ..run(1) };
+        let flow = RunPolicyState { cancelled_by: Some(at(0)), ..RunPolicyState::default() };
+        let cancelled = Run { flow: codec::Trailing(Some(Box::new(flow))), ..run(1) };
         assert_eq!(after_lease(&cancelled, &lease, &spec(), at(0), 7), AttemptAction::Cancel);
     }
 
     #[test]
-    fn to_wait_in_vain_is_an_attempt() {
-        let after = |attempt, spec: &TaskSpec| after_waiting_in_vain(&run(attempt), spec, Timestamp::from_millis(0), 7);
+    fn waiting_for_a_lost_node_counts_as_an_attempt() {
+        let after =
+            |attempt, spec: &TaskSpec| after_pinned_node_lost(&run(attempt), spec, Timestamp::from_millis(0), 7);
         assert_eq!(after(0, &spec()), AttemptAction::TimeOut { retry_after: Some(Millis(1000)) });
         assert_eq!(after(1, &spec()), AttemptAction::TimeOut { retry_after: None });
         let once = TaskSpec { delivery: Delivery::AtMostOnce, ..spec() };
@@ -248,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_after_the_deadline() {
+    fn no_attempt_starts_after_the_deadline() {
         let spec = TaskSpec { deadline: Some(Millis(1500)), ..spec() };
-        let failed = How::Failed { wait: None };
+        let failed = ResultKind::Failed { wait: None };
         assert!(matches!(result(1, &spec, failed, 500), Outcome::Retry { .. }));
         assert_eq!(result(1, &spec, failed, 501), Outcome::Failed);
         let at = Timestamp::from_millis;
@@ -261,26 +264,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reported_says_why_nothing_follows() {
-        let told = |how, attempt, spec: &TaskSpec| {
-            let ended = Ended { how, status: Some(503), error: "busy".into() };
-            report(&run(attempt), spec, ended, Timestamp::from_millis(501), 7)
+    fn error_says_when_the_deadline_prevents_a_retry() {
+        let outcome = |kind, attempt, spec: &TaskSpec| {
+            let result = SendResult { kind, status: Some(503), error: "busy".into() };
+            report(&run(attempt), spec, result, Timestamp::from_millis(501), 7)
         };
-        let line = |result, error: &str| OutcomeLine {
+        let line = |result, error: &str| OutcomeItem {
             run: RunId(1),
             token: Token(1),
             result,
             status: Some(503),
             error: error.into(),
         };
-        let failed = How::Failed { wait: None };
+        let failed = ResultKind::Failed { wait: None };
         let again = Outcome::Retry { after: Millis(1000), timed_out: false };
-        assert_eq!(told(failed, 1, &spec()), line(again, "busy"));
-        assert_eq!(told(failed, 2, &spec()), line(Outcome::Failed, "busy"));
-        let hurried = TaskSpec { deadline: Some(Millis(1500)), ..spec() };
+        assert_eq!(outcome(failed, 1, &spec()), line(again, "busy"));
+        assert_eq!(outcome(failed, 2, &spec()), line(Outcome::Failed, "busy"));
+        let with_deadline = TaskSpec { deadline: Some(Millis(1500)), ..spec() };
         let too_late = "busy; the run's deadline leaves no retry";
-        assert_eq!(told(failed, 1, &hurried), line(Outcome::Failed, too_late));
-        assert_eq!(told(How::TimedOut, 1, &hurried), line(Outcome::TimedOut, too_late));
-        assert_eq!(told(failed, 2, &hurried), line(Outcome::Failed, "busy"), "there is no other attempt in any case");
+        assert_eq!(outcome(failed, 1, &with_deadline), line(Outcome::Failed, too_late));
+        assert_eq!(outcome(ResultKind::TimedOut, 1, &with_deadline), line(Outcome::TimedOut, too_late));
+        assert_eq!(
+            outcome(failed, 2, &with_deadline),
+            line(Outcome::Failed, "busy"),
+            "there is no other attempt in any case"
+        );
     }
 }

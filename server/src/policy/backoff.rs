@@ -7,7 +7,7 @@ const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
 /// Delay after attempt number `attempt` has failed. `draw` is a random number that places the delay in the jitter's
 /// range; `asked` is the receiver's `Retry-After`, which only ever lengthens the wait.
-pub(crate) fn delay(retry: &Retry, attempt: u32, draw: u64, asked: Option<Millis>) -> Millis {
+pub(crate) fn delay(retry: &Retry, attempt: u32, random: u64, retry_after: Option<Millis>) -> Millis {
     let mut delay = retry.initial.0.min(retry.max.0);
     for _ in 1..attempt {
         delay = scale(delay, retry.factor).min(retry.max.0);
@@ -17,8 +17,8 @@ pub(crate) fn delay(retry: &Retry, attempt: u32, draw: u64, asked: Option<Millis
     }
     let spread = scale(delay, retry.jitter);
     // Evenly in [delay - spread, delay + spread].
-    let jittered = delay.saturating_sub(spread).saturating_add(draw % (2 * spread + 1));
-    Millis(jittered.max(asked.map_or(0, |asked| asked.min(RETRY_AFTER_MAX).0)))
+    let jittered = delay.saturating_sub(spread).saturating_add(random % (2 * spread + 1));
+    Millis(jittered.max(retry_after.map_or(0, |retry_after| retry_after.min(RETRY_AFTER_MAX).0)))
 }
 
 fn scale(millis: u64, ratio: Ratio) -> u64 {
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
-        let delays: Vec<u64> = (0..10_000).map(|draw| delay(retry, attempt, draw * 7919, None).0).collect();
+        let delays: Vec<u64> = (0..10_000).map(|random| delay(retry, attempt, random * 7919, None).0).collect();
         (*delays.iter().min().unwrap(), *delays.iter().max().unwrap())
     }
 
@@ -45,13 +45,13 @@ mod tests {
     }
 
     #[test]
-    fn without_jitter_it_is_exact() {
+    fn delay_is_exact_without_jitter() {
         let retry = Retry { jitter: Ratio(0), ..Retry::default() };
         assert_eq!(range(&retry, 3), (4000, 4000));
     }
 
     #[test]
-    fn the_receiver_may_ask_for_more_but_not_for_less() {
+    fn retry_after_only_lengthens_the_delay() {
         let retry = Retry { jitter: Ratio(0), ..Retry::default() };
         assert_eq!(delay(&retry, 1, 0, Some(Millis::from_secs(7))), Millis::from_secs(7));
         assert_eq!(delay(&retry, 3, 0, Some(Millis::from_secs(1))), Millis::from_secs(4));
@@ -69,21 +69,21 @@ mod tests {
         };
         // Evenly between nothing and twice as long as the longest.
         let longest = u64::MAX / 4;
-        let delays = [0, longest, 2 * longest, u64::MAX].map(|draw| delay(&retry, 100, draw, None).0);
+        let delays = [0, longest, 2 * longest, u64::MAX].map(|random| delay(&retry, 100, random, None).0);
         assert_eq!(delays, [0, longest, 2 * longest, 1]);
     }
 
     #[test]
-    fn a_draw_places_it_evenly_within_the_jitter() {
+    fn jitter_is_uniform() {
         let cases =
             [(1, 0, 800), (1, 200, 1000), (1, 400, 1200), (1, 401, 800), (2, 0, 1600), (2, 800, 2400), (2, 801, 1600)];
-        for (attempt, draw, expected) in cases {
-            assert_eq!(delay(&Retry::default(), attempt, draw, None), Millis(expected), "{attempt}, {draw}");
+        for (attempt, random, expected) in cases {
+            assert_eq!(delay(&Retry::default(), attempt, random, None), Millis(expected), "{attempt}, {random}");
         }
     }
 
     #[test]
-    fn it_grows_by_the_factor_and_never_beyond_the_maximum() {
+    fn delay_grows_by_the_factor_up_to_the_maximum() {
         let retry = Retry { factor: Ratio(1500), jitter: Ratio(0), max: Millis(3000), ..Retry::default() };
         let delays = |retry: Retry| [1, 2, 3, 4, 5].map(|attempt| delay(&retry, attempt, 9, None).0);
         assert_eq!(delays(retry), [1000, 1500, 2250, 3000, 3000]);

@@ -4,50 +4,50 @@
 //! Pure: the instant is an argument, and nothing is written.
 
 use campanile_model::{
-    CatchUp, CatchUpPolicy, Decision, FireLine, Millis, Next, Reason, TaskSpec, TaskState, TaskStatus, Timestamp,
+    CatchUp, CatchUpPolicy, Decision, FireItem, Millis, Next, Reason, TaskSpec, TaskState, TaskStatus, Timestamp,
     limits,
 };
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 use campanile_timer::{Plan, following};
 
 /// Decisions about the occurrences of one task, in order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Decided {
-    pub lines: Vec<FireLine>,
+pub struct Decisions {
+    pub lines: Vec<FireItem>,
     /// More occurrences are due than one entry decides.
     pub more: bool,
 }
 
 /// Decides every occurrence of `task` that is due at `now`, at most [`limits::CATCH_UP_PER_ENTRY`] of them. Those of a
 /// paused task that recurs after always the same time are counted all together.
-pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decided {
+pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
     let mut occurrences = Vec::new();
     let mut next = task.next;
     let paused = task.status == TaskStatus::Paused;
     if paused && let (Some(first), Some(period)) = (next, task.period) {
-        return Decided { lines: lapse_together(task, first, period, now).into_iter().collect(), more: false };
+        return Decisions { lines: skip_paused(task, first, period, now).into_iter().collect(), more: false };
     }
     // Those of a paused task are one line, however many.
-    let most = if paused { limits::CATCH_UP_PER_ENTRY } else { bound!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY) };
+    let limit = if paused { limits::CATCH_UP_PER_ENTRY } else { knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY) };
     while let Some(occurrence) = next.filter(|next| next.due_at <= now) {
-        if occurrences.len() == most {
+        if occurrences.len() == limit {
             break;
         }
         occurrences.push(occurrence);
         next = plan.next(occurrence.scheduled_at);
     }
-    let mut decided = Decided { lines: Vec::new(), more: next.is_some_and(|next| next.due_at <= now) };
-    sometimes!(CatchUpInParts, decided.more);
+    let mut decisions = Decisions { lines: Vec::new(), more: next.is_some_and(|next| next.due_at <= now) };
+    sometimes!(CatchUpInParts, decisions.more);
     for (position, occurrence) in occurrences.iter().enumerate() {
         let after = occurrences.get(position + 1).copied().or(next);
-        let reason = if paused { Some(Reason::Paused) } else { lapse(&spec.catch_up, occurrence, after, now) };
-        push(&mut decided.lines, task, *occurrence, reason, after);
+        let reason = if paused { Some(Reason::Paused) } else { skip_reason(&spec.catch_up, occurrence, after, now) };
+        push(&mut decisions.lines, task, *occurrence, reason, after);
     }
-    decided
+    decisions
 }
 
 /// What a paused task was due since it was looked at last, in one line. That may be long ago: nothing is gone through.
-fn lapse_together(task: &TaskState, first: Next, period: Millis, now: Timestamp) -> Option<FireLine> {
+fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) -> Option<FireItem> {
     if first.due_at > now {
         return None;
     }
@@ -56,12 +56,12 @@ fn lapse_together(task: &TaskState, first: Next, period: Millis, now: Timestamp)
     let last = Next { scheduled_at: later(first.scheduled_at), due_at: later(first.due_at) };
     let decision = Decision::Lapse { last: last.scheduled_at, count: further + 1, reason: Reason::Paused };
     let (scheduled_at, next) = (first.scheduled_at, following(last, period));
-    Some(FireLine { task: task.id, version: task.version, scheduled_at, decision, next })
+    Some(FireItem { task: task.id, version: task.version, scheduled_at, decision, next })
 }
 
 /// Until where `lines` decide a task's occurrences. It ends with the last of its remaining fires, and what the lines
 /// after that one say does nothing: unless `apply` lets one of the fires lapse, which no line can foresee.
-pub fn decided_until(task: &TaskState, lines: &[FireLine]) -> Timestamp {
+pub fn decided_until(task: &TaskState, lines: &[FireItem]) -> Timestamp {
     let mut fires = 0;
     let mut until = Timestamp::MIN;
     for line in lines.iter().filter(|line| line.task == task.id) {
@@ -78,13 +78,13 @@ pub fn decided_until(task: &TaskState, lines: &[FireLine]) -> Timestamp {
 }
 
 /// Whether `lines` use up a task's remaining fires.
-pub fn is_spent(task: &TaskState, lines: &[FireLine]) -> bool {
+pub fn uses_up_fires(task: &TaskState, lines: &[FireItem]) -> bool {
     let fires = lines.iter().filter(|line| line.task == task.id && line.decision == Decision::Fire).count();
     task.remaining.is_some_and(|remaining| fires >= remaining as usize)
 }
 
 /// Why `occurrence` does not fire at `now`, if it does not. `after` is the occurrence that follows it.
-fn lapse(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timestamp) -> Option<Reason> {
+fn skip_reason(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timestamp) -> Option<Reason> {
     let overdue = now.since(occurrence.due_at);
     let grace = catch_up.grace;
     if overdue <= grace {
@@ -98,18 +98,18 @@ fn lapse(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timest
         CatchUpPolicy::Skip => Some(Reason::PolicySkip),
         CatchUpPolicy::FireOnce => {
             // The latest of those the policy is about fires; one that still has grace is not among them.
-            let later_too = after.is_some_and(|after| now.since(after.due_at) > grace);
-            later_too.then_some(Reason::Coalesced)
+            let next_is_late = after.is_some_and(|after| now.since(after.due_at) > grace);
+            next_is_late.then_some(Reason::Coalesced)
         }
     }
 }
 
 /// Adds a decision, as part of the range before it where it is of the same kind.
-fn push(lines: &mut Vec<FireLine>, task: &TaskState, occurrence: Next, reason: Option<Reason>, after: Option<Next>) {
+fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: Option<Reason>, after: Option<Next>) {
     let decision = match reason {
         None => Decision::Fire,
         Some(reason) => {
-            if let Some(FireLine { decision: Decision::Lapse { last, count, reason: before }, next, .. }) =
+            if let Some(FireItem { decision: Decision::Lapse { last, count, reason: before }, next, .. }) =
                 lines.last_mut()
                 && *before == reason
             {
@@ -121,7 +121,7 @@ fn push(lines: &mut Vec<FireLine>, task: &TaskState, occurrence: Next, reason: O
             Decision::Lapse { last: occurrence.scheduled_at, count: 1, reason }
         }
     };
-    lines.push(FireLine {
+    lines.push(FireItem {
         task: task.id,
         version: task.version,
         scheduled_at: occurrence.scheduled_at,
@@ -134,7 +134,7 @@ fn push(lines: &mut Vec<FireLine>, task: &TaskState, occurrence: Next, reason: O
 mod tests {
     use super::*;
     use campanile_model::{
-        HttpTarget, LogPlace, OnFinish, Overlap, Partition, Retention, Schedule, Tally, Target, TaskId,
+        HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Tally, Target, TaskId,
     };
     use campanile_timer::Anchors;
     use proptest::prelude::*;
@@ -158,7 +158,7 @@ mod tests {
         spec.catch_up = catch_up;
         let plan = Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap();
         let task = TaskState {
-            id: TaskId::at(LogPlace::new(Partition::FIRST, 7, 0)),
+            id: TaskId::at(LogPosition::new(Partition::FIRST, 7, 0)),
             namespace: "default".into(),
             name: "t".into(),
             status: TaskStatus::Active,
@@ -198,9 +198,9 @@ mod tests {
     }
 
     /// Decisions as text: `F@10` fires, `beyond_window@10..40x4` lapses.
-    fn told(decided: &Decided) -> Vec<String> {
+    fn describe(decisions: &Decisions) -> Vec<String> {
         let seconds = |instant: Timestamp| instant.millis_from(CREATED) / 1000;
-        decided
+        decisions
             .lines
             .iter()
             .map(|line| match line.decision {
@@ -213,58 +213,58 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_due_is_not_decided() {
+    fn future_occurrences_are_not_decided() {
         let (task, spec, plan) = every("10s", policy(CatchUpPolicy::FireAll));
-        assert_eq!(decide(&task, &spec, &plan, at(9)), Decided::default());
-        assert_eq!(told(&decide(&task, &spec, &plan, at(10))), ["F@10"]);
+        assert_eq!(decide(&task, &spec, &plan, at(9)), Decisions::default());
+        assert_eq!(describe(&decide(&task, &spec, &plan, at(10))), ["F@10"]);
     }
 
     #[test]
-    fn a_minute_of_outage_by_every_policy() {
+    fn each_catch_up_policy_handles_an_outage() {
         // Due at 10, 20, ... 100; now is 100: grace covers 90 and 100, the window begins at 40.
-        let decided = |chosen| {
+        let decisions = |chosen| {
             let (task, spec, plan) = every("10s", policy(chosen));
-            told(&decide(&task, &spec, &plan, at(100)))
+            describe(&decide(&task, &spec, &plan, at(100)))
         };
         assert_eq!(
-            decided(CatchUpPolicy::FireAll),
+            decisions(CatchUpPolicy::FireAll),
             ["BeyondWindow@10..30x3", "F@40", "F@50", "F@60", "F@70", "F@80", "F@90", "F@100"]
         );
         assert_eq!(
-            decided(CatchUpPolicy::FireOnce),
+            decisions(CatchUpPolicy::FireOnce),
             ["BeyondWindow@10..30x3", "Coalesced@40..70x4", "F@80", "F@90", "F@100"]
         );
-        assert_eq!(decided(CatchUpPolicy::Skip), ["BeyondWindow@10..30x3", "PolicySkip@40..80x5", "F@90", "F@100"]);
+        assert_eq!(decisions(CatchUpPolicy::Skip), ["BeyondWindow@10..30x3", "PolicySkip@40..80x5", "F@90", "F@100"]);
     }
 
     #[test]
-    fn every_occurrence_of_a_paused_task_lapses() {
+    fn every_occurrence_of_a_paused_task_is_skipped() {
         let (mut task, spec, plan) = every("10s", policy(CatchUpPolicy::FireAll));
         task.status = TaskStatus::Paused;
-        assert_eq!(told(&decide(&task, &spec, &plan, at(35))), ["Paused@10..30x3"]);
-        assert_eq!(decide(&task, &spec, &plan, at(9)), Decided::default());
+        assert_eq!(describe(&decide(&task, &spec, &plan, at(35))), ["Paused@10..30x3"]);
+        assert_eq!(decide(&task, &spec, &plan, at(9)), Decisions::default());
     }
 
     #[test]
-    fn a_year_of_a_paused_task_is_one_line() {
+    fn a_year_of_a_paused_task_is_one_item() {
         let (mut task, spec, plan) = every("100ms", policy(CatchUpPolicy::FireAll));
         task.status = TaskStatus::Paused;
         let year = 365 * 86_400;
-        let decided = decide(&task, &spec, &plan, at(year));
-        let [FireLine { decision, next, .. }] = decided.lines[..] else { panic!("{decided:?}") };
+        let decisions = decide(&task, &spec, &plan, at(year));
+        let [FireItem { decision, next, .. }] = decisions.lines[..] else { panic!("{decisions:?}") };
         let count = 10 * year.unsigned_abs();
         assert_eq!(decision, Decision::Lapse { last: at(year), count, reason: Reason::Paused });
-        assert_eq!((next, decided.more), (plan.next(at(year)), false));
+        assert_eq!((next, decisions.more), (plan.next(at(year)), false));
     }
 
     #[test]
-    fn one_entry_decides_a_bounded_number_and_says_that_there_are_more() {
+    fn decisions_per_entry_are_bounded() {
         let (task, spec, plan) = every("1s", policy(CatchUpPolicy::FireOnce));
-        let decided = decide(&task, &spec, &plan, at(20_000));
-        assert!(decided.more);
+        let decisions = decide(&task, &spec, &plan, at(20_000));
+        assert!(decisions.more);
         // All of them are beyond the window, so they are one line.
-        assert_eq!(told(&decided), ["BeyondWindow@1..10000x10000"]);
-        assert_eq!(decided.lines[0].next.map(|next| next.scheduled_at), Some(at(10_001)));
+        assert_eq!(describe(&decisions), ["BeyondWindow@1..10000x10000"]);
+        assert_eq!(decisions.lines[0].next.map(|next| next.scheduled_at), Some(at(10_001)));
     }
 
     proptest! {
@@ -279,9 +279,9 @@ mod tests {
             if paused {
                 task.status = TaskStatus::Paused;
             }
-            let decided = decide(&task, &spec, &plan, at(now));
+            let decisions = decide(&task, &spec, &plan, at(now));
             let mut expected = task.next;
-            for line in &decided.lines {
+            for line in &decisions.lines {
                 let first = expected.unwrap();
                 prop_assert_eq!(line.scheduled_at, first.scheduled_at);
                 let (last, count) = match line.decision {
@@ -296,7 +296,7 @@ mod tests {
                 prop_assert_eq!(line.next, plan.next(last));
                 expected = line.next;
             }
-            prop_assert!(!decided.more);
+            prop_assert!(!decisions.more);
             prop_assert!(expected.is_some_and(|next| next.due_at > at(now)));
         }
     }
@@ -314,24 +314,24 @@ mod tests {
     }
 
     #[test]
-    fn there_are_more_only_if_more_are_due() {
+    fn more_is_set_only_if_more_are_due() {
         let (task, spec, plan) = every("1s", policy(CatchUpPolicy::FireOnce));
-        let most = limits::CATCH_UP_PER_ENTRY as i64;
-        assert!(!decide(&task, &spec, &plan, at(most)).more);
-        assert!(decide(&task, &spec, &plan, at(most + 1)).more);
+        let limit = limits::CATCH_UP_PER_ENTRY as i64;
+        assert!(!decide(&task, &spec, &plan, at(limit)).more);
+        assert!(decide(&task, &spec, &plan, at(limit + 1)).more);
     }
 
     #[test]
-    fn a_task_is_spent_by_its_own_fires() {
+    fn only_a_tasks_own_fires_use_up_its_remaining_fires() {
         let all = CatchUp { policy: CatchUpPolicy::FireAll, ..CatchUp::default() };
         let (mut task, spec, plan) = every("10s", all);
         let lines = decide(&task, &spec, &plan, at(45)).lines;
         for (remaining, spent) in [(None, false), (Some(5), false), (Some(4), true), (Some(1), true)] {
             task.remaining = remaining;
-            assert_eq!(is_spent(&task, &lines), spent, "{remaining:?}");
+            assert_eq!(uses_up_fires(&task, &lines), spent, "{remaining:?}");
         }
         task.id = TaskId(1);
-        assert!(!is_spent(&task, &lines), "they are another's");
+        assert!(!uses_up_fires(&task, &lines), "they are another's");
         assert_eq!(decided_until(&task, &lines), Timestamp::MIN);
     }
 }

@@ -6,16 +6,18 @@
 use std::time::Duration;
 
 use campanile_model::api::Warning;
-use campanile_model::{Fan, Overlap, RunId, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, limits};
+use campanile_model::{
+    FanOut, Overlap, RunId, TaskChange, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, limits,
+};
 use campanile_seam as seam;
 use campanile_store::{TaskQuery, View};
 
-use super::{Answer, Consistency, Service};
+use super::{Consistency, Service, ServiceResult};
 
 /// The longest that advice delays an answer.
-const ADVISED_WITHIN: Duration = Duration::from_secs(2);
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Predecessors that a warning names.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 
 /// What is added to the answer to a change of a task.
 #[derive(Default)]
@@ -43,10 +45,10 @@ impl Service {
                 };
                 self.read(namespace, read).await
             };
-            advice = seam::timeout(ADVISED_WITHIN, reading).await.and_then(Result::ok).unwrap_or_default();
+            advice = seam::timeout(ADVICE_TIMEOUT, reading).await.and_then(Result::ok).unwrap_or_default();
         }
         if reply.cancelled > 0 {
-            let message = format!("this cancelled {}", counted(reply.cancelled as usize, "buffered run"));
+            let message = format!("this cancelled {}", pluralize(reply.cancelled as usize, "buffered run"));
             advice.warnings.insert(0, Warning::new("runs_cancelled", message));
         }
         advice
@@ -58,7 +60,7 @@ fn consequences(
     task: &TaskState,
     change: TaskChange,
     successors: &[(&'static str, String)],
-) -> Answer<Advice> {
+) -> ServiceResult<Advice> {
     let mut advice = Advice::default();
     match change {
         TaskChange::Updated => advice.warnings.extend(old_runs(view, task)?),
@@ -87,35 +89,35 @@ fn consequences(
 }
 
 /// Warns that live runs finish under the version that fired them.
-fn old_runs(view: &View, task: &TaskState) -> Answer<Option<Warning>> {
+fn old_runs(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>> {
     let live = view.live_runs_of(task, limits::SCAN_ROWS)?;
     let old = view.live_among(&live)?.iter().filter(|run| run.version < task.version).count();
     let or_more = if live.len() == limits::SCAN_ROWS { " or more" } else { "" };
-    let message = format!("the old version still applies to {}{or_more}", counted(old, "live run"));
+    let message = format!("the old version still applies to {}{or_more}", pluralize(old, "live run"));
     Ok((old > 0).then(|| Warning::new("runs_keep_old_version", message)))
 }
 
 /// Warns that other tasks name a paused task as their successor. There is no index of successors, so only the first
 /// [`limits::SCAN_ROWS`] tasks of the namespace are searched.
-fn still_triggered(view: &View, paused: &TaskState) -> Answer<Option<Warning>> {
+fn still_triggered(view: &View, paused: &TaskState) -> ServiceResult<Option<Warning>> {
     let query = TaskQuery { namespace: paused.namespace.clone(), max: limits::SCAN_ROWS, ..TaskQuery::default() };
     let (id, mut predecessors) = (paused.id.to_string(), Vec::new());
     for task in view.list_tasks(&query)?.items {
-        if !task.flow.as_ref().is_some_and(|flow| flow.is_followed && !matches!(flow.fan, Some(Fan::Part(_)))) {
+        if !task.flow.as_ref().is_some_and(|flow| flow.is_followed && !matches!(flow.fan, Some(FanOut::Part(_)))) {
             continue;
         }
-        let names_it = |spec: TaskSpec| spec.successors().any(|(_, name)| *name == paused.name || *name == id);
-        if view.spec(task.id, task.version)?.is_some_and(names_it) {
+        let is_predecessor = |spec: TaskSpec| spec.successors().any(|(_, name)| *name == paused.name || *name == id);
+        if view.spec(task.id, task.version)?.is_some_and(is_predecessor) {
             predecessors.push(format!("{:?}", task.display_name()));
         }
     }
-    let others = if predecessors.len() > NAMED { " and others" } else { "" };
-    predecessors.truncate(NAMED);
+    let others = if predecessors.len() > MAX_LISTED { " and others" } else { "" };
+    predecessors.truncate(MAX_LISTED);
     let message =
         format!("it is a successor of {}{others}, and is triggered even while paused", predecessors.join(", "));
     Ok((!predecessors.is_empty()).then(|| Warning::new("successor_paused", message)))
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

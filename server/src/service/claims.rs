@@ -5,47 +5,47 @@ use std::time::{Duration, Instant};
 
 use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, Held, RefusedQueue};
 use campanile_model::{
-    AboutWorker, Claim, Claiming, Code, Command, Complete, CompleteLine, Completion, Json, Labels, Level, Millis,
-    Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, own_queue,
+    AboutWorker, Claim, ClaimReply, Code, Command, Complete, CompleteItem, Completion, Json, Labels, Level, Millis,
+    Rejection, Reply, Run, RunId, TaskId, Timestamp, WorkerName, WorkerOrder, limits, private_queue,
 };
-use campanile_seam::{self as seam, bound};
-use campanile_store::{Left, View};
+use campanile_seam::{self as seam, knob};
+use campanile_store::{RunBlob, View};
 
-use super::tasks::unexpected;
+use super::tasks::unexpected_reply;
 use super::workers::{check_bytes, check_count, check_worker};
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 use crate::definition::{check_labels, check_queue_name};
-use crate::room::Ticket;
+use crate::waiters::WaitHandle;
 
 /// How long to wait after a claim that got nothing although there had seemed to be something, or that was not made because
 /// others were to get it.
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+const RECHECK_DELAY: Duration = Duration::from_millis(25);
 /// So often it is looked up which claims were answered before, and what has come, for all that have come since: it takes a round of
 /// the cluster.
-const LOOK_UP_EVERY: Millis = Millis(250);
+const BARRIER_INTERVAL: Millis = Millis(250);
 /// Claims that get nothing end together, a moment early: at multiples of this. To wake for each of thousands costs a
 /// node more than to answer it.
-const END_EVERY: Millis = Millis(250);
+const DEADLINE_GRANULARITY: Millis = Millis(250);
 /// Those that wait for less end when they say: the moment would be too much of it.
-const END_TOGETHER_FROM: Millis = Millis::from_secs(10);
+const MIN_ROUNDED_WAIT: Millis = Millis::from_secs(10);
 /// How long this node may be behind what it has claimed for a worker.
-const APPLIED_WITHIN: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// So much later than others comes a worker that was not heard of what it was given last: those who wait are called before.
-const AFTER_OTHERS: Duration = Duration::from_millis(200);
+const PROBATION_DELAY: Duration = Duration::from_millis(200);
 /// Claimed runs that are read in one go: few enough for their payloads to be in memory beside the answer.
-const READ_TOGETHER: usize = 32;
+const READ_BATCH: usize = 32;
 
 /// By task and version: the task's name, and what it gives to its runs.
 type Definitions = BTreeMap<(TaskId, u32), (String, Option<Json>)>;
 
 impl Service {
     /// Gives a worker runs, as soon as there are any, and within the time that it waits.
-    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> Answer<Claimed> {
+    pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
         check_claim(&request)?;
-        let begun = self.clock.instant();
-        let until = begun + patience(request.wait, self.clock.now());
-        let refused = self.leave_out(by, &namespace, &mut request.queues).await?;
-        let claimed = self.wait_for_runs(by, namespace, request, (begun, until)).await?;
+        let started = self.clock.instant();
+        let deadline = started + wait_timeout(request.wait, self.clock.now());
+        let refused = self.filter_queues(by, &namespace, &mut request.queues).await?;
+        let claimed = self.wait_for_runs(by, namespace, request, (started, deadline)).await?;
         Ok(Claimed { refused, ..claimed })
     }
 
@@ -54,137 +54,147 @@ impl Service {
         by: &Principal,
         namespace: String,
         request: ClaimRequest,
-        (begun, until): (Instant, Instant),
-    ) -> Answer<Claimed> {
-        if !self.room.has_place(&namespace) {
-            return Err(Refusal::new(Code::Overloaded, "too many workers wait on this node; another may have room"));
+        (started, deadline): (Instant, Instant),
+    ) -> ServiceResult<Claimed> {
+        if !self.waiters.has_capacity(&namespace) {
+            return Err(ServiceError::new(
+                Code::Overloaded,
+                "too many workers wait on this node; another may have room",
+            ));
         }
         let worker = WorkerName { namespace, name: request.worker.clone() };
-        if self.is_doubted(&worker)? {
-            self.clock.sleep(AFTER_OTHERS).await;
+        if self.is_on_probation(&worker)? {
+            self.clock.sleep(PROBATION_DELAY).await;
         }
-        let about = self.about(&request);
-        let ticket = self.room.enter(&worker, &request.queues, about.clone());
+        let info = self.worker_info(&request);
+        let handle = self.waiters.add(&worker, &request.queues, info.clone());
         // After it has come in: it is called if that changes.
-        let mut first_order = Some(self.introduce(&worker, about)?);
+        let mut initial_mode = Some(self.register_worker(&worker, info)?);
         // The claim may have been answered before, on whichever node, and the answer been lost. And who hardly waits is not to hear
         // that there is nothing only because this node has yet to hear of it.
-        let is_looked_up = request.claim_id.is_some() || request.wait <= LOOK_UP_EVERY;
-        let pause = self.until_looked_up().min(request.wait.to_std());
-        let mut look_up_at = is_looked_up.then(|| self.clock.instant() + pause);
+        let needs_barrier = request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL;
+        let pause = self.until_next_barrier().min(request.wait.to_std());
+        let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
         loop {
             // Who does not wait is told what there is now.
-            let is_called = ticket.look() || request.wait == Millis(0);
-            let (mut order, mut queues, mut is_open) = self.look(&worker, &request, first_order.take(), is_called)?;
-            if !is_open && let Some(at) = look_up_at {
+            let is_woken = handle.begin_check() || request.wait == Millis(0);
+            let (mut mode, mut queues, mut has_claimable) =
+                self.check_queues(&worker, &request, initial_mode.take(), is_woken)?;
+            if !has_claimable && let Some(at) = barrier_at {
                 let pause = at.saturating_duration_since(self.clock.instant());
-                if !pause.is_zero() && seam::timeout(pause, ticket.called()).await.is_some() {
+                if !pause.is_zero() && seam::timeout(pause, handle.woken()).await.is_some() {
                     continue;
                 }
-                look_up_at = None;
+                barrier_at = None;
                 self.barrier(Consistency::Linearizable).await?;
-                (order, queues, is_open) = self.look(&worker, &request, None, is_called)?;
-                let known = self.view().worker(&worker)?;
-                is_open |=
-                    known.is_some_and(|known| known.claims.iter().any(|id| Some(id) == request.claim_id.as_ref()));
+                (mode, queues, has_claimable) = self.check_queues(&worker, &request, None, is_woken)?;
+                let stored = self.view().worker(&worker)?;
+                has_claimable |=
+                    stored.is_some_and(|stored| stored.claims.iter().any(|id| Some(id) == request.claim_id.as_ref()));
             }
-            if !is_open {
+            if !has_claimable {
                 // What it was called for may be another's.
-                for queue in request.queues.iter().filter(|_| is_called) {
+                for queue in request.queues.iter().filter(|_| is_woken) {
                     if self.claimable(&worker.namespace, queue, None)? > 0 {
-                        ticket.pass_on(queue);
+                        handle.pass_on(queue);
                     }
                 }
             } else {
                 // No lease begins before this, however long the answer takes.
-                let waited = self.clock.instant().saturating_duration_since(begun);
-                let most = if self.is_doubted(&worker)? { 1 } else { request.max };
-                ticket.claim(most);
-                let claiming = self.claim_now(by, &worker, queues.clone(), (&request, most)).await?;
-                if let Some(first) = claiming.runs.first().map(|first| (first.run, first.token)) {
-                    let (runs, beat_within) = self.claimed(by, (&worker, &ticket), claiming, &request, waited).await?;
+                let waited = self.clock.instant().saturating_duration_since(started);
+                let max = if self.is_on_probation(&worker)? { 1 } else { request.max };
+                handle.begin_claim(max);
+                let reply = self.propose_claim(by, &worker, queues.clone(), (&request, max)).await?;
+                if let Some(first) = reply.runs.first().map(|first| (first.run, first.token)) {
+                    let (runs, beat_within) =
+                        self.load_claimed_runs(by, (&worker, &handle), reply, &request, waited).await?;
                     // This node knows of it by now.
-                    self.doubts.gave(&worker, first, self.clock.instant());
-                    return Ok(Claimed { beat_within, ..answer(runs, &ticket) });
+                    self.probation.record_claim(&worker, first, self.clock.instant());
+                    return Ok(Claimed { beat_within, ..response(runs, &handle) });
                 }
                 // What this node sees is old, or its clock is ahead of the leader's.
-                let again_in = claiming.again_in.map_or(LOOK_AGAIN, Millis::to_std);
+                let again_in = reply.again_in.map_or(RECHECK_DELAY, Millis::to_std);
                 let at = self.clock.instant() + again_in;
-                queues.iter().for_each(|queue| self.room.call_at(&worker.namespace, queue, at));
+                queues.iter().for_each(|queue| self.waiters.wake_at(&worker.namespace, queue, at));
             }
-            ticket.seen();
-            if self.room.is_closed() {
-                return Err(Refusal::new(Code::ShuttingDown, "this node is shutting down"));
+            handle.end_check();
+            if self.waiters.is_closed() {
+                return Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down"));
             }
-            let left = until.saturating_duration_since(self.clock.instant());
-            let cancelled = ticket.cancelled();
-            if !cancelled.is_empty() || left.is_zero() || order == WorkerOrder::Drain {
-                return self.nothing(&ticket, cancelled, order);
+            let left = deadline.saturating_duration_since(self.clock.instant());
+            let cancelled = handle.take_cancelled();
+            if !cancelled.is_empty() || left.is_zero() || mode == WorkerOrder::Drain {
+                return self.empty_response(&handle, cancelled, mode);
             }
-            if seam::timeout(left, ticket.called()).await.is_none() {
+            if seam::timeout(left, handle.woken()).await.is_none() {
                 // It would have been called for a run, and for an order: there is no need to look again.
-                return self.nothing(&ticket, ticket.cancelled(), order);
+                return self.empty_response(&handle, handle.take_cancelled(), mode);
             }
         }
     }
 
     /// What is wanted of a worker, the queues that it looks into, and whether there is anything for it, as far as this node knows.
-    fn look(
+    fn check_queues(
         &self,
         worker: &WorkerName,
         request: &ClaimRequest,
-        order: Option<WorkerOrder>,
-        is_called: bool,
-    ) -> Answer<(WorkerOrder, Vec<String>, bool)> {
-        let order = match order {
-            Some(order) => order,
-            None => self.view().worker(worker)?.map(|known| known.order).unwrap_or_default(),
+        mode: Option<WorkerOrder>,
+        is_woken: bool,
+    ) -> ServiceResult<(WorkerOrder, Vec<String>, bool)> {
+        let mode = match mode {
+            Some(mode) => mode,
+            None => self.view().worker(worker)?.map(|stored| stored.order).unwrap_or_default(),
         };
-        let is_to_work = order == WorkerOrder::Work;
-        let queues = with_own(&self.view(), worker, &request.queues)?;
-        let is_open = is_to_work && self.is_open(&worker.namespace, &queues, &request.labels, is_called)?;
-        Ok((order, queues, is_open))
+        let may_work = mode == WorkerOrder::Work;
+        let queues = with_private_queues(&self.view(), worker, &request.queues)?;
+        let has_claimable = may_work && self.has_claimable(&worker.namespace, &queues, &request.labels, is_woken)?;
+        Ok((mode, queues, has_claimable))
     }
 
     /// Whether a worker was not heard of what it was given last.
-    fn is_doubted(&self, worker: &WorkerName) -> Answer<bool> {
-        Ok(self.doubts.has(worker, &self.view(), self.clock.instant())?)
+    fn is_on_probation(&self, worker: &WorkerName) -> ServiceResult<bool> {
+        Ok(self.probation.applies_to(worker, &self.view(), self.clock.instant())?)
     }
 
     /// Has a worker written down whom the log does not know, or not as he is now. Answers what an operator wants of him.
-    fn introduce(&self, worker: &WorkerName, about: AboutWorker) -> Answer<WorkerOrder> {
-        let known = self.view().worker(worker)?;
-        let order = known.as_ref().map(|known| known.order).unwrap_or_default();
-        if !about.queues.is_empty() && known.is_none_or(|known| !known.about.says(&about)) {
-            self.room.introduce(worker.clone(), about);
+    fn register_worker(&self, worker: &WorkerName, info: AboutWorker) -> ServiceResult<WorkerOrder> {
+        let stored = self.view().worker(worker)?;
+        let mode = stored.as_ref().map(|stored| stored.order).unwrap_or_default();
+        if !info.queues.is_empty() && stored.is_none_or(|stored| !stored.about.includes(&info)) {
+            self.waiters.register(worker.clone(), info);
         }
-        Ok(order)
+        Ok(mode)
     }
 
     /// The answer to a worker for whom there is no run.
-    fn nothing(&self, ticket: &Ticket, cancelled: Vec<Held>, order: WorkerOrder) -> Answer<Claimed> {
+    fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
         if self.replica.leadership().borrow().leader.is_none() {
-            return Err(Refusal::new(Code::NoLeader, "nobody leads the cluster, as far as this node knows"));
+            return Err(ServiceError::new(Code::NoLeader, "nobody leads the cluster, as far as this node knows"));
         }
-        Ok(Claimed { cancelled, order, ..answer(Vec::new(), ticket) })
+        Ok(Claimed { cancelled, order: mode, ..response(Vec::new(), handle) })
     }
 
-    fn until_looked_up(&self) -> Duration {
-        let every = LOOK_UP_EVERY.0;
+    fn until_next_barrier(&self) -> Duration {
+        let every = BARRIER_INTERVAL.0;
         let passed = self.clock.now().as_millis().unsigned_abs() % every;
         Duration::from_millis(every - passed)
     }
 
     /// What the log is told of a worker.
-    fn about(&self, request: &ClaimRequest) -> AboutWorker {
-        let about = request.about();
-        if self.view().level() >= Level::BROADCAST { about } else { AboutWorker { queues: Vec::new(), ..about } }
+    fn worker_info(&self, request: &ClaimRequest) -> AboutWorker {
+        let info = request.worker_info();
+        if self.view().level() >= Level::BROADCAST { info } else { AboutWorker { queues: Vec::new(), ..info } }
     }
 
     /// Takes out queues that are not there, or not for this caller. Refuses the claim if none is left.
-    async fn leave_out(&self, by: &Principal, namespace: &str, queues: &mut Vec<String>) -> Answer<Vec<RefusedQueue>> {
+    async fn filter_queues(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        queues: &mut Vec<String>,
+    ) -> ServiceResult<Vec<RefusedQueue>> {
         let mut refused = refused_queues(&self.view(), by, namespace, queues);
-        if refused.iter().any(|(_, Refusal(why))| why.code != Code::Forbidden) {
+        if refused.iter().any(|(_, ServiceError(why))| why.code != Code::Forbidden) {
             // This node may be behind.
             self.barrier(Consistency::Linearizable).await?;
             refused = refused_queues(&self.view(), by, namespace, queues);
@@ -192,23 +202,29 @@ impl Service {
         if refused.len() == queues.len() && !refused.is_empty() {
             return Err(refused.swap_remove(0).1);
         }
-        let leave_out = |(place, Refusal(why)): (usize, Refusal)| RefusedQueue {
-            queue: queues.remove(place),
+        let remove_queue = |(index, ServiceError(why)): (usize, ServiceError)| RefusedQueue {
+            queue: queues.remove(index),
             code: why.code.as_str().to_owned(),
             detail: why.message,
         };
         // From the last one on, so that the places of the others stay.
-        let mut refused: Vec<RefusedQueue> = refused.into_iter().rev().map(leave_out).collect();
+        let mut refused: Vec<RefusedQueue> = refused.into_iter().rev().map(remove_queue).collect();
         refused.reverse();
         Ok(refused)
     }
 
     /// Whether there is anything to claim for a worker with these labels, as far as this node knows. Who was not called leaves
     /// others what they are just claiming.
-    fn is_open(&self, namespace: &str, queues: &[String], labels: &Labels, is_called: bool) -> Answer<bool> {
+    fn has_claimable(
+        &self,
+        namespace: &str,
+        queues: &[String],
+        labels: &Labels,
+        is_woken: bool,
+    ) -> ServiceResult<bool> {
         for queue in queues {
             let labels = Some(labels);
-            let runs = match is_called {
+            let runs = match is_woken {
                 true => self.claimable(namespace, queue, labels)?,
                 false => self.unclaimed(namespace, queue, labels)?,
             };
@@ -221,88 +237,88 @@ impl Service {
 
     /// The same as [`Self::claimable`], without those that others here are just claiming. They may not get them: then somebody looks
     /// again.
-    fn unclaimed(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> Answer<u64> {
+    fn unclaimed(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
         let claimable = self.claimable(namespace, queue, labels)?;
-        let left = claimable.saturating_sub(self.room.claimed(namespace, queue));
+        let left = claimable.saturating_sub(self.waiters.in_flight(namespace, queue));
         if left < claimable {
-            self.room.call_at(namespace, queue, self.clock.instant() + LOOK_AGAIN);
+            self.waiters.wake_at(namespace, queue, self.clock.instant() + RECHECK_DELAY);
         }
         Ok(left)
     }
 
     /// How many runs of a queue a worker with these labels may claim, or anybody, as far as this node knows. Where only a rate
     /// holds them back, somebody is called when it allows more.
-    fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> Answer<u64> {
+    fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
         let now = self.clock.now();
-        let Some(row) = self.view().claimed_queue(namespace, queue)? else { return Ok(0) };
+        let Some(row) = self.view().queue_for_claim(namespace, queue)? else { return Ok(0) };
         let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
         if waiting > 0
             && allowed == 0
             && let Some(wait) = row.opens_in(now)
         {
             let (at, is_leader) = (self.clock.instant() + wait.to_std(), self.replica.leadership().borrow().is_leader);
-            self.room.call_when_open(namespace, queue, at, is_leader);
+            self.waiters.wake_when_rate_allows(namespace, queue, at, is_leader);
         }
         Ok(waiting.min(allowed))
     }
 
-    async fn claim_now(
+    async fn propose_claim(
         &self,
         by: &Principal,
         worker: &WorkerName,
         queues: Vec<String>,
         (request, max): (&ClaimRequest, u32),
-    ) -> Answer<Claiming> {
+    ) -> ServiceResult<ClaimReply> {
         let claim = Claim {
             worker: worker.clone(),
             id: request.claim_id.clone().filter(|id| !id.is_empty()),
             queues,
             max,
             lease: request.lease,
-            about: self.about(request),
+            about: self.worker_info(request),
         };
         match self.write(by, Command::Claim(Box::new(claim))).await {
-            Ok(Reply::Claimed(claiming)) => Ok(claiming),
-            Ok(other) => Err(unexpected(&other, "a claim")),
+            Ok(Reply::Claimed(reply)) => Ok(reply),
+            Ok(other) => Err(unexpected_reply(&other, "a claim")),
             // The leader has found nothing, and written nothing.
-            Err(Refusal(rejection)) if rejection.code == Code::Conflict => Ok(Claiming::default()),
-            Err(refusal) => Err(refusal),
+            Err(ServiceError(rejection)) if rejection.code == Code::Conflict => Ok(ClaimReply::default()),
+            Err(error) => Err(error),
         }
     }
 
     /// Puts together what a worker needs to know of its runs, and within what time it has to beat for them. What would make the answer
     /// too large goes back.
-    async fn claimed(
+    async fn load_claimed_runs(
         &self,
         by: &Principal,
-        (worker, ticket): (&WorkerName, &Ticket),
-        claiming: Claiming,
+        (worker, handle): (&WorkerName, &WaitHandle),
+        reply: ClaimReply,
         request: &ClaimRequest,
         waited: Duration,
-    ) -> Answer<(Vec<ClaimedRun>, Millis)> {
-        let last = claiming.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
-        if !self.replica.reached(last, APPLIED_WITHIN).await {
+    ) -> ServiceResult<(Vec<ClaimedRun>, Millis)> {
+        let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
+        if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
             let message = "this node is behind; ask for the same claim_id again, or the runs go back by themselves";
-            return Err(Refusal::new(Code::OutcomeUnknown, message));
+            return Err(ServiceError::new(Code::OutcomeUnknown, message));
         }
-        ticket.served();
+        handle.claim_succeeded();
         for queue in &request.queues {
             // There may be more, for others who wait. Each calls two, so that many are soon at work.
             let left = self.unclaimed(&worker.namespace, queue, None)?;
-            (0..left.min(2)).for_each(|_| self.room.call(&worker.namespace, queue));
+            (0..left.min(2)).for_each(|_| self.waiters.wake(&worker.namespace, queue));
         }
         // The worker counts from when it asked, and has waited here before it was given them: whole seconds of that are its own.
         let waited = Millis::from_secs(waited.as_secs());
         let (view, mut definitions) = (self.view(), Definitions::new());
-        let (mut runs, mut surplus, mut bytes) = (Vec::with_capacity(claiming.runs.len()), Vec::new(), 0);
-        let mut beat_within = bound!(ConfirmWithin, limits::CONFIRM_WITHIN);
-        for claimed in claiming.runs.chunks(READ_TOGETHER) {
+        let (mut runs, mut surplus, mut bytes) = (Vec::with_capacity(reply.runs.len()), Vec::new(), 0);
+        let mut beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
+        for claimed in reply.runs.chunks(READ_BATCH) {
             let ids: Vec<RunId> = claimed.iter().map(|claimed| claimed.run).collect();
             let mut held = view.live_among(&ids)?;
             // Some may have ended since.
-            let is_meant = |run: &Run| claimed.iter().any(|it| (it.run, it.token) == (run.id, run.token));
-            held.retain(|run| is_meant(run) && run.lease().is_some());
-            if bytes < bound!(PageBytes, limits::PAGE_BYTES) {
+            let is_claimed = |run: &Run| claimed.iter().any(|claim| (claim.run, claim.token) == (run.id, run.token));
+            held.retain(|run| is_claimed(run) && run.lease().is_some());
+            if bytes < knob!(PageBytes, limits::PAGE_BYTES) {
                 read_definitions(&view, &held, &mut definitions)?;
             }
             for run in held {
@@ -310,8 +326,8 @@ impl Service {
                 if run.work.as_ref().is_some_and(|work| !by.rights().may_work(&worker.namespace, &work.route.queue)) {
                     continue;
                 }
-                if bytes >= bound!(PageBytes, limits::PAGE_BYTES) {
-                    surplus.push(CompleteLine { run: run.id, token: run.token, result: Completion::Released });
+                if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
+                    surplus.push(CompleteItem { run: run.id, token: run.token, result: Completion::Released });
                     continue;
                 }
                 let definition = &definitions[&(run.task, run.version)];
@@ -324,9 +340,9 @@ impl Service {
             }
         }
         if !surplus.is_empty() {
-            let back = Complete { worker: worker.clone(), lines: surplus };
+            let release = Complete { worker: worker.clone(), lines: surplus };
             // If this fails they go back by themselves, a little later.
-            if let Err(Refusal(rejection)) = self.report(by, Command::Complete(Box::new(back))).await {
+            if let Err(ServiceError(rejection)) = self.report(by, Command::Complete(Box::new(release))).await {
                 tracing::debug!(%rejection, "runs that an answer had no room for were not given back at once");
             }
         }
@@ -335,55 +351,56 @@ impl Service {
 }
 
 /// Those that are not there or not for this caller, as far as this view goes, by their places.
-fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String]) -> Vec<(usize, Refusal)> {
-    let check = |place: usize, queue: &str| -> Answer<()> {
-        let named = |refused: Rejection| Refusal(refused.with_field(format!("queues[{place}]")));
-        by.check_work(namespace, queue).map_err(named)?;
+fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String]) -> Vec<(usize, ServiceError)> {
+    let check = |index: usize, queue: &str| -> ServiceResult<()> {
+        let with_field = |refused: Rejection| ServiceError(refused.with_field(format!("queues[{index}]")));
+        by.check_work(namespace, queue).map_err(with_field)?;
         check_namespace(view, namespace)?;
         if view.queue(namespace, queue)?.is_some() {
             return Ok(());
         }
         let message = format!("there is no queue {queue:?}: it begins with the first task for it, or with a PUT");
-        Err(named(Rejection::new(Code::QueueNotFound, message)))
+        Err(with_field(Rejection::new(Code::QueueNotFound, message)))
     };
     let queues = queues.iter().enumerate();
-    queues.filter_map(|(place, queue)| Some((place, check(place, queue).err()?))).collect()
+    queues.filter_map(|(index, queue)| Some((index, check(index, queue).err()?))).collect()
 }
 
 /// How long a claim waits that comes now.
-fn patience(wait: Millis, now: Timestamp) -> Duration {
-    let early = (now.as_millis().unsigned_abs() + wait.0) % END_EVERY.0;
-    Millis(if wait >= END_TOGETHER_FROM { wait.0 - early } else { wait.0 }).to_std()
+fn wait_timeout(wait: Millis, now: Timestamp) -> Duration {
+    let early = (now.as_millis().unsigned_abs() + wait.0) % DEADLINE_GRANULARITY.0;
+    Millis(if wait >= MIN_ROUNDED_WAIT { wait.0 - early } else { wait.0 }).to_std()
 }
 
 /// These queues, and before each what waits there for this worker alone.
-pub(super) fn with_own(view: &View, worker: &WorkerName, queues: &[String]) -> Answer<Vec<String>> {
+pub(super) fn with_private_queues(view: &View, worker: &WorkerName, queues: &[String]) -> ServiceResult<Vec<String>> {
     let mut all = Vec::with_capacity(queues.len());
     for queue in queues {
-        let own = own_queue(queue, &worker.name);
-        if view.queue(&worker.namespace, &own)?.is_some() {
-            all.push(own);
+        let private = private_queue(queue, &worker.name);
+        if view.queue(&worker.namespace, &private)?.is_some() {
+            all.push(private);
         }
         all.push(queue.clone());
     }
     Ok(all)
 }
 
-fn answer(runs: Vec<ClaimedRun>, ticket: &Ticket) -> Claimed {
-    let beat_within = bound!(ConfirmWithin, limits::CONFIRM_WITHIN);
-    Claimed { runs, beat_within, cancelled: ticket.cancelled(), order: WorkerOrder::Work, refused: Vec::new() }
+fn response(runs: Vec<ClaimedRun>, handle: &WaitHandle) -> Claimed {
+    let beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
+    Claimed { runs, beat_within, cancelled: handle.take_cancelled(), order: WorkerOrder::Work, refused: Vec::new() }
 }
 
 /// Reads the definitions of these runs that are not known yet.
-fn read_definitions(view: &View, runs: &[Run], known: &mut Definitions) -> Answer<()> {
-    let versions = runs.iter().map(|run| (run.task, run.version)).filter(|version| !known.contains_key(version));
+fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) -> ServiceResult<()> {
+    let versions = runs.iter().map(|run| (run.task, run.version)).filter(|version| !definitions.contains_key(version));
     let versions: Vec<(TaskId, u32)> = versions.collect::<BTreeSet<_>>().into_iter().collect();
     let tasks: Vec<TaskId> = versions.iter().map(|(task, _)| *task).collect();
     let found = view.specs(&versions)?.into_iter().zip(view.tasks(&tasks)?);
     for ((task, version), (spec, state)) in versions.into_iter().zip(found) {
-        let missing = || Refusal::new(Code::Internal, format!("version {version} of task {task} has no definition"));
+        let missing =
+            || ServiceError::new(Code::Internal, format!("version {version} of task {task} has no definition"));
         let name = state.map_or_else(|| task.to_string(), |state| state.display_name());
-        known.insert((task, version), (name, spec.ok_or_else(missing)?.payload));
+        definitions.insert((task, version), (name, spec.ok_or_else(missing)?.payload));
     }
     Ok(())
 }
@@ -391,24 +408,24 @@ fn read_definitions(view: &View, runs: &[Run], known: &mut Definitions) -> Answe
 fn claimed_run(
     view: &View,
     run: Run,
-    of: &(String, Option<Json>),
+    definition: &(String, Option<Json>),
     now: Timestamp,
     waited: Millis,
-) -> Answer<ClaimedRun> {
+) -> ServiceResult<ClaimedRun> {
     // Once it has beaten: until then `beat_within` counts. Of a claim that was asked for again, this node may not have seen yet
     // that it was renewed.
-    let lasts = run.lease().map_or(Millis(0), |lease| {
+    let remaining = run.lease().map_or(Millis(0), |lease| {
         let since = if lease.confirmed { lease.renewed_at.max(now) } else { lease.renewed_at };
         lease.period.min(lease.times_out.since(since))
     });
-    let expires_in = Millis(lasts.0 + waited.0);
-    let (task, mut payload) = of.clone();
+    let expires_in = Millis(remaining.0 + waited.0);
+    let (task, mut payload) = definition.clone();
     if run.own_payload {
-        payload = view.left(run.id, Left::Payload)?;
+        payload = view.run_blob(run.id, RunBlob::Payload)?;
     }
     let work = run.work.as_ref();
     let checkpoint = match work {
-        Some(work) if work.checkpoint => view.left(run.id, Left::Checkpoint)?,
+        Some(work) if work.checkpoint => view.run_blob(run.id, RunBlob::Checkpoint)?,
         _ => None,
     };
     Ok(ClaimedRun {
@@ -428,20 +445,20 @@ fn claimed_run(
     })
 }
 
-fn check_claim(request: &ClaimRequest) -> Answer<()> {
+fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
     check_worker(&request.worker)?;
     if let Some(id) = &request.claim_id {
         check_bytes("claim_id", id, limits::WORKER_BYTES)?;
     }
     check_count("queues", request.queues.len(), limits::CLAIM_QUEUES)?;
-    for (place, queue) in request.queues.iter().enumerate() {
-        check_queue_name(&format!("queues[{place}]"), queue)?;
+    for (index, queue) in request.queues.iter().enumerate() {
+        check_queue_name(&format!("queues[{index}]"), queue)?;
     }
     let within = |field: &str, value: u64, min: u64, max: u64, text: String| {
-        if (min..=max).contains(&value) { Ok(()) } else { Err(Refusal::field(Code::LimitExceeded, field, text)) }
+        if (min..=max).contains(&value) { Ok(()) } else { Err(ServiceError::field(Code::LimitExceeded, field, text)) }
     };
-    let most = limits::CLAIM_RUNS;
-    within("max", request.max.into(), 1, most.into(), format!("{} is not between 1 and {most}", request.max))?;
+    let max = limits::CLAIM_RUNS;
+    within("max", request.max.into(), 1, max.into(), format!("{} is not between 1 and {max}", request.max))?;
     let spans = [
         ("wait", request.wait, Millis(0), limits::CLAIM_WAIT),
         ("lease", request.lease, limits::LEASE_MIN, limits::LEASE_MAX),
@@ -450,7 +467,11 @@ fn check_claim(request: &ClaimRequest) -> Answer<()> {
         within(field, span.0, min.0, max.0, format!("{span} is not between {min} and {max}"))?;
     }
     if request.capacity == Some(0) {
-        return Err(Refusal::field(Code::InvalidField, "capacity", "a worker without capacity has nothing to claim"));
+        return Err(ServiceError::field(
+            Code::InvalidField,
+            "capacity",
+            "a worker without capacity has nothing to claim",
+        ));
     }
     // No task could want others.
     check_labels("labels", &request.labels)?;
@@ -465,8 +486,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_that_wait_long_end_together() {
-        let ends = |wait: u64, at: i64| at as u128 + patience(Millis(wait), Timestamp::from_millis(at)).as_millis();
+    fn long_waits_are_rounded_to_a_common_deadline() {
+        let ends = |wait: u64, at: i64| at as u128 + wait_timeout(Millis(wait), Timestamp::from_millis(at)).as_millis();
         assert_eq!([1000, 1249].map(|at| ends(30_000, at)), [31_000, 31_000]);
         assert_eq!(ends(30_000, 1250), 31_250);
         assert_eq!(ends(10_001, 1000), 11_000, "never later than it says");

@@ -7,10 +7,10 @@ use campanile_model::{Code, Millis, NodeId, Right, Timestamp};
 use campanile_raft::{MembershipError, Replica, Status};
 use campanile_seam as seam;
 
-use super::{Answer, Consistency, Principal, Refusal, Service};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
 
 /// The log's time may be ahead by as much as clocks differ anyway.
-pub(crate) const MAY_BE_AHEAD: Millis = Millis::from_secs(1);
+pub(crate) const TIME_AHEAD_TOLERANCE: Millis = Millis::from_secs(1);
 /// How far the log's time is ahead of the leader's clock, as this node measures it: nothing fires for as long.
 pub(crate) fn time_ahead(status: &Status, time: Timestamp, now: Timestamp) -> Millis {
     // This node's own clock may be behind without holding anything up.
@@ -21,16 +21,16 @@ pub(crate) fn time_ahead(status: &Status, time: Timestamp, now: Timestamp) -> Mi
 
 /// Whether the log has ever said that this node is up. A new one has the log a moment sooner, and meanwhile nobody counts on
 /// it: a command that only it can run would fail, and a broadcast would leave it out.
-pub(crate) fn is_taken_in(replica: &Replica) -> bool {
+pub(crate) fn is_registered(replica: &Replica) -> bool {
     replica.store().view().nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.id == replica.node_id()))
 }
 
 /// How long a change of members or leader may take before the answer says that it is still under way.
-const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Service {
     /// The cluster as this node sees it; answered without a leader too.
-    pub fn cluster(&self) -> Answer<ClusterView> {
+    pub fn cluster(&self) -> ServiceResult<ClusterView> {
         let status = self.replica.status();
         let state = self.view();
         let rows = state.nodes()?;
@@ -52,9 +52,9 @@ impl Service {
                 lag: node.lag,
                 stalled: node.stalled,
                 clock_skew_ms: node.clock_skew_ms,
-                answers: node.answers,
-                distrust: node.distrust.clone(),
-                asks_callers: node.asks_callers,
+                answers: node.reachable,
+                distrust: node.tls_error.clone(),
+                asks_callers: node.auth_enabled,
                 // Without a leader no lease is renewed.
                 up: status.leader.is_some() && rows.iter().any(|row| row.id == node.id && row.up),
                 shards: shards.shards.iter().filter(|shard| shard.owner == node.id).count() as u32,
@@ -72,7 +72,8 @@ impl Service {
             insecure: self.insecure,
             version: env!("CARGO_PKG_VERSION").into(),
             level: state.level(),
-            stands_until: Some(state.time()).filter(|time| time_ahead(&status, *time, self.clock.now()) > MAY_BE_AHEAD),
+            stands_until: Some(state.time())
+                .filter(|time| time_ahead(&status, *time, self.clock.now()) > TIME_AHEAD_TOLERANCE),
             membership_pending: !status.removed && (status.joint || status.members_since.1 > status.committed),
             nodes,
             tasks: counts.tasks,
@@ -82,70 +83,70 @@ impl Service {
 
     /// No command of the log says who changes the members, so that the leader does not ask again whether he may: this node does, once it
     /// has heard all that was written.
-    async fn check_members_right(&self, by: &Principal) -> Answer<()> {
-        if self.access.is_on() {
+    async fn authorize_cluster_change(&self, by: &Principal) -> ServiceResult<()> {
+        if self.auth.is_enabled() {
             self.barrier(Consistency::Linearizable).await?;
-            self.access.check_again(&self.view(), self.clock.now(), by, Right::Cluster, None)?;
+            self.auth.reauthorize(&self.view(), self.clock.now(), by, Right::Cluster, None)?;
         }
         Ok(())
     }
 
     /// Takes a node in: it receives the log as a learner, and then votes, unless it is not to.
-    pub async fn add_node(&self, by: &Principal, add: AddNode) -> Answer<ClusterView> {
+    pub async fn add_node(&self, by: &Principal, add: AddNode) -> ServiceResult<ClusterView> {
         if add.id == NodeId(0) {
-            return Err(Refusal::field(Code::InvalidField, "id", "node ids start at 1"));
+            return Err(ServiceError::field(Code::InvalidField, "id", "node ids start at 1"));
         }
         if !add.peer.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-            return Err(Refusal::field(Code::InvalidField, "peer", format!("{:?} is not host:port", add.peer)));
+            return Err(ServiceError::field(Code::InvalidField, "peer", format!("{:?} is not host:port", add.peer)));
         }
-        self.check_members_right(by).await?;
+        self.authorize_cluster_change(by).await?;
         tracing::info!(%by, node = %add.id, peer = add.peer, "a node is to be added");
         let node = add.id;
-        let done = within(self.replica.add_node(node, add.peer, add.votes)).await;
-        self.write_down(by, "add_node", node.to_string(), &done).await;
-        done.and_then(|()| self.cluster())
+        let result = with_timeout(self.replica.add_node(node, add.peer, add.votes)).await;
+        self.audit(by, "add_node", node.to_string(), &result).await;
+        result.and_then(|()| self.cluster())
     }
 
     /// Removes a node. Its id is never used again.
-    pub async fn remove_node(&self, by: &Principal, node: NodeId) -> Answer<ClusterView> {
-        self.check_members_right(by).await?;
+    pub async fn remove_node(&self, by: &Principal, node: NodeId) -> ServiceResult<ClusterView> {
+        self.authorize_cluster_change(by).await?;
         tracing::info!(%by, %node, "a node is to be removed");
         // A node that has removed itself can write no more: it says so before, and the next leader dismisses it once it is lost.
-        let is_itself = node == self.node;
-        if is_itself {
-            self.write_down(by, "remove_node", node.to_string(), &Ok(())).await;
+        let is_self = node == self.node;
+        if is_self {
+            self.audit(by, "remove_node", node.to_string(), &Ok(())).await;
         }
-        let done = within(self.replica.remove_node(node)).await;
-        if !is_itself || done.is_err() {
-            self.write_down(by, "remove_node", node.to_string(), &done).await;
+        let result = with_timeout(self.replica.remove_node(node)).await;
+        if !is_self || result.is_err() {
+            self.audit(by, "remove_node", node.to_string(), &result).await;
         }
-        if done.is_ok() && !is_itself {
-            self.dismiss(node).await;
+        if result.is_ok() && !is_self {
+            self.deregister_node(node).await;
         }
-        done.and_then(|()| self.cluster())
+        result.and_then(|()| self.cluster())
     }
 
     /// Hands leadership to another voter.
-    pub async fn transfer_leader(&self, by: &Principal, to: NodeId) -> Answer<ClusterView> {
-        self.check_members_right(by).await?;
+    pub async fn transfer_leader(&self, by: &Principal, to: NodeId) -> ServiceResult<ClusterView> {
+        self.authorize_cluster_change(by).await?;
         tracing::info!(%by, %to, "leadership is to be handed over");
-        let done = within(self.replica.transfer_leader(to)).await;
-        self.write_down(by, "transfer_leader", to.to_string(), &done).await;
-        done.and_then(|()| self.cluster())
+        let result = with_timeout(self.replica.transfer_leader(to)).await;
+        self.audit(by, "transfer_leader", to.to_string(), &result).await;
+        result.and_then(|()| self.cluster())
     }
 
     /// Digest of this node's replicated state at an applied index: equal on every node at an equal index.
-    pub async fn digest(&self) -> Answer<DigestView> {
+    pub async fn digest(&self) -> ServiceResult<DigestView> {
         // It takes long, and leaves the lists their turns.
-        let _alone = self.digesting.lock().await;
+        let _exclusive = self.digest_lock.lock().await;
         self.read("", |view| Ok(DigestView { index: view.index(), digest: view.digest()?.to_string() })).await
     }
 }
 
-async fn within(change: impl Future<Output = Result<(), MembershipError>>) -> Answer<()> {
-    match seam::timeout(CHANGE_WITHIN, change).await {
-        Some(result) => result.map_err(Refusal::from),
-        None => Err(Refusal::new(
+async fn with_timeout(change: impl Future<Output = Result<(), MembershipError>>) -> ServiceResult<()> {
+    match seam::timeout(CHANGE_TIMEOUT, change).await {
+        Some(result) => result.map_err(ServiceError::from),
+        None => Err(ServiceError::new(
             Code::OutcomeUnknown,
             "the change has not finished in a minute; `cluster status` shows what has become of it",
         )),

@@ -8,13 +8,13 @@ use campanile_model::{Code, Millis, RunState, TaskId, TaskName, limits};
 use campanile_seam::{self as seam, sometimes};
 use campanile_store::RunChange;
 
-use super::{Answer, Consistency, Refusal, Service, check_namespace, find};
-use crate::events::Gone;
+use super::{Consistency, Service, ServiceError, ServiceResult, check_namespace, find_task};
+use crate::events::EventsGone;
 
 /// How long it may take until what was applied here is among the events.
-const SEEN_WITHIN: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two looks: many may follow, and every entry of the log may be news.
-const TOGETHER: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which events somebody wants.
 #[derive(Clone, Debug, Default)]
@@ -30,56 +30,56 @@ pub struct EventQuery {
 
 impl Service {
     /// The next events; after `wait` there may be none.
-    pub async fn run_events(&self, query: &EventQuery, wait: Millis) -> Answer<RunEventPage> {
+    pub async fn run_events(&self, query: &EventQuery, wait: Millis) -> ServiceResult<RunEventPage> {
         // A node that is cut off would say for ever that nothing happens, and one that is behind, that there is no such task.
         self.barrier(Consistency::Linearizable).await?;
         let (task, index) = {
             let view = self.view();
             check_namespace(&view, &query.namespace)?;
             let name = |name: &String| TaskName { namespace: query.namespace.clone(), name: name.clone() };
-            let task = query.task.as_ref().map(|task| find(&view, &name(task))).transpose()?;
+            let task = query.task.as_ref().map(|task| find_task(&view, &name(task))).transpose()?;
             (task.map(|task| task.id), view.index())
         };
         if let Some(after) = query.after.filter(|after| after.index > index) {
-            return Err(ahead(after, index));
+            return Err(position_ahead(after, index));
         }
         if let Some(before) = index.checked_sub(1) {
             // What is in the state is told to those who follow it just afterwards.
-            self.replica.reached(index, SEEN_WITHIN).await;
-            let _ = seam::timeout(SEEN_WITHIN, self.events.changed(before)).await;
+            self.replica.wait_applied(index, CATCH_UP_TIMEOUT).await;
+            let _ = seam::timeout(CATCH_UP_TIMEOUT, self.events.changed(before)).await;
         }
-        let give_up = self.clock.instant() + wait.to_std();
+        let deadline = self.clock.instant() + wait.to_std();
         let mut after = query.after.unwrap_or_else(|| self.events.last());
         loop {
-            let reach = self.events.last();
-            let found = self.events.after(after, limits::PAGE_ITEMS).map_err(gone)?;
-            let is_whole = found.len() < limits::PAGE_ITEMS;
+            let newest = self.events.last();
+            let found = self.events.after(after, limits::PAGE_ITEMS).map_err(events_gone)?;
+            let is_caught_up = found.len() < limits::PAGE_ITEMS;
             // Some may have come since it was asked how far they reach.
             let last = found.last().map_or(after, |(id, _)| *id);
-            after = if is_whole { last.max(reach) } else { last };
-            let items = self.told(query, task, found)?;
-            let left = give_up.saturating_duration_since(self.clock.instant());
-            if !items.is_empty() || (is_whole && left.is_zero()) || self.events.is_closed() {
+            after = if is_caught_up { last.max(newest) } else { last };
+            let items = self.filter_events(query, task, found)?;
+            let left = deadline.saturating_duration_since(self.clock.instant());
+            if !items.is_empty() || (is_caught_up && left.is_zero()) || self.events.is_closed() {
                 return Ok(RunEventPage { items, next: after });
             }
-            if is_whole {
-                let _ = seam::timeout(left, self.events.changed(reach.index)).await;
-                self.clock.sleep(TOGETHER.min(left)).await;
+            if is_caught_up {
+                let _ = seam::timeout(left, self.events.changed(newest.index)).await;
+                self.clock.sleep(POLL_INTERVAL.min(left)).await;
             }
         }
     }
 
     /// Those of them that are meant, with the names of their tasks. Of a task that has gone nobody knows whose it was.
-    fn told(
+    fn filter_events(
         &self,
         query: &EventQuery,
         task: Option<TaskId>,
         found: Vec<(EventId, RunChange)>,
-    ) -> Answer<Vec<RunEvent>> {
-        let is_meant = |change: &RunChange| {
+    ) -> ServiceResult<Vec<RunEvent>> {
+        let is_match = |change: &RunChange| {
             task.is_none_or(|task| change.task == task) && query.state.is_none_or(|state| change.state == state)
         };
-        let found: Vec<_> = found.into_iter().filter(|(_, change)| is_meant(change)).collect();
+        let found: Vec<_> = found.into_iter().filter(|(_, change)| is_match(change)).collect();
         let mut tasks: Vec<TaskId> = found.iter().map(|(_, change)| change.task).collect();
         tasks.sort_unstable();
         tasks.dedup();
@@ -90,9 +90,9 @@ impl Service {
         let names: BTreeMap<TaskId, String> = states
             .filter(|state| state.namespace == query.namespace)
             .filter(|state| {
-                let is_of = namespace.as_ref().is_none_or(|namespace| namespace.is_of(state));
-                sometimes!(PredecessorUntold, !is_of);
-                is_of
+                let is_current = namespace.as_ref().is_none_or(|namespace| namespace.owns(state));
+                sometimes!(OldNamespaceEventsHidden, !is_current);
+                is_current
             })
             .map(|state| (state.id, state.display_name()))
             .collect();
@@ -104,17 +104,17 @@ impl Service {
     }
 }
 
-fn gone(Gone { complete_after }: Gone) -> Refusal {
+fn events_gone(EventsGone { complete_after }: EventsGone) -> ServiceError {
     let message =
         format!("this node remembers events after {complete_after} only; list the runs, and follow from there");
-    Refusal::field(Code::EventsGone, "after", message)
+    ServiceError::field(Code::EventsGone, "after", message)
 }
 
 /// Nobody was ever told of an event that is yet to come: whoever goes on from there would miss all until then.
-fn ahead(after: EventId, index: u64) -> Refusal {
+fn position_ahead(after: EventId, index: u64) -> ServiceError {
     let message = format!(
         "the log ends at {index}, before {after}: that is from another cluster, or from before this one was restored; \
          list the runs, and follow from there"
     );
-    Refusal::field(Code::EventsGone, "after", message)
+    ServiceError::field(Code::EventsGone, "after", message)
 }

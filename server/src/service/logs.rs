@@ -2,12 +2,12 @@
 
 use campanile_model::api::{LogLine, RunLog};
 use campanile_model::{Code, EXEC_QUEUE, Level, Millis, NodeId, RunId, limits};
-use campanile_raft::Asked;
+use campanile_raft::RunQuery;
 use campanile_runner::Stream;
 
 use super::runs::find_run;
-use super::{Answer, Consistency, Refusal, Service};
-use crate::logs::{Logs, Piece};
+use super::{Consistency, Service, ServiceError, ServiceResult};
+use crate::output::{Chunk, Logs};
 
 /// How long a request waits at most for an attempt that is not running yet.
 const NOT_STARTED_WAIT: Millis = Millis(200);
@@ -22,45 +22,46 @@ impl Service {
         attempt: Option<u32>,
         from: u64,
         wait: Millis,
-    ) -> Answer<RunLog> {
+    ) -> ServiceResult<RunLog> {
         if wait > limits::CLAIM_WAIT {
             let message = format!("{wait} is more than {}", limits::CLAIM_WAIT);
-            return Err(Refusal::field(Code::LimitExceeded, "wait", message));
+            return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
         }
         self.barrier(Consistency::Linearizable).await?;
         let (row, _) = find_run(&self.view(), namespace, run)?;
-        let nothing = |why: &str| Refusal::new(Code::LogNotFound, format!("run {run}: {why}"));
+        let not_found = |why: &str| ServiceError::new(Code::LogNotFound, format!("run {run}: {why}"));
         if row.shards().is_some() {
-            return Err(nothing("each of its parts has its own output"));
+            return Err(not_found("each of its parts has its own output"));
         }
         if row.work.as_ref().is_none_or(|work| work.route.queue != EXEC_QUEUE) {
-            return Err(nothing("only commands have output"));
+            return Err(not_found("only commands have output"));
         }
         let attempt = attempt.unwrap_or(row.attempt);
         let record = row.attempts.iter().find(|record| record.number == attempt);
         let node =
             record.map(|record| record.node).or(row.node().filter(|_| attempt == row.attempt)).unwrap_or_default();
         if record.is_none() && attempt < row.attempt {
-            return Err(nothing(&format!("attempt {attempt} is not among its last {}", limits::ATTEMPT_HISTORY)));
+            return Err(not_found(&format!("attempt {attempt} is not among its last {}", limits::ATTEMPT_HISTORY)));
         }
         let log = if node == NodeId::default() {
             None
         } else if node == self.node {
-            printed(node, &self.logs, run, Some(attempt), from, wait).await
-        } else if self.replica.status().nodes.iter().all(|known| known.id != node) {
-            return Err(nothing("the node that ran it is gone"));
+            read_local_output(node, &self.logs, run, Some(attempt), from, wait).await
+        } else if self.replica.status().nodes.iter().all(|member| member.id != node) {
+            return Err(not_found("the node that ran it is gone"));
         } else {
-            let asked = if self.view().level() >= Level::V16 {
-                Asked::PrintedBy { attempt, from, wait }
+            let query = if self.view().level() >= Level::V16 {
+                RunQuery::AttemptOutput { attempt, from, wait }
             } else {
-                Asked::Printed { from, wait }
+                RunQuery::Output { from, wait }
             };
-            let unheard =
-                |why: String| Refusal::new(Code::NotReady, format!("node {node} has it, and does not answer: {why}"));
+            let unreachable = |why: String| {
+                ServiceError::new(Code::NotReady, format!("node {node} has it, and does not answer: {why}"))
+            };
             tokio::select! {
                 biased;
-                told = self.replica.about_run(node, run, asked) => told.map_err(unheard)?.log,
-                () = self.logs.closed() => return Err(Refusal::new(Code::ShuttingDown, "this node is shutting down")),
+                reply = self.replica.query_run(node, run, query) => reply.map_err(unreachable)?.log,
+                () = self.logs.closed() => return Err(ServiceError::new(Code::ShuttingDown, "this node is shutting down")),
             }
         };
         if let Some(log) = log.filter(|log| log.attempt == attempt) {
@@ -75,7 +76,7 @@ impl Service {
 }
 
 /// What an attempt has printed on this node from a line on. Waits as [`Logs::read`] does.
-pub async fn printed(
+pub async fn read_local_output(
     node: NodeId,
     logs: &Logs,
     run: RunId,
@@ -85,12 +86,12 @@ pub async fn printed(
 ) -> Option<RunLog> {
     let log = logs.read(run, attempt, from, wait.to_std()).await?;
     // From the beginning, for the sake of the characters that begin in what was read before.
-    let items = lines(log.from(0)).filter(|line| line.number >= from).collect();
+    let items = decode_lines(log.chunks_from(0)).filter(|line| line.number >= from).collect();
     Some(RunLog { node, attempt: log.attempt, ended: log.ended, items, next: log.next() })
 }
 
 /// As text. A character that was cut in two is in the line that has its end.
-fn lines<'a>(pieces: impl Iterator<Item = &'a Piece>) -> impl Iterator<Item = LogLine> {
+fn decode_lines<'a>(pieces: impl Iterator<Item = &'a Chunk>) -> impl Iterator<Item = LogLine> {
     let mut cut = [Vec::new(), Vec::new()];
     pieces.map(move |piece| {
         let error = piece.stream == Stream::Error;
@@ -110,10 +111,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn characters_that_were_cut_are_whole_again_and_what_is_none_is_marked() {
+    fn split_characters_are_joined_and_invalid_bytes_replaced() {
         let pieces = [b"a\xc3".as_slice(), b"\xa9\xff", b"\xe2\x82", b"\xac."];
-        let pieces = pieces.map(|bytes| Piece { number: 0, stream: Stream::Output, bytes: bytes.to_vec() });
-        let texts: Vec<_> = lines(pieces.iter()).map(|line| line.text).collect();
+        let pieces = pieces.map(|bytes| Chunk { number: 0, stream: Stream::Output, bytes: bytes.to_vec() });
+        let texts: Vec<_> = decode_lines(pieces.iter()).map(|line| line.text).collect();
         assert_eq!(texts, ["a", "é\u{fffd}", "", "€."]);
     }
 }

@@ -4,26 +4,26 @@
 //! called by, holds nothing of its own, and decides nothing that the log decides. Who acts is told to every one that
 //! changes something.
 
-mod access;
 mod advice;
+mod auth;
 mod claims;
 mod cluster;
 mod dead_letters;
-mod doubts;
 mod events;
-mod for_nodes;
+mod explain;
 mod leases;
+mod local_worker;
 mod logs;
-mod lost_keys;
+mod missing_keys;
 mod namespaces;
+mod partitioning;
+mod probation;
 mod queues;
-mod readers;
-mod route;
 mod runs;
+mod scan_limiter;
 mod secrets;
 mod selectors;
 mod tasks;
-mod why;
 mod workers;
 
 use std::io;
@@ -32,37 +32,37 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use campanile_model::{
-    Acting, Code, Command, DEFAULT_NAMESPACE, Idempotency, Level, NodeId, Rejection, Reply, TaskName, TaskState,
+    Authenticated, Code, Command, DEFAULT_NAMESPACE, Idempotency, Level, NodeId, Rejection, Reply, TaskName, TaskState,
 };
-use campanile_raft::{Lane, ProposeError, ReadError, Refused, Replica};
+use campanile_raft::{Lane, ProposeError, ReadError, RejectedItems, Replica};
 use campanile_seam::{self as seam, Clock, Threads};
 use campanile_store::{StoreResult, View};
 use rand::Rng;
 
-pub use crate::access::Principal;
-use crate::access::{Access, check_no_token};
-use crate::dispatcher::Deliveries;
+pub use crate::auth::Principal;
+use crate::auth::{Auth, check_no_token};
+use crate::delivery::DispatcherHandle;
+pub use crate::error::{ServiceError, ServiceResult};
 use crate::events::RunEvents;
-use crate::logs::Logs;
-use crate::plans::Plans;
-pub use crate::refusal::{Answer, Refusal};
-use crate::room::Room;
+use crate::output::Logs;
+use crate::plan_cache::PlanCache;
 use crate::vault::{Secrets, Vault};
-pub(crate) use cluster::{MAY_BE_AHEAD, is_taken_in, time_ahead};
-use doubts::Doubts;
+use crate::waiters::Waiters;
+pub(crate) use cluster::{TIME_AHEAD_TOLERANCE, is_registered, time_ahead};
 pub use events::EventQuery;
-pub use for_nodes::Taken;
 use leases::Renewals;
-pub use leases::not_completed;
-pub use logs::printed;
-use readers::{Readers, Turn};
-use route::{PARTITIONS, partition_of};
+pub use leases::rejected_completion;
+pub use local_worker::LocalRun;
+pub use logs::read_local_output;
+use partitioning::{PARTITIONS, partition_of};
+use probation::Probation;
 pub use runs::run_view;
-pub(crate) use workers::{check_count, dismissal};
+use scan_limiter::{Permit, ScanLimiter};
+pub(crate) use workers::{check_count, deregistration_commands};
 
 /// A new cluster gets to the newest level when all its nodes have been heard: the caller is not to come again.
-const LEVEL_WITHIN: Duration = Duration::from_secs(3);
-const LEVEL_AGAIN: Duration = Duration::from_millis(50);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether a read must see every write acknowledged before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
@@ -75,44 +75,44 @@ pub enum Consistency {
 
 /// What the use cases work with. Clones are the same.
 #[derive(Clone)]
-pub struct Service(Arc<Parts>);
+pub struct Service(Arc<Inner>);
 
-pub struct Parts {
+pub struct Inner {
     pub node: NodeId,
     /// See [`crate::NodeConfig::insecure`].
     insecure: bool,
     pub replica: Replica,
-    pub access: Access,
+    pub auth: Auth,
     pub vault: Vault,
     /// What definitions name.
     pub secrets: Secrets,
     /// The key with which this node found all secrets sealed when it last led, and the term of that.
-    sealed: Mutex<Option<(String, u64)>>,
+    rotated_to: Mutex<Option<(String, u64)>>,
     pub clock: Clock,
-    pub plans: Arc<Plans>,
+    pub plans: Arc<PlanCache>,
     /// Set while the disk has less free than it must: see [`adds_data`].
     pub disk_full: Arc<AtomicBool>,
     /// The highest level for which it has waited once.
-    waited_for: AtomicU16,
-    readers: Readers,
+    awaited_level: AtomicU16,
+    scan_limiter: ScanLimiter,
     /// Where they read.
-    reading: Threads,
+    scan_threads: Threads,
     /// Held by the one who reads all there is.
-    digesting: tokio::sync::Mutex<()>,
+    digest_lock: tokio::sync::Mutex<()>,
     /// Workers that wait for runs.
-    pub room: Room,
+    pub waiters: Waiters,
     pub events: RunEvents,
     /// What the commands of this node print.
     pub logs: Logs,
-    deliveries: Deliveries,
+    deliveries: DispatcherHandle,
     renewals: Renewals,
-    doubts: Doubts,
+    probation: Probation,
 }
 
 impl std::ops::Deref for Service {
-    type Target = Parts;
+    type Target = Inner;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &Inner {
         &self.0
     }
 }
@@ -120,64 +120,64 @@ impl std::ops::Deref for Service {
 impl Service {
     pub fn new(
         (node, insecure): (NodeId, bool),
-        (replica, reading): (Replica, Threads),
-        (access, vault): (Access, Vault),
+        (replica, scan_threads): (Replica, Threads),
+        (auth, vault): (Auth, Vault),
         clock: Clock,
-        plans: Arc<Plans>,
+        plans: Arc<PlanCache>,
         disk_full: Arc<AtomicBool>,
-        (logs, deliveries): (Logs, Deliveries),
+        (logs, deliveries): (Logs, DispatcherHandle),
     ) -> Self {
-        let (room, renewals) = (Room::default(), Renewals::default());
+        let (waiters, renewals) = (Waiters::default(), Renewals::default());
         let secrets = Secrets::new(vault.clone(), replica.clone());
         let events = RunEvents::new(replica.store().view().index());
-        Self(Arc::new(Parts {
+        Self(Arc::new(Inner {
             node,
             insecure,
             replica,
-            access,
+            auth,
             vault,
             secrets,
-            sealed: Mutex::default(),
-            waited_for: AtomicU16::new(0),
+            rotated_to: Mutex::default(),
+            awaited_level: AtomicU16::new(0),
             clock,
             plans,
             disk_full,
-            readers: Readers::default(),
-            reading,
-            digesting: tokio::sync::Mutex::default(),
-            room,
+            scan_limiter: ScanLimiter::default(),
+            scan_threads,
+            digest_lock: tokio::sync::Mutex::default(),
+            waiters,
             events,
             logs,
             deliveries,
             renewals,
-            doubts: Doubts::default(),
+            probation: Probation::default(),
         }))
     }
 
     /// Commits one command and gives the log's reply to it, unless that is a refusal.
-    async fn write(&self, by: &Principal, command: Command) -> Answer<Reply> {
+    async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         match self.write_all(by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
             Some(reply) => Ok(reply),
-            None => Err(Refusal::new(Code::Internal, "the log answered nothing")),
+            None => Err(ServiceError::new(Code::Internal, "the log answered nothing")),
         }
     }
 
     /// Commits commands in one entry and gives the log's reply to each.
-    async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> Answer<Vec<Reply>> {
+    async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
             let message = format!(
                 "the disk of node {} is nearly full, so nothing new is accepted; pausing, cancelling and deleting still work",
                 self.node
             );
-            return Err(Refusal::new(Code::DiskFull, message));
+            return Err(ServiceError::new(Code::DiskFull, message));
         }
         if self.replica.is_removed() {
             // It may hear of no leader any more, and would have everybody wait for one.
-            return Err(Refusal::new(Code::NoLeader, ReadError::Removed.to_string()));
+            return Err(ServiceError::new(Code::NoLeader, ReadError::Removed.to_string()));
         }
         if let Some(level) = commands.iter().map(Command::since).max().filter(|level| *level > Level::FIRST) {
-            self.reach(level).await;
+            self.wait_for_level(level).await;
         }
         tracing::debug!(%by, commands = commands.len(), "a client writes");
         self.propose(Lane::Api, by, commands).await
@@ -185,89 +185,94 @@ impl Service {
 
     /// Commits what a worker says of its runs: in the lane of outcomes, like what nodes say of theirs, so that no flood of
     /// writes costs it its leases.
-    async fn report(&self, by: &Principal, command: Command) -> Answer<Reply> {
+    async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         tracing::debug!(%by, "a worker reports");
         match self.propose(Lane::Outcome, by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
             Some(reply) => Ok(reply),
-            None => Err(Refusal::new(Code::Internal, "the log answered nothing")),
+            None => Err(ServiceError::new(Code::Internal, "the log answered nothing")),
         }
     }
 
     /// Proposes commands, with the principal behind them where that is asked.
-    async fn propose(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> Answer<Vec<Reply>> {
+    async fn propose(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         if commands.iter_mut().any(|command| self.vault.seals(command)) {
-            self.reach_once(Level::ROOM).await;
+            self.wait_for_level_once(Level::ROOM).await;
         }
         let level = self.replica.levels().current();
         commands.iter_mut().for_each(|command| self.vault.seal_command(command, level));
-        if !self.access.is_on() {
+        if !self.auth.is_enabled() {
             return Ok(self.replica.propose(lane, commands).await?);
         }
-        let refused = Refused::take(&mut commands, check_names)?;
-        Ok(refused.among(self.propose_signed(lane, by, commands).await?))
+        let rejected = RejectedItems::extract(&mut commands, check_names)?;
+        Ok(rejected.merge(self.propose_authenticated(lane, by, commands).await?))
     }
 
     /// The same where callers are known: each command says who is behind it.
-    async fn propose_signed(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> Answer<Vec<Reply>> {
-        let sign = |command| Command::By(Box::new(Acting { by: by.actor().clone(), command }));
-        self.reach_once(Level::ACCESS).await;
+    async fn propose_authenticated(
+        &self,
+        lane: Lane,
+        by: &Principal,
+        mut commands: Vec<Command>,
+    ) -> ServiceResult<Vec<Reply>> {
+        let attach_actor = |command| Command::By(Box::new(Authenticated { by: by.actor().clone(), command }));
+        self.wait_for_level_once(Level::ACCESS).await;
         if self.replica.levels().current() >= Level::ACCESS {
-            return Ok(self.replica.propose(lane, commands.into_iter().map(sign).collect()).await?);
+            return Ok(self.replica.propose(lane, commands.into_iter().map(attach_actor).collect()).await?);
         }
         // Below that level no leader looks at who asks: what a task takes beside the right to write it is for this node to say.
-        let refused = Refused::take(&mut commands, |command| {
-            let namespace = command.deed().and_then(|deed| deed.namespace);
-            let mut beside = command.takes_beside().into_iter();
-            beside.try_for_each(|right| by.check(right, namespace)).map_err(|Refusal(rejection)| rejection)
+        let rejected = RejectedItems::extract(&mut commands, |command| {
+            let namespace = command.audit_action().and_then(|action| action.namespace);
+            let mut extra_rights = command.extra_rights().into_iter();
+            extra_rights.try_for_each(|right| by.check(right, namespace)).map_err(|ServiceError(rejection)| rejection)
         })?;
         let mut replies = match self.replica.propose(lane, commands.clone()).await {
-            Err(ProposeError::Rejected(refused)) if commands.len() == 1 => vec![Reply::Rejected(refused)],
+            Err(ProposeError::Rejected(rejection)) if commands.len() == 1 => vec![Reply::Rejected(rejection)],
             replies => replies?,
         };
         // The leader may have learnt just now to ask who it is. Of what it refused for that, nothing was appended.
-        let is_unsigned =
-            |reply: &Reply| matches!(reply, Reply::Rejected(refused) if refused.code == Code::LevelTooLow);
-        let again: Vec<usize> = (0..replies.len()).filter(|place| is_unsigned(&replies[*place])).collect();
-        if !again.is_empty() {
-            self.reach(Level::ACCESS).await;
-            let signed = again.iter().map(|place| sign(commands[*place].clone())).collect();
-            let told = match self.replica.propose(lane, signed).await {
+        let lacks_actor =
+            |reply: &Reply| matches!(reply, Reply::Rejected(rejection) if rejection.code == Code::LevelTooLow);
+        let to_retry: Vec<usize> = (0..replies.len()).filter(|index| lacks_actor(&replies[*index])).collect();
+        if !to_retry.is_empty() {
+            self.wait_for_level(Level::ACCESS).await;
+            let authenticated = to_retry.iter().map(|index| attach_actor(commands[*index].clone())).collect();
+            let retried = match self.replica.propose(lane, authenticated).await {
                 // The others have been answered.
-                Err(ProposeError::Rejected(refused)) => vec![Reply::Rejected(refused); again.len()],
-                told => told?,
+                Err(ProposeError::Rejected(rejection)) => vec![Reply::Rejected(rejection); to_retry.len()],
+                retried => retried?,
             };
-            for (place, reply) in again.into_iter().zip(told) {
-                replies[place] = reply;
+            for (index, reply) in to_retry.into_iter().zip(retried) {
+                replies[index] = reply;
             }
         }
-        Ok(refused.among(replies))
+        Ok(rejected.merge(replies))
     }
 
     /// Whether a trace can be kept. Where it cannot, the request is no worse for that.
-    pub fn keeps_traces(&self) -> bool {
+    pub fn supports_traces(&self) -> bool {
         self.replica.levels().current() >= Level::FLOW
     }
 
     /// A new cluster learns within its first second to write down who acts, and to seal whatever is secret. One of several builds may
     /// not for days: each of its nodes waits for that once.
-    async fn reach_once(&self, level: Level) {
-        if self.replica.levels().current() < level && self.waited_for.load(Ordering::Relaxed) < level.0 {
-            self.reach(level).await;
-            self.waited_for.fetch_max(level.0, Ordering::Relaxed);
+    async fn wait_for_level_once(&self, level: Level) {
+        if self.replica.levels().current() < level && self.awaited_level.load(Ordering::Relaxed) < level.0 {
+            self.wait_for_level(level).await;
+            self.awaited_level.fetch_max(level.0, Ordering::Relaxed);
         }
     }
 
     /// Waits for a feature level that may be about to be reached.
-    async fn reach(&self, level: Level) {
-        let give_up = self.clock.instant() + LEVEL_WITHIN;
-        while self.replica.levels().current() < level && self.clock.instant() < give_up {
-            self.clock.sleep(LEVEL_AGAIN).await;
+    async fn wait_for_level(&self, level: Level) {
+        let deadline = self.clock.instant() + LEVEL_TIMEOUT;
+        while self.replica.levels().current() < level && self.clock.instant() < deadline {
+            self.clock.sleep(LEVEL_POLL_INTERVAL).await;
         }
     }
 
     /// After this, [`Service::view`] shows every write acknowledged before, unless staleness is asked for.
-    pub async fn barrier(&self, consistency: Consistency) -> Answer<()> {
+    pub async fn barrier(&self, consistency: Consistency) -> ServiceResult<()> {
         match consistency {
             Consistency::Stale => Ok(()),
             Consistency::Linearizable => Ok(self.replica.read_barrier().await?),
@@ -279,44 +284,46 @@ impl Service {
     async fn read<T: Send + 'static>(
         &self,
         namespace: &str,
-        read: impl FnOnce(&View) -> Answer<T> + Send + 'static,
-    ) -> Answer<T> {
-        let Some(turn) = self.readers.turn(namespace).await else {
-            return Err(Refusal::new(Code::Overloaded, "too many lists are being read; nothing was done"));
+        read: impl FnOnce(&View) -> ServiceResult<T> + Send + 'static,
+    ) -> ServiceResult<T> {
+        let Some(permit) = self.scan_limiter.acquire(namespace).await else {
+            return Err(ServiceError::new(Code::Overloaded, "too many lists are being read; nothing was done"));
         };
-        self.read_in(turn, read).await.map_err(|error| Refusal::new(Code::Internal, error.to_string()))?
+        self.read_with_permit(permit, read)
+            .await
+            .map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?
     }
 
     /// The same for the node itself, which waits until it has a turn. What cannot be read is told, and not taken for others that
     /// read just now.
-    async fn read_for_node<T: Send + 'static>(
+    async fn read_in_background<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View) -> StoreResult<T> + Send + 'static,
     ) -> StoreResult<T> {
         loop {
-            if let Some(turn) = self.readers.turn("").await {
-                return self.read_in(turn, read).await?;
+            if let Some(permit) = self.scan_limiter.acquire("").await {
+                return self.read_with_permit(permit, read).await?;
             }
         }
     }
 
-    async fn read_in<T: Send + 'static>(
+    async fn read_with_permit<T: Send + 'static>(
         &self,
-        turn: Turn,
+        permit: Permit,
         read: impl FnOnce(&View) -> T + Send + 'static,
     ) -> io::Result<T> {
         let view = self.view();
         let work = async move {
-            seam::take_list_time().await;
-            let read = read(&view);
-            drop(turn);
-            read
+            seam::simulate_list_latency().await;
+            let result = read(&view);
+            drop(permit);
+            result
         };
-        self.reading.run(work).await
+        self.scan_threads.run(work).await
     }
 
     /// Refuses a namespace that is not there.
-    pub async fn check_namespace(&self, name: &str) -> Answer<()> {
+    pub async fn check_namespace(&self, name: &str) -> ServiceResult<()> {
         if check_namespace(&self.view(), name).is_ok() {
             return Ok(());
         }
@@ -330,9 +337,9 @@ impl Service {
     }
 
     /// Refuses what lies in a partition that this cluster does not have.
-    fn check_partition(&self, task: &TaskName, idempotency: Option<&Idempotency>) -> Answer<()> {
+    fn check_partition(&self, task: &TaskName, idempotency: Option<&Idempotency>) -> ServiceResult<()> {
         let partition = partition_of(task, idempotency, seam::rng().next_u64(), PARTITIONS);
-        if partition == self.replica.partition() { Ok(()) } else { Err(no_task(&task.name)) }
+        if partition == self.replica.partition() { Ok(()) } else { Err(task_not_found(&task.name)) }
     }
 }
 
@@ -354,24 +361,24 @@ fn adds_data(command: &Command) -> bool {
 
 /// Refuses a command that names something by a token.
 fn check_names(command: &Command) -> Result<(), Rejection> {
-    let Some(deed) = command.deed() else { return Ok(()) };
-    check_no_token(deed.namespace.unwrap_or_default())?;
-    check_no_token(&deed.to)
+    let Some(action) = command.audit_action() else { return Ok(()) };
+    check_no_token(action.namespace.unwrap_or_default())?;
+    check_no_token(&action.to)
 }
 
-fn no_task(name: &str) -> Refusal {
-    Refusal::new(Code::TaskNotFound, format!("there is no task {name:?}"))
+fn task_not_found(name: &str) -> ServiceError {
+    ServiceError::new(Code::TaskNotFound, format!("there is no task {name:?}"))
 }
 
 /// Refuses a namespace that is not there, as far as this view goes.
-fn check_namespace(view: &View, name: &str) -> Answer<()> {
+fn check_namespace(view: &View, name: &str) -> ServiceResult<()> {
     if name == DEFAULT_NAMESPACE || view.namespace(name)?.is_some() {
         return Ok(());
     }
-    Err(Refusal::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}")))
+    Err(ServiceError::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}")))
 }
 
-fn find(view: &View, task: &TaskName) -> Answer<TaskState> {
+fn find_task(view: &View, task: &TaskName) -> ServiceResult<TaskState> {
     check_namespace(view, &task.namespace)?;
-    view.find_task(task)?.ok_or_else(|| no_task(&task.name))
+    view.find_task(task)?.ok_or_else(|| task_not_found(&task.name))
 }

@@ -7,36 +7,36 @@ use campanile_model::secrets::reference;
 use campanile_model::{
     Code, Command, DeleteTask, Millis, Namespace, NamespaceChange, NetworkRules, Quota, Reply, RunId, TaskName, limits,
 };
-use campanile_seam::bound;
+use campanile_seam::knob;
 use campanile_store::{StoreError, TaskQuery};
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 
-use super::tasks::unexpected;
-use super::{Answer, Consistency, Principal, Refusal, Service};
-use crate::dispatcher::{Proxies, read_network};
+use super::tasks::unexpected_reply;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use crate::delivery::{Proxies, parse_network};
 
 /// Tasks, runs or keys removed by one entry.
-const TOGETHER: usize = 100;
+const DELETE_BATCH: usize = 100;
 /// Of these, so many at one time, and the pause after one for which there was no room.
-const AT_ONCE: usize = 16;
-const AGAIN: Duration = Duration::from_millis(100);
+const DELETE_CONCURRENCY: usize = 16;
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
 /// Between two looks for namespaces that somebody began to delete.
-const FINISH_EVERY: Millis = Millis::from_secs(10);
+const DELETION_POLL_INTERVAL: Millis = Millis::from_secs(10);
 
 impl Service {
     /// Those that the caller may read.
-    pub async fn list_namespaces(&self, by: &Principal, consistency: Consistency) -> Answer<Namespaces> {
+    pub async fn list_namespaces(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Namespaces> {
         self.barrier(consistency).await?;
         let namespaces = self.view().namespaces()?.into_iter().filter(|(name, _)| by.may_read(name));
-        Ok(Namespaces { items: namespaces.map(|(name, row)| view_of(name, &row)).collect() })
+        Ok(Namespaces { items: namespaces.map(|(name, row)| namespace_view(name, &row)).collect() })
     }
 
-    pub async fn get_namespace(&self, name: &str, consistency: Consistency) -> Answer<NamespaceView> {
+    pub async fn get_namespace(&self, name: &str, consistency: Consistency) -> ServiceResult<NamespaceView> {
         self.barrier(consistency).await?;
         match self.view().namespace(name)? {
-            Some(row) => Ok(view_of(name.to_owned(), &row)),
-            None => Err(Refusal::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))),
+            Some(row) => Ok(namespace_view(name.to_owned(), &row)),
+            None => Err(ServiceError::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))),
         }
     }
 
@@ -46,7 +46,7 @@ impl Service {
         by: &Principal,
         name: &str,
         PutNamespace { quota, networks }: PutNamespace,
-    ) -> Answer<(NamespaceView, bool)> {
+    ) -> ServiceResult<(NamespaceView, bool)> {
         check_name(name)?;
         networks.as_ref().map_or(Ok(()), check_networks)?;
         let change = self.change_namespace(by, Command::CreateNamespace { namespace: name.to_owned() }).await?;
@@ -62,24 +62,26 @@ impl Service {
 
     /// Deletes a namespace. With `force`, its tasks and runs are deleted and cancelled first, a few at a time: it takes no
     /// new ones from then on. If this breaks off, [`Self::finish_deletions`] goes on with it.
-    pub async fn delete_namespace(&self, by: &Principal, name: &str, force: bool) -> Answer<()> {
-        let delete = Command::DeleteNamespace { namespace: name.to_owned(), force, max_keys: TOGETHER as u32 };
+    pub async fn delete_namespace(&self, by: &Principal, name: &str, force: bool) -> ServiceResult<()> {
+        let delete = Command::DeleteNamespace { namespace: name.to_owned(), force, max_keys: DELETE_BATCH as u32 };
         match self.change_namespace(by, delete).await? {
             NamespaceChange::Deleted => Ok(()),
             // That was his to say. The rest is the cluster's, and takes no rights in the namespace.
-            _ => self.finish_deletion(name).await.map_err(begun),
+            _ => self.finish_deletion(name).await.map_err(deletion_in_progress),
         }
     }
 
     /// Goes on until the namespace is gone. One that is created under its name meanwhile is left alone.
-    async fn finish_deletion(&self, name: &str) -> Answer<()> {
+    async fn finish_deletion(&self, name: &str) -> ServiceResult<()> {
         loop {
             match self.empty_namespace(name).await {
                 // It is not the only one who writes.
-                Err(Refusal(rejection)) if rejection.code == Code::Overloaded => self.clock.sleep(AGAIN).await,
+                Err(ServiceError(rejection)) if rejection.code == Code::Overloaded => {
+                    self.clock.sleep(OVERLOAD_BACKOFF).await
+                }
                 emptied => emptied?,
             }
-            let finish = Command::FinishNamespace { namespace: name.to_owned(), max_keys: TOGETHER as u32 };
+            let finish = Command::FinishNamespace { namespace: name.to_owned(), max_keys: DELETE_BATCH as u32 };
             if self.change_namespace(&Principal::cluster(), finish).await? != NamespaceChange::Closing {
                 return Ok(());
             }
@@ -90,12 +92,12 @@ impl Service {
     pub async fn finish_deletions(self) -> Result<(), StoreError> {
         let mut leadership = self.replica.leadership();
         loop {
-            self.clock.sleep(bound!(HousekeepingEvery, FINISH_EVERY).to_std()).await;
+            self.clock.sleep(knob!(GcInterval, DELETION_POLL_INTERVAL).to_std()).await;
             if !leadership.borrow_and_update().is_leader {
                 continue;
             }
             for (name, _) in self.view().namespaces()?.into_iter().filter(|(_, row)| row.closing) {
-                if let Err(Refusal(rejection)) = self.finish_deletion(&name).await {
+                if let Err(ServiceError(rejection)) = self.finish_deletion(&name).await {
                     tracing::debug!(%name, %rejection, "a namespace is not deleted yet");
                 }
             }
@@ -103,14 +105,14 @@ impl Service {
     }
 
     /// Deletes some of its tasks, with their runs, and cancels the runs of tasks that were deleted before.
-    async fn empty_namespace(&self, name: &str) -> Answer<()> {
+    async fn empty_namespace(&self, name: &str) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         let cluster = &Principal::cluster();
         let (view, namespace) = (self.view(), name.to_owned());
         if view.namespace(name)?.is_none_or(|row| !row.closing) {
             return Ok(());
         }
-        let query = TaskQuery { namespace: namespace.clone(), max: TOGETHER, ..TaskQuery::default() };
+        let query = TaskQuery { namespace: namespace.clone(), max: DELETE_BATCH, ..TaskQuery::default() };
         let tasks = self.read(name, move |view| Ok(view.list_tasks(&query)?.items)).await?;
         let mut commands: Vec<Command> = tasks
             .iter()
@@ -121,7 +123,7 @@ impl Service {
             })
             .collect();
         if commands.is_empty() && view.namespace(name)?.is_some_and(|row| row.counts.live_runs > 0) {
-            let runs = self.left_runs(name.to_owned()).await?;
+            let runs = self.remaining_runs(name.to_owned()).await?;
             let cancel = |run| Command::CancelRun { namespace: namespace.clone(), run };
             commands = runs.into_iter().map(cancel).collect();
         }
@@ -129,52 +131,53 @@ impl Service {
         // looked at again.
         let writes = stream::iter(commands).map(|command| async move {
             if let Command::DeleteTask(delete) = &command {
-                self.cancel_most(cluster, delete).await?;
+                self.cancel_runs_in_batches(cluster, delete).await?;
             }
             self.write_all(cluster, vec![command]).await
         });
-        writes.buffer_unordered(AT_ONCE).try_for_each(|_| future::ready(Ok(()))).await
+        writes.buffer_unordered(DELETE_CONCURRENCY).try_for_each(|_| future::ready(Ok(()))).await
     }
 
     /// Live runs of the namespace, some of them.
-    async fn left_runs(&self, name: String) -> Answer<Vec<RunId>> {
+    async fn remaining_runs(&self, name: String) -> ServiceResult<Vec<RunId>> {
         let namespace = name.clone();
         let runs = self.read(&namespace, move |view| {
             let (mut found, mut after) = (Vec::new(), None);
-            while found.len() < TOGETHER {
+            while found.len() < DELETE_BATCH {
                 let page = view.live_runs(after, limits::PAGE_ITEMS)?;
                 let tasks: Vec<_> = page.iter().map(|run| run.task).collect();
-                let of = view.tasks(&tasks)?.into_iter().map(|task| task.is_some_and(|task| task.namespace == name));
-                found.extend(page.iter().zip(of).filter(|(_, ours)| *ours).map(|(run, _)| run.id));
+                let in_namespace =
+                    view.tasks(&tasks)?.into_iter().map(|task| task.is_some_and(|task| task.namespace == name));
+                found.extend(page.iter().zip(in_namespace).filter(|(_, is_match)| *is_match).map(|(run, _)| run.id));
                 match page.last() {
                     Some(last) if page.len() == limits::PAGE_ITEMS => after = Some(last.id),
                     _ => break,
                 }
             }
-            found.truncate(TOGETHER);
+            found.truncate(DELETE_BATCH);
             Ok(found)
         });
         runs.await
     }
 
-    async fn change_namespace(&self, by: &Principal, command: Command) -> Answer<NamespaceChange> {
+    async fn change_namespace(&self, by: &Principal, command: Command) -> ServiceResult<NamespaceChange> {
         match self.write(by, command).await? {
             Reply::Namespace(change) => Ok(change),
-            other => Err(unexpected(&other, "a change of a namespace")),
+            other => Err(unexpected_reply(&other, "a change of a namespace")),
         }
     }
 }
 
 /// What could not be done now is done later, without being asked for again.
-fn begun(refusal: Refusal) -> Refusal {
-    if !refusal.0.code.is_retryable() {
-        return refusal;
+fn deletion_in_progress(error: ServiceError) -> ServiceError {
+    if !error.0.code.is_retryable() {
+        return error;
     }
-    let message = format!("the namespace takes no new tasks, and is being deleted: {}", refusal.0.message);
-    Refusal::new(Code::OutcomeUnknown, message)
+    let message = format!("the namespace takes no new tasks, and is being deleted: {}", error.0.message);
+    ServiceError::new(Code::OutcomeUnknown, message)
 }
 
-fn view_of(name: String, row: &Namespace) -> NamespaceView {
+fn namespace_view(name: String, row: &Namespace) -> NamespaceView {
     NamespaceView {
         name,
         state: if row.closing { NamespaceState::Deleting } else { NamespaceState::Active },
@@ -188,19 +191,19 @@ fn view_of(name: String, row: &Namespace) -> NamespaceView {
 }
 
 /// Networks that can be read, and not too many of them.
-fn check_networks(rules: &NetworkRules) -> Answer<()> {
+fn check_networks(rules: &NetworkRules) -> ServiceResult<()> {
     for (field, nets) in [("networks.allow", &rules.allow), ("networks.deny", &rules.deny)] {
         if nets.len() > limits::NETWORKS {
             let message = format!("there are {} networks, the limit is {}", nets.len(), limits::NETWORKS);
-            return Err(Refusal::field(Code::LimitExceeded, field, message));
+            return Err(ServiceError::field(Code::LimitExceeded, field, message));
         }
-        if let Some((place, net)) = nets.iter().enumerate().find(|(_, net)| read_network(net).is_none()) {
+        if let Some((index, net)) = nets.iter().enumerate().find(|(_, net)| parse_network(net).is_none()) {
             let message = format!("{net:?} is not a network such as 10.0.0.0/8");
-            return Err(Refusal::field(Code::InvalidField, format!("{field}[{place}]"), message));
+            return Err(ServiceError::field(Code::InvalidField, format!("{field}[{index}]"), message));
         }
     }
     let proxy = rules.proxy.as_deref().map_or(Ok(()), check_proxy);
-    proxy.map_err(|why| Refusal::field(Code::InvalidField, "networks.proxy", why))
+    proxy.map_err(|why| ServiceError::field(Code::InvalidField, "networks.proxy", why))
 }
 
 /// A proxy's URL. Everybody who may see the namespace sees it, and so does anyone who has a node's disk: a password in it is a secret's name.
@@ -218,16 +221,16 @@ fn check_proxy(url: &str) -> Result<(), String> {
 }
 
 /// A namespace's name fits a path, a header and a log line.
-fn check_name(name: &str) -> Answer<()> {
+fn check_name(name: &str) -> ServiceResult<()> {
     if name.len() > limits::NAMESPACE_BYTES {
         let message = format!("the name has {} bytes, the limit is {}", name.len(), limits::NAMESPACE_BYTES);
-        return Err(Refusal::field(Code::LimitExceeded, "namespace", message));
+        return Err(ServiceError::field(Code::LimitExceeded, "namespace", message));
     }
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         let message =
             format!("{name:?} is not a namespace's name: a-z, 0-9 and - are allowed, the first a letter or digit");
-        return Err(Refusal::field(Code::InvalidField, "namespace", message));
+        return Err(ServiceError::field(Code::InvalidField, "namespace", message));
     }
     Ok(())
 }
@@ -237,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_password_of_a_proxy_stands_where_others_see_it() {
+    fn a_proxy_password_must_be_a_secret_placeholder() {
         for fine in [
             "http://proxy.example:3128",
             "http://user@proxy.example:3128",

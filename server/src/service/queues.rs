@@ -3,13 +3,13 @@
 use campanile_model::api::{Page, QueueView, RunView};
 use campanile_model::{Code, Command, EXEC_QUEUE, HANDLER_QUEUE, HTTP_QUEUE, QueueSettings, limits};
 
-use super::dead_letters::{check_queue, shown};
+use super::dead_letters::{check_queue, to_run_views};
 use super::tasks::Listed;
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 use crate::definition::check_queue_name;
 
 impl Service {
-    pub async fn list_queues(&self, namespace: &str, consistency: Consistency) -> Answer<Page<QueueView>> {
+    pub async fn list_queues(&self, namespace: &str, consistency: Consistency) -> ServiceResult<Page<QueueView>> {
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
@@ -17,13 +17,13 @@ impl Service {
         Ok(Page { items: items.collect(), next_page_token: None })
     }
 
-    pub async fn get_queue(&self, namespace: &str, queue: &str, consistency: Consistency) -> Answer<QueueView> {
+    pub async fn get_queue(&self, namespace: &str, queue: &str, consistency: Consistency) -> ServiceResult<QueueView> {
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
         match view.queue(namespace, queue)? {
             Some(row) => Ok(QueueView::new(queue.to_owned(), &row)),
-            None => Err(Refusal::new(Code::QueueNotFound, format!("there is no queue {queue:?}"))),
+            None => Err(ServiceError::new(Code::QueueNotFound, format!("there is no queue {queue:?}"))),
         }
     }
 
@@ -33,11 +33,11 @@ impl Service {
         (namespace, queue): (String, String),
         (max, after): (usize, Option<Vec<u8>>),
         consistency: Consistency,
-    ) -> Answer<Listed<RunView>> {
+    ) -> ServiceResult<Listed<RunView>> {
         self.barrier(consistency).await?;
         self.read(&namespace.clone(), move |view| {
             check_queue(view, &namespace, &queue)?;
-            shown(view, view.runs_in((&namespace, &queue), after, max)?)
+            to_run_views(view, view.runs_in_queue((&namespace, &queue), after, max)?)
         })
         .await
     }
@@ -49,41 +49,41 @@ impl Service {
         namespace: String,
         queue: String,
         settings: QueueSettings,
-    ) -> Answer<QueueView> {
+    ) -> ServiceResult<QueueView> {
         // What nodes do themselves waits in queues, too: they can be held back like others.
-        let of_nodes = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
-        check_queue_name("queue", queue.strip_prefix('@').filter(|_| of_nodes).unwrap_or(&queue))?;
+        let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
+        check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(&queue))?;
         if queue == HTTP_QUEUE && settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {
             let message = "webhooks wait in no queue: only the retention of those that failed for good can be set";
-            return Err(Refusal::field(Code::InvalidField, "queue", message));
+            return Err(ServiceError::field(Code::InvalidField, "queue", message));
         }
         if settings.concurrency == Some(0) {
             let message = "nothing could ever be claimed; to hold a queue back, pause it";
-            return Err(Refusal::field(Code::InvalidField, "concurrency", message));
+            return Err(ServiceError::field(Code::InvalidField, "concurrency", message));
         }
         let leases = limits::LEASE_MIN..=limits::LEASE_MAX;
         for (field, span) in [("lost_after", settings.lost_after), ("weak_after", settings.weak_after)] {
             if let Some(span) = span.filter(|span| !leases.contains(span)) {
                 let message = format!("{span} is not between {} and {}", leases.start(), leases.end());
-                return Err(Refusal::field(Code::LimitExceeded, field, message));
+                return Err(ServiceError::field(Code::LimitExceeded, field, message));
             }
         }
         let lost_after = settings.lost_after();
         if let Some(weak_after) = settings.weak_after.filter(|weak_after| *weak_after >= lost_after) {
             let message = format!("weak_after is {weak_after}, which is not less than lost_after, {lost_after}");
-            return Err(Refusal::field(Code::InvalidField, "weak_after", message));
+            return Err(ServiceError::field(Code::InvalidField, "weak_after", message));
         }
-        let kept = limits::DEAD_KEPT_MIN..=limits::DEAD_KEPT_MAX;
-        if let Some(span) = settings.retention.filter(|span| !kept.contains(span)) {
-            let message = format!("{span} is not between {} and {}", kept.start(), kept.end());
-            return Err(Refusal::field(Code::LimitExceeded, "retention", message));
+        let retention_range = limits::DEAD_KEPT_MIN..=limits::DEAD_KEPT_MAX;
+        if let Some(span) = settings.retention.filter(|span| !retention_range.contains(span)) {
+            let message = format!("{span} is not between {} and {}", retention_range.start(), retention_range.end());
+            return Err(ServiceError::field(Code::LimitExceeded, "retention", message));
         }
         let put = Command::PutQueue { namespace: namespace.clone(), queue: queue.clone(), settings };
         self.write(by, put).await?;
         self.get_queue(&namespace, &queue, Consistency::Linearizable).await
     }
 
-    pub async fn delete_queue(&self, by: &Principal, namespace: String, queue: String) -> Answer<()> {
+    pub async fn delete_queue(&self, by: &Principal, namespace: String, queue: String) -> ServiceResult<()> {
         self.write(by, Command::DeleteQueue { namespace, queue }).await.map(drop)
     }
 }

@@ -4,11 +4,11 @@ use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
     Code, Command, Millis, OccurrenceId, Reason, Run, RunId, RunState, TaskId, TaskName, TaskState, Timestamp, limits,
 };
-use campanile_seam::bound;
-use campanile_store::{LedgerLine, LedgerQuery, Left, RunQuery, View};
+use campanile_seam::knob;
+use campanile_store::{LedgerQuery, LedgerRecord, RunBlob, RunQuery, View};
 
 use super::tasks::Listed;
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace, find};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
 
 impl Service {
     /// A task's runs, newest first.
@@ -17,11 +17,11 @@ impl Service {
         task: TaskName,
         query: RunQuery,
         consistency: Consistency,
-    ) -> Answer<Listed<RunView>> {
+    ) -> ServiceResult<Listed<RunView>> {
         self.barrier(consistency).await?;
         let namespace = task.namespace.clone();
         let page = self.read(&namespace, move |view| {
-            let task = find(view, &task)?;
+            let task = find_task(view, &task)?;
             let page = view.runs_of(task.id, &query)?;
             let name = task.display_name();
             let items = page.items.into_iter().map(|run| RunView::new(run, Some(name.clone())));
@@ -30,7 +30,7 @@ impl Service {
         page.await
     }
 
-    pub async fn get_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> Answer<RunView> {
+    pub async fn get_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> ServiceResult<RunView> {
         self.barrier(consistency).await?;
         run_view(&self.view(), namespace, run)
     }
@@ -42,53 +42,67 @@ impl Service {
         run: RunId,
         page: (usize, Option<Vec<u8>>),
         consistency: Consistency,
-    ) -> Answer<Listed<RunView>> {
+    ) -> ServiceResult<Listed<RunView>> {
         self.barrier(consistency).await?;
         self.read(&namespace.clone(), move |view| parts_of(view, &find_run(view, &namespace, run)?.0, page)).await
     }
 
     /// An attempt already sent cannot be recalled; its outcome is refused. A worker may be given time to end the run by itself.
-    pub async fn cancel_run(&self, by: &Principal, namespace: &str, run: RunId, grace: Millis) -> Answer<RunView> {
+    pub async fn cancel_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        grace: Millis,
+    ) -> ServiceResult<RunView> {
         if grace > limits::CANCEL_GRACE_MAX {
             let message = format!("{grace} is more than {}", limits::CANCEL_GRACE_MAX);
-            return Err(Refusal::field(Code::LimitExceeded, "grace", message));
+            return Err(ServiceError::field(Code::LimitExceeded, "grace", message));
         }
-        let of = namespace.to_owned();
+        let owned_namespace = namespace.to_owned();
         let command = if grace == Millis(0) {
-            Command::CancelRun { namespace: of, run }
+            Command::CancelRun { namespace: owned_namespace, run }
         } else {
-            Command::StopRun { namespace: of, run, within: grace }
+            Command::StopRun { namespace: owned_namespace, run, within: grace }
         };
         self.write(by, command).await?;
         // The run is cancelled by now: that it cannot be read is no refusal.
-        let unread = |_| Refusal::new(Code::OutcomeUnknown, "the run was to be cancelled and cannot be read");
+        let outcome_unknown =
+            |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be cancelled and cannot be read");
         // It may have gone since, with its task.
-        self.changed_run(by, namespace, run).await.map_err(unread)
+        self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
 
     /// Changes who goes before a run that has not ended, and whom it goes before.
-    pub async fn prioritize_run(&self, by: &Principal, namespace: &str, run: RunId, priority: i8) -> Answer<RunView> {
+    pub async fn prioritize_run(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        priority: i8,
+    ) -> ServiceResult<RunView> {
         if !(-100..=100).contains(&priority) {
             let message = format!("{priority} is not between -100 and 100");
-            return Err(Refusal::field(Code::LimitExceeded, "priority", message));
+            return Err(ServiceError::field(Code::LimitExceeded, "priority", message));
         }
         self.write(by, Command::PrioritizeRun { namespace: namespace.to_owned(), run, priority }).await?;
         self.changed_run(by, namespace, run).await
     }
 
     /// Begins the next attempt of a run that waits for it after a failed one.
-    pub async fn retry_now(&self, by: &Principal, namespace: &str, run: RunId) -> Answer<RunView> {
-        if let Err(refused) = self.write(by, Command::RetryNow { namespace: namespace.to_owned(), run }).await {
-            let is_at_work = |state: RunState| !state.is_finished() && state != RunState::Retrying;
-            return Err(self.with_reason(by, namespace, run, refused, is_at_work).await);
+    pub async fn retry_now(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
+        if let Err(error) = self.write(by, Command::RetryNow { namespace: namespace.to_owned(), run }).await {
+            let is_active = |state: RunState| !state.is_finished() && state != RunState::Retrying;
+            return Err(self.add_explanation(by, namespace, run, error, is_active).await);
         }
         // It goes on by now: that it cannot be read is no refusal.
-        let unread = |_| Refusal::new(Code::OutcomeUnknown, "the run was to be tried again and cannot be read");
-        self.changed_run(by, namespace, run).await.map_err(unread)
+        let outcome_unknown =
+            |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be tried again and cannot be read");
+        self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
 
     /// A run that the caller has changed, without what is in it if he may not read that.
-    async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> Answer<RunView> {
+    async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         let view = self.get_run(namespace, run, Consistency::Linearizable).await?;
         if by.may_read(namespace) {
             return Ok(view);
@@ -102,18 +116,18 @@ impl Service {
         task: TaskName,
         query: LedgerQuery,
         consistency: Consistency,
-    ) -> Answer<(LedgerView, Option<Vec<u8>>)> {
+    ) -> ServiceResult<(LedgerView, Option<Vec<u8>>)> {
         self.barrier(consistency).await?;
         self.read(&task.namespace.clone(), move |view| ledger_of(view, &task, &query)).await
     }
 }
 
 /// A run of this namespace, with what it was given and what it left.
-pub fn run_view(view: &View, namespace: &str, id: RunId) -> Answer<RunView> {
+pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunView> {
     let (run, task) = find_run(view, namespace, id)?;
     // The caller needs to see it before he sends another one with a retry.
     let payload = if run.own_payload {
-        view.left(id, Left::Payload)?
+        view.run_blob(id, RunBlob::Payload)?
     } else {
         view.spec(run.task, run.version)?.and_then(|spec| spec.payload)
     };
@@ -121,50 +135,51 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> Answer<RunView> {
 }
 
 /// A run of this namespace, and the name of its task.
-pub fn find_run(view: &View, namespace: &str, id: RunId) -> Answer<(Run, String)> {
+pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, String)> {
     check_namespace(view, namespace)?;
-    let missing = || Refusal::new(Code::RunNotFound, format!("there is no run {id}"));
+    let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {id}"));
     let run = view.run(id)?.ok_or_else(missing)?;
     // What is left of tasks may be older than a namespace that was deleted and made again.
-    let there_is = view.namespace(namespace)?;
-    let is_of = |task: &TaskState| there_is.as_ref().is_none_or(|there_is| there_is.is_of(task));
-    let is_here = |task: &TaskState| task.namespace == namespace && is_of(task);
-    let task = view.task(run.task)?.filter(|task| is_here(task));
+    let current = view.namespace(namespace)?;
+    let is_current = |task: &TaskState| current.as_ref().is_none_or(|current| current.owns(task));
+    let in_namespace = |task: &TaskState| task.namespace == namespace && is_current(task);
+    let task = view.task(run.task)?.filter(|task| in_namespace(task));
     Ok((run, task.ok_or_else(missing)?.display_name()))
 }
 
-fn with_output(view: &View, run: Run, task: String) -> Answer<RunView> {
+fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
     // Only workers leave one.
-    let output = if run.work.is_some() { view.left(run.id, Left::Output)? } else { None };
+    let output = if run.work.is_some() { view.run_blob(run.id, RunBlob::Output)? } else { None };
     Ok(RunView { output, ..RunView::new(run, Some(task)) })
 }
 
 /// The page ends early where what the parts left comes to more than it may hold.
-fn parts_of(view: &View, whole: &Run, (max, after): (usize, Option<Vec<u8>>)) -> Answer<Listed<RunView>> {
-    let page = view.parts_of(whole, after.as_deref(), max)?;
-    let (wanted, mut next) = (page.items.len(), page.next);
-    let (mut items, mut bytes) = (Vec::with_capacity(wanted), 0);
+fn parts_of(view: &View, parent: &Run, (max, after): (usize, Option<Vec<u8>>)) -> ServiceResult<Listed<RunView>> {
+    let page = view.parts_of(parent, after.as_deref(), max)?;
+    let (full_len, mut next) = (page.items.len(), page.next);
+    let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);
     for run in page.items {
         // It has no other name.
         let task = run.task.to_string();
         let part = with_output(view, run, task)?;
         bytes += part.output.as_ref().map_or(0, |output| output.len());
         items.push(part);
-        if bytes >= bound!(PageBytes, limits::PAGE_BYTES) {
+        if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
             break;
         }
     }
-    if items.len() < wanted {
+    if items.len() < full_len {
         // The same page, as short as it has become: it says where the next one begins.
-        next = view.parts_of(whole, after.as_deref(), items.len())?.next;
+        next = view.parts_of(parent, after.as_deref(), items.len())?.next;
     }
     Ok((items, next))
 }
 
-fn ledger_of(view: &View, task: &TaskName, query: &LedgerQuery) -> Answer<(LedgerView, Option<Vec<u8>>)> {
-    let task = find(view, task)?;
+fn ledger_of(view: &View, task: &TaskName, query: &LedgerQuery) -> ServiceResult<(LedgerView, Option<Vec<u8>>)> {
+    let task = find_task(view, task)?;
     let page = view.ledger(task.id, query)?;
-    let items = page.items.into_iter().map(|line| line_view(view, task.id, line)).collect::<Answer<_>>()?;
+    let items =
+        page.items.into_iter().map(|entry| ledger_entry_view(view, task.id, entry)).collect::<ServiceResult<_>>()?;
     let ledger = LedgerView {
         task_id: task.id,
         decided_until: (task.decided_until > Timestamp::MIN).then_some(task.decided_until),
@@ -176,27 +191,27 @@ fn ledger_of(view: &View, task: &TaskName, query: &LedgerQuery) -> Answer<(Ledge
     Ok((ledger, page.next))
 }
 
-fn line_view(view: &View, task: TaskId, line: LedgerLine) -> Answer<LedgerLineView> {
-    let run = match line.run {
+fn ledger_entry_view(view: &View, task: TaskId, entry: LedgerRecord) -> ServiceResult<LedgerLineView> {
+    let run = match entry.run {
         Some(run) => view.run(run)?,
         None => None,
     };
-    let id = OccurrenceId { task, scheduled_at: line.scheduled_at, origin: line.origin };
+    let id = OccurrenceId { task, scheduled_at: entry.scheduled_at, origin: entry.origin };
     let reason = match &run {
         Some(run) if run.state == RunState::Missed => Some(Reason::NotStarted),
         Some(run) if run.replaced_by().is_some() => Some(Reason::Replaced),
-        _ => line.reason,
+        _ => entry.reason,
     };
     Ok(LedgerLineView {
-        kind: reason.map_or(line.kind, Reason::kind),
+        kind: reason.map_or(entry.kind, Reason::kind),
         reason,
-        origin: line.origin.into(),
-        scheduled_at: line.scheduled_at,
-        last: line.last,
-        count: line.count,
-        version: line.version,
-        occurrence_id: (line.count == 1).then_some(id),
-        run: line.run,
+        origin: entry.origin.into(),
+        scheduled_at: entry.scheduled_at,
+        last: entry.last,
+        count: entry.count,
+        version: entry.version,
+        occurrence_id: (entry.count == 1).then_some(id),
+        run: entry.run,
         run_state: run.map(|run| run.state),
     })
 }

@@ -10,43 +10,43 @@ use campanile_seam::sometimes;
 use campanile_store::{StoreError, StoreResult};
 use http::uri::Authority;
 
-use super::access::check_access_name;
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace};
+use super::auth::check_access_name;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 
 /// Definitions looked through in one step.
-const SPECS_AT_ONCE: usize = 1000;
+const SCAN_BATCH: usize = 1000;
 /// After each of these steps. After every change of leaders all of them are looked through, and there is no hurry.
-const BREATH: Duration = Duration::from_millis(20);
+const SCAN_PAUSE: Duration = Duration::from_millis(20);
 /// Definitions named that have secrets which no key opened.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 /// Between two looks at whether the key has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same at secrets that no key opened: it may be back, or they were set anew.
-const LOOK_FOR_LOST: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What did not open when it was to be sealed anew.
-struct Lost {
+struct StalledRotation {
     /// With this key, in this term.
-    wanted: (String, u64),
+    target: (String, u64),
     names: String,
     /// Or as soon as this node has other keys than these.
-    again_at: Instant,
-    keys: u64,
+    retry_at: Instant,
+    key_generation: u64,
 }
 
 /// Checks the hosts that a secret may go to, and writes them in lower case.
-fn read_hosts(hosts: Vec<String>) -> Answer<Vec<String>> {
+fn normalize_hosts(hosts: Vec<String>) -> ServiceResult<Vec<String>> {
     if hosts.len() > limits::SECRET_HOSTS {
         let message = format!("there are {}, the limit is {}", hosts.len(), limits::SECRET_HOSTS);
-        return Err(Refusal::field(Code::LimitExceeded, "hosts", message));
+        return Err(ServiceError::field(Code::LimitExceeded, "hosts", message));
     }
     let read = |host: String| {
         let name = host.strip_prefix("*.").unwrap_or(&host);
-        let is_whole =
+        let is_valid =
             |parsed: Authority| !parsed.host().is_empty() && (parsed.host() == name || parsed.port_u16().is_some());
-        if name.len() > limits::NAME_BYTES || name.contains(['*', '@', ',']) || !name.parse().is_ok_and(is_whole) {
+        if name.len() > limits::NAME_BYTES || name.contains(['*', '@', ',']) || !name.parse().is_ok_and(is_valid) {
             let message = format!("{host:?} is not a host such as api.example, api.example:8443 or *.corp.example");
-            return Err(Refusal::field(Code::InvalidField, "hosts", message));
+            return Err(ServiceError::field(Code::InvalidField, "hosts", message));
         }
         Ok(host.to_ascii_lowercase())
     };
@@ -54,7 +54,7 @@ fn read_hosts(hosts: Vec<String>) -> Answer<Vec<String>> {
 }
 
 impl Service {
-    pub async fn list_secrets(&self, namespace: &str, consistency: Consistency) -> Answer<Vec<SecretView>> {
+    pub async fn list_secrets(&self, namespace: &str, consistency: Consistency) -> ServiceResult<Vec<SecretView>> {
         self.barrier(consistency).await?;
         let view = self.view();
         check_namespace(&view, namespace)?;
@@ -68,31 +68,31 @@ impl Service {
         namespace: String,
         name: String,
         put: SecretBody,
-    ) -> Answer<SecretView> {
+    ) -> ServiceResult<SecretView> {
         check_access_name("name", &name)?;
         let SecretBody { value, keep_old, hosts, .. } = put;
-        let hosts = hosts.map(read_hosts).transpose()?;
+        let hosts = hosts.map(normalize_hosts).transpose()?;
         if value.is_empty() || value.len() > limits::SECRET_BYTES {
             let message = format!("it has {} bytes, and 1 to {} are allowed", value.len(), limits::SECRET_BYTES);
-            return Err(Refusal::field(Code::LimitExceeded, "value", message));
+            return Err(ServiceError::field(Code::LimitExceeded, "value", message));
         }
         if !self.vault.has_keys() {
             let message = "this node has no keys to seal secrets with: see --secret-keys";
-            return Err(Refusal::new(Code::SecretsUnavailable, message));
+            return Err(ServiceError::new(Code::SecretsUnavailable, message));
         }
         let changed_at = self.clock.now();
         self.barrier(Consistency::Linearizable).await?;
-        let mut known = self.view().secret(&namespace, &name)?;
+        let mut stored = self.view().secret(&namespace, &name)?;
         // Under another key the same value is another text.
-        known.iter_mut().for_each(|known| self.vault.renew_secret(known));
+        stored.iter_mut().for_each(|stored| self.vault.renew_secret(stored));
         let value = self.vault.seal(&value);
-        let hosts = hosts.or_else(|| Some(known.as_ref()?.hosts.clone())).unwrap_or_default();
-        let before = match (known, keep_old) {
-            (Some(known), Some(span)) if known.value != value && self.vault.open(&known.value).is_ok() => {
-                Some((known.value, changed_at.saturating_add(span).min(Timestamp::LAST)))
+        let hosts = hosts.or_else(|| Some(stored.as_ref()?.hosts.clone())).unwrap_or_default();
+        let before = match (stored, keep_old) {
+            (Some(stored), Some(span)) if stored.value != value && self.vault.open(&stored.value).is_ok() => {
+                Some((stored.value, changed_at.saturating_add(span).min(Timestamp::LAST)))
             }
             // Put again, it is no change.
-            (Some(known), _) if known.value == value => known.before,
+            (Some(stored), _) if stored.value == value => stored.before,
             _ => None,
         };
         let secret = Secret { value, before, changed_at, hosts };
@@ -102,97 +102,100 @@ impl Service {
     }
 
     /// On the leader, seals secrets with the new key after it has changed, one after the other. Never ends.
-    pub async fn seal_anew(self) -> Result<(), StoreError> {
-        let (mut last, mut known_lost) = (None, None::<Lost>);
+    pub async fn run_key_rotation(self) -> Result<(), StoreError> {
+        let (mut last, mut stalled) = (None, None::<StalledRotation>);
         loop {
-            self.clock.sleep(LOOK_EVERY).await;
+            self.clock.sleep(POLL_INTERVAL).await;
             let leadership = *self.replica.leadership().borrow();
             // The leader before this term may have had the old key. Until this level more may come in the clear.
             let active = self.vault.active().filter(|_| self.view().level() >= Level::ROOM);
-            let wanted = active.map(|active| (active, leadership.term));
+            let target = active.map(|active| (active, leadership.term));
             // What was being written under the old key when it changed is there when it is looked for the second time.
-            let is_known = std::mem::replace(&mut last, wanted.clone()) == wanted;
-            let Some(wanted) = wanted.filter(|wanted| is_known && self.sealed().as_ref() != Some(wanted)) else {
+            let is_stable = std::mem::replace(&mut last, target.clone()) == target;
+            let Some(target) = target.filter(|target| is_stable && self.rotated_to().as_ref() != Some(target)) else {
                 continue;
             };
             if !leadership.ready {
                 continue;
             }
-            let (now, keys) = (self.clock.instant(), self.vault.generation());
-            let known = known_lost.take().filter(|known| known.wanted == wanted);
-            if known.as_ref().is_some_and(|known| now < known.again_at && known.keys == keys) {
-                known_lost = known;
+            let (now, key_generation) = (self.clock.instant(), self.vault.generation());
+            let previous = stalled.take().filter(|previous| previous.target == target);
+            if previous
+                .as_ref()
+                .is_some_and(|previous| now < previous.retry_at && previous.key_generation == key_generation)
+            {
+                stalled = previous;
                 continue;
             }
             let view = self.view();
-            let (mut is_whole, mut lost) = (true, Vec::new());
+            let (mut is_complete, mut failures) = (true, Vec::new());
             for namespace in view.namespaces()?.into_keys() {
                 for (name, secret) in view.secrets(&namespace)? {
-                    match self.seal_one_anew(&namespace, name.clone(), secret).await {
-                        Ok(is_sealed) => is_whole &= is_sealed,
-                        Err(why) => lost.push(format!("{namespace}/{name}: {why}")),
+                    match self.reseal_secret(&namespace, name.clone(), secret).await {
+                        Ok(is_sealed) => is_complete &= is_sealed,
+                        Err(why) => failures.push(format!("{namespace}/{name}: {why}")),
                     }
                 }
             }
-            is_whole &= self.seal_tasks_anew(leadership.term, &mut lost).await?;
-            if is_whole && lost.is_empty() {
-                tracing::info!(key = wanted.0, "all secrets are sealed with this key; others can go");
-                *self.sealed() = Some(wanted);
+            is_complete &= self.reseal_tasks(leadership.term, &mut failures).await?;
+            if is_complete && failures.is_empty() {
+                tracing::info!(key = target.0, "all secrets are sealed with this key; others can go");
+                *self.rotated_to() = Some(target);
                 self.vault.know_missing(BTreeSet::new());
-            } else if is_whole {
+            } else if is_complete {
                 // Another node may have the key that is missing here: nothing is said to be able to go.
-                let (key, names) = (&wanted.0, lost.join("; "));
-                if known.is_none_or(|known| known.names != names) {
+                let (key, names) = (&target.0, failures.join("; "));
+                if previous.is_none_or(|previous| previous.names != names) {
                     tracing::warn!(key, lost = names, "these secrets cannot be sealed with this key; all others are");
                 }
-                known_lost = Some(Lost { wanted, names, again_at: now + LOOK_FOR_LOST, keys });
+                stalled = Some(StalledRotation { target, names, retry_at: now + RETRY_INTERVAL, key_generation });
             }
         }
     }
 
-    fn sealed(&self) -> MutexGuard<'_, Option<(String, u64)>> {
-        self.sealed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rotated_to(&self) -> MutexGuard<'_, Option<(String, u64)>> {
+        self.rotated_to.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The key with which all secrets are sealed, if this node leads and has seen to that.
     pub fn sealed_with(&self) -> Option<String> {
         let leadership = *self.replica.leadership().borrow();
-        let sealed = self.sealed().clone().filter(|(_, term)| leadership.ready && leadership.term == *term);
+        let sealed = self.rotated_to().clone().filter(|(_, term)| leadership.ready && leadership.term == *term);
         sealed.map(|(key, _)| key).filter(|key| self.vault.active().as_ref() == Some(key))
     }
 
     /// The same for the secrets that stand in definitions, a page at a time: there may be millions of them. Without an old key,
     /// too: this node may be the one that lacks it. Only if nothing was left to seal are all of them sealed: while the last ones were, the
     /// log may have made other tasks of what stood there before.
-    async fn seal_tasks_anew(&self, term: u64, lost: &mut Vec<String>) -> StoreResult<bool> {
-        let (mut after, mut is_whole) = (None, true);
+    async fn reseal_tasks(&self, term: u64, failures: &mut Vec<String>) -> StoreResult<bool> {
+        let (mut after, mut is_complete) = (None, true);
         while self.replica.leadership().borrow().term == term {
-            let (page, last) = self.read_for_node(move |view| view.all_specs(after, SPECS_AT_ONCE)).await?;
+            let (page, last) = self.read_in_background(move |view| view.all_specs(after, SCAN_BATCH)).await?;
             let level = self.view().level();
             for ((task, version), mut spec) in page {
                 let sealed = self.vault.renew(&mut spec, level);
                 if !sealed.is_empty() {
-                    sometimes!(TaskSealedAnew);
+                    sometimes!(TaskResealed);
                     let seal = Command::SealTask { task, version, sealed };
-                    is_whole = false;
+                    is_complete = false;
                     // What could not be written is found again.
                     let _ = self.write(&Principal::cluster(), seal).await;
                 }
-                if let Some(why) = self.vault.lost(&mut spec, level).filter(|_| lost.len() < NAMED) {
-                    lost.push(format!("task {task}, version {version}: {why}"));
+                if let Some(why) = self.vault.lost(&mut spec, level).filter(|_| failures.len() < MAX_LISTED) {
+                    failures.push(format!("task {task}, version {version}: {why}"));
                 }
             }
             if last.is_none() {
-                return Ok(is_whole);
+                return Ok(is_complete);
             }
             after = last;
-            self.clock.sleep(BREATH).await;
+            self.clock.sleep(SCAN_PAUSE).await;
         }
         Ok(false)
     }
 
     /// Whether it was sealed as it should be, or why it cannot be. A value before that does not open is of no use to anybody.
-    async fn seal_one_anew(&self, namespace: &str, name: String, secret: Secret) -> Result<bool, String> {
+    async fn reseal_secret(&self, namespace: &str, name: String, secret: Secret) -> Result<bool, String> {
         let value = self.vault.reseal(&secret.value)?;
         let before = secret.before.as_ref().and_then(|(value, until)| Some((self.vault.reseal(value).ok()?, *until)));
         let new = Secret { value, before, ..secret.clone() };
@@ -205,7 +208,7 @@ impl Service {
         Ok(false)
     }
 
-    pub async fn delete_secret(&self, by: &Principal, namespace: String, name: String) -> Answer<()> {
+    pub async fn delete_secret(&self, by: &Principal, namespace: String, name: String) -> ServiceResult<()> {
         self.write(by, Command::DeleteSecret { namespace, name }).await.map(drop)
     }
 }
@@ -218,14 +221,14 @@ mod tests {
     use campanile_seam::Threads;
 
     use super::*;
-    use crate::access::Access;
-    use crate::dispatcher::Deliveries;
-    use crate::logs::Logs;
+    use crate::auth::Auth;
+    use crate::delivery::DispatcherHandle;
+    use crate::output::Logs;
     use crate::testing::{OneNode, vault_keys};
     use crate::vault::Vault;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn all_are_sealed_when_nothing_was_left_to_seal() {
+    async fn rotation_is_complete_when_a_pass_reseals_nothing() {
         let node = OneNode::start().await;
         let vault = Vault::new(vault_keys("a", &[("a", 1)])).unwrap();
         let http = HttpTarget { signing_secret: Some(vault.seal("hush")), ..HttpTarget::new("http://127.0.0.1:9/") };
@@ -234,20 +237,20 @@ mod tests {
         let service = Service::new(
             (NodeId(1), true),
             (node.replica.clone(), Threads::current()),
-            (Access::default(), vault),
+            (Auth::default(), vault),
             node.clock.clone(),
             node.plans.clone(),
             Arc::default(),
-            (Logs::default(), Deliveries::channel().0),
+            (Logs::default(), DispatcherHandle::channel().0),
         );
-        let (term, mut lost) = (node.replica.leadership().borrow().term, Vec::new());
-        for is_whole in [false, true] {
-            assert_eq!(service.seal_tasks_anew(term, &mut lost).await.unwrap(), is_whole);
+        let (term, mut failures) = (node.replica.leadership().borrow().term, Vec::new());
+        for is_complete in [false, true] {
+            assert_eq!(service.reseal_tasks(term, &mut failures).await.unwrap(), is_complete);
         }
-        assert_eq!(lost, [""; 0]);
+        assert_eq!(failures, [""; 0]);
         // It would be read again for ever.
-        let unread = service.read_for_node(|_| Err::<(), _>(StoreError::Corrupt("on purpose".to_owned()))).await;
-        assert!(matches!(unread, Err(StoreError::Corrupt(_))));
+        let result = service.read_in_background(|_| Err::<(), _>(StoreError::Corrupt("on purpose".to_owned()))).await;
+        assert!(matches!(result, Err(StoreError::Corrupt(_))));
         node.stop().await;
     }
 }

@@ -2,38 +2,38 @@
 
 use campanile_model::api::{NextView, Preview, TaskView, Triggered};
 use campanile_model::{
-    Carried, Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, PutTask, Rejection,
-    Reply, ResumeTask, Run, RunState, StartRun, Started, TaskId, TaskName, TaskReply, TaskSpec, TaskState, TaskStatus,
-    Timestamp, TriggerTask, limits,
+    Code, Command, DeleteTask, Idempotency, Json, Level, Millis, Overlap, PauseTask, PutTask, Rejection, Reply,
+    ResumeTask, Run, RunContext, RunSource, RunState, StartRun, TaskId, TaskName, TaskReply, TaskSpec, TaskState,
+    TaskStatus, Timestamp, TriggerTask, limits,
 };
 use campanile_raft::Lane;
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{knob, planted, sometimes};
 use campanile_store::{RunQuery, TaskQuery, View};
 use campanile_timer::{Anchors, Plan};
 
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace, find};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
 use crate::definition;
-use crate::plans::PlanError;
-use crate::secret;
+use crate::plan_cache::PlanError;
+use crate::redact;
 
 /// Runs that are cancelled by one entry when their task is deleted, and ledger lines that go with one.
-const CANCELLED_TOGETHER: usize = 500;
-const FOLDED_TOGETHER: u32 = 1000;
+const CANCEL_BATCH: usize = 500;
+const COMPACT_BATCH: u32 = 1000;
 
 /// A page of a list, and the position after it.
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
 
 impl Service {
     /// Creates a task or gives it a new version.
-    pub async fn put_task(&self, by: &Principal, put: PutTask) -> Answer<TaskReply> {
+    pub async fn put_task(&self, by: &Principal, put: PutTask) -> ServiceResult<TaskReply> {
         if put.task.name.parse::<TaskId>().is_ok() {
             // An id names a task that is there; it cannot be taken as a name.
             self.barrier(Consistency::Linearizable).await?;
-            find(&self.view(), &put.task).map_err(|Refusal(mut refused)| {
-                if refused.code == Code::TaskNotFound {
-                    refused.message.push_str("; it cannot name a new task either: it has the form of an id");
+            find_task(&self.view(), &put.task).map_err(|ServiceError(mut rejection)| {
+                if rejection.code == Code::TaskNotFound {
+                    rejection.message.push_str("; it cannot name a new task either: it has the form of an id");
                 }
-                Refusal(refused)
+                ServiceError(rejection)
             })?;
         } else if !put.task.name.is_empty() {
             definition::check_name(&put.task.name)?;
@@ -43,59 +43,63 @@ impl Service {
     }
 
     /// Creates tasks, in one entry; each answer is its own.
-    pub async fn create_tasks(&self, by: &Principal, puts: Vec<PutTask>) -> Answer<Vec<Result<TaskReply, Rejection>>> {
+    pub async fn create_tasks(
+        &self,
+        by: &Principal,
+        puts: Vec<PutTask>,
+    ) -> ServiceResult<Vec<Result<TaskReply, Rejection>>> {
         let commands = puts.into_iter().map(|put| Command::PutTask(Box::new(put))).collect();
         let replies = self.write_all(by, commands).await?.into_iter();
-        Ok(replies.map(|reply| expect_task(reply).map_err(|refusal| refusal.0)).collect())
+        Ok(replies.map(|reply| expect_task(reply).map_err(|error| error.0)).collect())
     }
 
-    pub async fn get_task(&self, task: &TaskName, consistency: Consistency) -> Answer<TaskView> {
+    pub async fn get_task(&self, task: &TaskName, consistency: Consistency) -> ServiceResult<TaskView> {
         self.barrier(consistency).await?;
         let view = self.view();
-        let state = find(&view, task)?;
+        let state = find_task(&view, task)?;
         let spec = view.spec(state.id, state.version)?;
-        let problem = match self.plans.of(&view, &state) {
+        let problem = match self.plans.get(&view, &state) {
             Err(PlanError::Store(error)) => return Err(error.into()),
             Err(error) => Some(error.to_string()),
-            Ok(_) => given_up(&state),
+            Ok(_) => auto_pause_reason(&state),
         };
         Ok(TaskView { problem, ..task_view(state, spec, view.level())? })
     }
 
     /// Tasks by name. The page ends early where their definitions come to more than it may hold.
-    pub async fn list_tasks(&self, query: TaskQuery, consistency: Consistency) -> Answer<Listed<TaskView>> {
+    pub async fn list_tasks(&self, query: TaskQuery, consistency: Consistency) -> ServiceResult<Listed<TaskView>> {
         let consistency = if planted!(ListIsStale) { Consistency::Stale } else { consistency };
         self.barrier(consistency).await?;
-        self.read(&query.namespace.clone(), move |view| page_of(view, query)).await
+        self.read(&query.namespace.clone(), move |view| task_page(view, query)).await
     }
 
     /// Nothing fires under it once this is answered.
-    pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> Answer<TaskReply> {
+    pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskReply> {
         if delete.cancel_runs {
-            self.cancel_most(by, &delete).await?;
+            self.cancel_runs_in_batches(by, &delete).await?;
         }
         expect_task(self.write(by, Command::DeleteTask(delete)).await?)
     }
 
     /// Of a task with very many runs the delete itself cancels only the last ones, and looks for them in a ledger that is no
     /// longer than any: no entry is to hold up those behind it for long.
-    pub(super) async fn cancel_most(&self, by: &Principal, delete: &DeleteTask) -> Answer<()> {
+    pub(super) async fn cancel_runs_in_batches(&self, by: &Principal, delete: &DeleteTask) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         let fits = |task: &TaskState| delete.if_version.is_none_or(|version| version == task.version);
         // Of one that is not there, or not of this version, the log says so.
-        let Some(task) = find(&self.view(), &delete.task).ok().filter(fits) else { return Ok(()) };
-        let together = bound!(CancelledTogether, CANCELLED_TOGETHER);
+        let Some(task) = find_task(&self.view(), &delete.task).ok().filter(fits) else { return Ok(()) };
+        let batch_size = knob!(CancelsPerEntry, CANCEL_BATCH);
         // It is one request: who may delete the task may have this done, and one line of the audit says that he has.
-        let asked = Command::DeleteTask(delete.clone());
-        let mut told = self.told_of(by, "cancel_runs", &delete.task);
+        let delete_command = Command::DeleteTask(delete.clone());
+        let mut audit = self.audit_command(by, "cancel_runs", &delete.task);
         // Each has a line; and the other policies bound by themselves how many are live.
-        let may_be_many = task.lines as usize > together && matches!(task.overlap, Overlap::Allow | Overlap::Skip);
+        let may_be_many = task.lines as usize > batch_size && matches!(task.overlap, Overlap::Allow | Overlap::Skip);
         let states = [RunState::Pending, RunState::Retrying, RunState::Running];
         for state in states.into_iter().filter(|_| may_be_many) {
-            let mut query = RunQuery { state: Some(state), after: None, max: together };
+            let mut query = RunQuery { state: Some(state), after: None, max: batch_size };
             loop {
-                let (of, page) = (task.id, query.clone());
-                let page = self.read(&task.namespace, move |view| Ok(view.runs_of(of, &page)?)).await?;
+                let (task_id, page) = (task.id, query.clone());
+                let page = self.read(&task.namespace, move |view| Ok(view.runs_of(task_id, &page)?)).await?;
                 if page.next.is_none() {
                     break;
                 }
@@ -105,40 +109,40 @@ impl Service {
                     continue;
                 }
                 sometimes!(CancelledInParts);
-                self.check_still(by, &asked).await?;
+                self.reauthorize(by, &delete_command).await?;
                 let namespace = || delete.task.namespace.clone();
                 let cancel = |run: &Run| Command::CancelRun { namespace: namespace(), run: run.id };
-                let commands = told.take().into_iter().chain(page.items.iter().map(cancel)).collect();
+                let commands = audit.take().into_iter().chain(page.items.iter().map(cancel)).collect();
                 self.write_all(&Principal::cluster(), commands).await?;
             }
         }
-        let is_long = task.lines > bound!(LedgerLines, limits::LEDGER_LINES);
+        let is_long = task.lines > knob!(LedgerEntries, limits::LEDGER_LINES);
         if is_long { self.shorten_ledger(&task).await } else { Ok(()) }
     }
 
     /// Folds the lines of a ledger that are beyond what is ever kept, as housekeeping would do later: those of runs that were
     /// cancelled just now are still there.
-    async fn shorten_ledger(&self, of: &TaskState) -> Answer<()> {
-        let task = of.id;
+    async fn shorten_ledger(&self, state: &TaskState) -> ServiceResult<()> {
+        let task = state.id;
         loop {
             self.barrier(Consistency::Linearizable).await?;
-            let found = self.read(&of.namespace, move |view| beyond(view, task)).await?;
+            let found = self.read(&state.namespace, move |view| excess_ledger_entries(view, task)).await?;
             let Some((before, max_lines)) = found else { return Ok(()) };
-            let fold = Command::TrimLedger { task, before, max_lines };
+            let compact = Command::TrimLedger { task, before, max_lines };
             // The others are of runs that are live, or that something is to follow.
             let is_done = |reply: &Reply| !matches!(reply, Reply::Lines { done: 1.. });
-            if self.replica.propose(Lane::Backlog, vec![fold]).await?.iter().all(is_done) {
+            if self.replica.propose(Lane::Backlog, vec![compact]).await?.iter().all(is_done) {
                 return Ok(());
             }
         }
     }
 
-    pub async fn pause_task(&self, by: &Principal, pause: PauseTask) -> Answer<TaskReply> {
+    pub async fn pause_task(&self, by: &Principal, pause: PauseTask) -> ServiceResult<TaskReply> {
         expect_task(self.write(by, Command::PauseTask(pause)).await?)
     }
 
     /// With `skip`, a one-shot that came due during the pause is recorded as paused instead of firing.
-    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> Answer<TaskReply> {
+    pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> ServiceResult<TaskReply> {
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
         expect_task(self.write(by, command).await?)
     }
@@ -151,15 +155,15 @@ impl Service {
         task: TaskName,
         (payload, trace): (Option<Json>, Option<String>),
         idempotency: Option<Idempotency>,
-    ) -> Answer<Triggered> {
+    ) -> ServiceResult<Triggered> {
         check_payload(payload.as_ref())?;
-        let trace = trace.filter(|_| self.keeps_traces());
+        let trace = trace.filter(|_| self.supports_traces());
         let command = if payload.is_none() && trace.is_none() {
             Command::TriggerTask(TriggerTask { task, idempotency })
         } else {
             let TaskName { namespace, name } = task;
-            let (what, carried) = (Started::Task(name), Carried { trace, ..Carried::default() });
-            Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency }))
+            let (source, context) = (RunSource::Task(name), RunContext { trace, ..RunContext::default() });
+            Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
         };
         triggered(self.write(by, command).await?, "a trigger")
     }
@@ -171,13 +175,14 @@ impl Service {
         after: Option<Timestamp>,
         count: usize,
         consistency: Consistency,
-    ) -> Answer<Preview> {
+    ) -> ServiceResult<Preview> {
         self.barrier(consistency).await?;
         let (namespace, task) = (task.namespace.clone(), task.clone());
         let (plans, now) = (self.plans.clone(), self.clock.now());
         let preview = self.read(&namespace, move |view| {
-            let state = find(view, &task)?;
-            let planned = plans.of(view, &state).map_err(|error| Refusal::new(Code::Internal, error.to_string()))?;
+            let state = find_task(view, &task)?;
+            let planned =
+                plans.get(view, &state).map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?;
             // Where none is next, the task has finished, whatever its schedules would go on with.
             let left = if state.next.is_some() { state.remaining } else { Some(0) };
             Ok(occurrences(&planned.plan, after.unwrap_or(now).max(state.decided_until), count, left))
@@ -192,7 +197,7 @@ impl Service {
         spec: TaskSpec,
         after: Option<Timestamp>,
         count: usize,
-    ) -> Answer<Preview> {
+    ) -> ServiceResult<Preview> {
         let (namespace, now) = (task.namespace.clone(), self.clock.now());
         self.check_namespace(&namespace).await?;
         let preview = self.read(&namespace, move |_| {
@@ -203,34 +208,34 @@ impl Service {
     }
 }
 
-fn expect_task(reply: Reply) -> Answer<TaskReply> {
+fn expect_task(reply: Reply) -> ServiceResult<TaskReply> {
     match reply {
         Reply::Task(reply) => Ok(reply),
         Reply::Rejected(rejection) => Err(rejection.into()),
-        other => Err(unexpected(&other, "a write of a task")),
+        other => Err(unexpected_reply(&other, "a write of a task")),
     }
 }
 
 /// What came of a request that was to start a run.
-pub(super) fn triggered(reply: Reply, to: &str) -> Answer<Triggered> {
+pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggered> {
     let deduplicated = matches!(reply, Reply::Deduplicated(_));
     match reply {
-        Reply::Run(it) | Reply::Deduplicated(it) => {
-            Ok(Triggered { run: it.run, occurrence_id: it.occurrence, deduplicated })
+        Reply::Run(run_reply) | Reply::Deduplicated(run_reply) => {
+            Ok(Triggered { run: run_reply.run, occurrence_id: run_reply.occurrence, deduplicated })
         }
-        other => Err(unexpected(&other, to)),
+        other => Err(unexpected_reply(&other, operation)),
     }
 }
 
-pub(super) fn unexpected(reply: &Reply, to: &str) -> Refusal {
-    Refusal::new(Code::Internal, format!("the log answered {reply:?} to {to}"))
+pub(super) fn unexpected_reply(reply: &Reply, operation: &str) -> ServiceError {
+    ServiceError::new(Code::Internal, format!("the log answered {reply:?} to {operation}"))
 }
 
 /// A task with the definition that was found of its version.
-fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> Answer<TaskView> {
-    let missing = || Refusal::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
+fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> ServiceResult<TaskView> {
+    let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
-    secret::redact(&mut spec, level);
+    redact::redact(&mut spec, level);
     Ok(TaskView {
         id: state.id,
         name: state.display_name(),
@@ -249,41 +254,41 @@ fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> Answer<T
 }
 
 /// Why a task does not fire, if its failures have paused it. A resume forgives them.
-fn given_up(task: &TaskState) -> Option<String> {
-    let is_over = task.pause_on_failure.is_some_and(|most| task.failures >= most);
+fn auto_pause_reason(task: &TaskState) -> Option<String> {
+    let reached_limit = task.pause_on_failure.is_some_and(|max| task.failures >= max);
     let failures = task.failures;
-    (is_over && task.status == TaskStatus::Paused)
+    (reached_limit && task.status == TaskStatus::Paused)
         .then(|| format!("{failures} runs in a row have failed: pause_on_failure has paused it"))
 }
 
 /// Lines of a ledger that are beyond what is ever kept: the oldest so many, all of them before this instant.
-fn beyond(view: &View, task: TaskId) -> Answer<Option<(Timestamp, u32)>> {
+fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Timestamp, u32)>> {
     let lines = view.task(task)?.map_or(0, |task| task.lines);
-    let most = bound!(RemovedPerEntry, FOLDED_TOGETHER);
-    let goes = lines.saturating_sub(bound!(LedgerLines, limits::LEDGER_LINES)).min(most);
-    let last = view.oldest_ledger_rows(task, goes as usize)?.iter().map(|line| line.last).max();
-    Ok(last.map(|last| (last.saturating_add(Millis(1)), goes)))
+    let max = knob!(RemovedPerEntry, COMPACT_BATCH);
+    let excess = lines.saturating_sub(knob!(LedgerEntries, limits::LEDGER_LINES)).min(max);
+    let last = view.oldest_ledger_rows(task, excess as usize)?.iter().map(|line| line.last).max();
+    Ok(last.map(|last| (last.saturating_add(Millis(1)), excess)))
 }
 
-fn page_of(view: &View, query: TaskQuery) -> Answer<Listed<TaskView>> {
+fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
     /// Definitions read together.
-    const TOGETHER: usize = 16;
+    const READ_BATCH: usize = 16;
     check_namespace(view, &query.namespace)?;
     let page = view.list_tasks(&query)?;
-    let (wanted, mut next) = (page.items.len(), page.next);
-    let (mut items, mut bytes) = (Vec::with_capacity(wanted), 0);
-    'page: for states in page.items.chunks(TOGETHER) {
+    let (full_len, mut next) = (page.items.len(), page.next);
+    let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);
+    'page: for states in page.items.chunks(READ_BATCH) {
         let versions: Vec<_> = states.iter().map(|state| (state.id, state.version)).collect();
         for (state, spec) in states.iter().zip(view.specs(&versions)?) {
             let task = task_view(state.clone(), spec, view.level())?;
             bytes += task.spec.bytes();
             items.push(task);
-            if bytes >= bound!(PageBytes, limits::PAGE_BYTES) {
+            if bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
                 break 'page;
             }
         }
     }
-    if items.len() < wanted {
+    if items.len() < full_len {
         // The same page, as short as it has become: it says where the next one begins.
         next = view.list_tasks(&TaskQuery { max: items.len(), ..query })?.next;
     }
@@ -299,11 +304,11 @@ fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -
     Preview { items: items.take(count).collect() }
 }
 
-pub fn check_payload(payload: Option<&Json>) -> Answer<()> {
+pub fn check_payload(payload: Option<&Json>) -> ServiceResult<()> {
     let length = payload.map_or(0, |payload| payload.len());
     if length > limits::PAYLOAD_BYTES {
         let message = format!("it has {length} bytes, the limit is {}", limits::PAYLOAD_BYTES);
-        return Err(Refusal::field(Code::LimitExceeded, "payload", message));
+        return Err(ServiceError::field(Code::LimitExceeded, "payload", message));
     }
     Ok(())
 }
@@ -316,7 +321,7 @@ mod tests {
     use crate::testing::OneNode;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_page_ends_where_its_definitions_come_to_its_most_whatever_in_them_is_large() {
+    async fn a_page_ends_at_the_size_limit_whichever_fields_are_large() {
         let node = OneNode::start().await;
         let headers = (0..limits::HEADERS).map(|number| (format!("x-{number}"), "x".repeat(4000)));
         let large = HttpTarget { headers: headers.collect(), ..HttpTarget::new("http://127.0.0.1:9/") };
@@ -326,7 +331,7 @@ mod tests {
         }
         let (view, mut after, mut pages) = (node.replica.store().view(), None, Vec::new());
         loop {
-            let (items, next) = page_of(&view, TaskQuery { after, ..TaskQuery::default() }).unwrap();
+            let (items, next) = task_page(&view, TaskQuery { after, ..TaskQuery::default() }).unwrap();
             pages.push(items.len());
             if next.is_none() {
                 break;

@@ -5,23 +5,27 @@ use std::time::Duration;
 use campanile_model::api::WorkerView;
 use campanile_model::{
     AboutWorker, Code, Command, Millis, NodeId, WorkerName, WorkerOrder, WorkerState, limits, node_worker,
-    read_node_worker,
+    parse_node_worker,
 };
 use campanile_raft::Lane;
-use campanile_seam::{self as seam, bound};
+use campanile_seam::{self as seam, knob};
 use campanile_store::{StoreError, View, WorkerQuery};
 
 use super::tasks::Listed;
-use super::{Answer, Consistency, Principal, Refusal, Service, check_namespace};
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 
 /// Between two roll calls of the workers that wait here, at most.
-const HEAR_EVERY: Duration = Duration::from_secs(20);
+const MAX_TOUCH_INTERVAL: Duration = Duration::from_secs(20);
 /// Workers heard or forgotten by one entry.
-const WORKERS_TOGETHER: usize = 1000;
+const WORKER_BATCH: usize = 1000;
 
 impl Service {
     /// Workers by name.
-    pub async fn list_workers(&self, query: WorkerQuery, consistency: Consistency) -> Answer<Listed<WorkerView>> {
+    pub async fn list_workers(
+        &self,
+        query: WorkerQuery,
+        consistency: Consistency,
+    ) -> ServiceResult<Listed<WorkerView>> {
         self.barrier(consistency).await?;
         let (now, namespace) = (self.clock.now(), query.namespace.clone());
         let page = self.read(&namespace, move |view| {
@@ -34,55 +38,63 @@ impl Service {
     }
 
     /// Pauses a worker, has it end, or lets it work again.
-    pub async fn order_worker(&self, by: &Principal, worker: WorkerName, order: WorkerOrder) -> Answer<WorkerView> {
-        self.write(by, Command::OrderWorker { worker: worker.clone(), order }).await?;
+    pub async fn set_worker_mode(
+        &self,
+        by: &Principal,
+        worker: WorkerName,
+        mode: WorkerOrder,
+    ) -> ServiceResult<WorkerView> {
+        self.write(by, Command::OrderWorker { worker: worker.clone(), order: mode }).await?;
         self.barrier(Consistency::Linearizable).await?;
         let row = self.view().worker(&worker)?;
-        let gone = || Refusal::new(Code::WorkerNotFound, format!("worker {:?} was forgotten meanwhile", worker.name));
+        let gone =
+            || ServiceError::new(Code::WorkerNotFound, format!("worker {:?} was forgotten meanwhile", worker.name));
         Ok(WorkerView::new(worker.name.clone(), row.ok_or_else(gone)?, self.clock.now()))
     }
 
     /// Writes down now and then which workers wait here. The leader also forgets those that were silent for long. Never ends.
-    pub async fn hear_workers(self) -> Result<(), StoreError> {
-        let kept = bound!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER);
-        let mut looked = self.clock.instant();
-        let mut called = looked;
+    pub async fn run_worker_registry(self) -> Result<(), StoreError> {
+        let retention = knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER);
+        let mut last_sweep = self.clock.instant();
+        let mut last_touch = last_sweep;
         loop {
-            let every = hear_every(&self.view(), self.room.queues())?;
-            let next = (called + every).saturating_duration_since(self.clock.instant());
-            let mut workers = match seam::timeout(next, self.room.newcomers()).await {
+            let interval = touch_interval(&self.view(), self.waiters.queues())?;
+            let next = (last_touch + interval).saturating_duration_since(self.clock.instant());
+            let mut workers = match seam::timeout(next, self.waiters.pending_registrations()).await {
                 Some(workers) => workers,
                 None => {
-                    called = self.clock.instant();
-                    self.room.roll_call()
+                    last_touch = self.clock.instant();
+                    self.waiters.take_seen()
                 }
             };
             while !workers.is_empty() {
-                let others = workers.split_off(workers.len().min(WORKERS_TOGETHER));
-                self.note(Command::HearWorkers { workers }).await;
+                let others = workers.split_off(workers.len().min(WORKER_BATCH));
+                self.propose_best_effort(Command::HearWorkers { workers }).await;
                 workers = others;
             }
-            if self.clock.instant() - looked >= kept.to_std() / 100 && self.replica.leadership().borrow().is_leader {
-                looked = self.clock.instant();
-                self.forget_workers(kept).await?;
+            if self.clock.instant() - last_sweep >= retention.to_std() / 100
+                && self.replica.leadership().borrow().is_leader
+            {
+                last_sweep = self.clock.instant();
+                self.forget_workers(retention).await?;
             }
         }
     }
 
-    async fn forget_workers(&self, kept: Millis) -> Result<(), StoreError> {
+    async fn forget_workers(&self, retention: Millis) -> Result<(), StoreError> {
         for namespace in self.view().namespaces()?.into_keys() {
-            let mut query = WorkerQuery { namespace, after: None, max: WORKERS_TOGETHER };
+            let mut query = WorkerQuery { namespace, after: None, max: WORKER_BATCH };
             loop {
                 let (view, now) = (self.view(), self.clock.now());
                 let page = view.list_workers(&query)?;
-                let silent = page.items.iter().filter(|(_, row)| row.heard_at.saturating_add(kept) <= now);
+                let silent = page.items.iter().filter(|(_, row)| row.heard_at.saturating_add(retention) <= now);
                 let name = |(name, _): &(String, WorkerState)| WorkerName {
                     namespace: query.namespace.clone(),
                     name: name.clone(),
                 };
                 let workers: Vec<WorkerName> = silent.map(name).collect();
                 if !workers.is_empty() {
-                    self.note(Command::ForgetWorkers { workers }).await;
+                    self.propose_best_effort(Command::ForgetWorkers { workers }).await;
                 }
                 if page.next.is_none() {
                     break;
@@ -94,14 +106,14 @@ impl Service {
     }
 
     /// Has nobody count on a node that was removed.
-    pub(super) async fn dismiss(&self, node: NodeId) {
-        for command in self.read("", move |view| Ok(dismissal(view, node)?)).await.unwrap_or_default() {
-            self.note(command).await;
+    pub(super) async fn deregister_node(&self, node: NodeId) {
+        for command in self.read("", move |view| Ok(deregistration_commands(view, node)?)).await.unwrap_or_default() {
+            self.propose_best_effort(command).await;
         }
     }
 
     /// Writes what can as well be written another time.
-    async fn note(&self, command: Command) {
+    async fn propose_best_effort(&self, command: Command) {
         if let Err(error) = self.replica.propose(Lane::Backlog, vec![command]).await {
             tracing::debug!(%error, "workers are not written down");
         }
@@ -110,9 +122,9 @@ impl Service {
 
 /// What the log is told of a node that was removed. Otherwise runs that all others have refused would wait for it for a
 /// minute.
-pub(crate) fn dismissal(view: &View, node: NodeId) -> Result<Vec<Command>, StoreError> {
+pub(crate) fn deregistration_commands(view: &View, node: NodeId) -> Result<Vec<Command>, StoreError> {
     let served = served_by(view, node)?;
-    Ok(served.chunks(WORKERS_TOGETHER).map(|workers| Command::HearWorkers { workers: workers.to_vec() }).collect())
+    Ok(served.chunks(WORKER_BATCH).map(|workers| Command::HearWorkers { workers: workers.to_vec() }).collect())
 }
 
 /// The node as a worker of each namespace for which it does something, and what it says of itself once that is nothing.
@@ -120,7 +132,7 @@ fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>
     let mut served = Vec::new();
     for namespace in view.namespaces()?.into_keys() {
         let worker = WorkerName { namespace, name: node_worker(node) };
-        if view.worker(&worker)?.is_some_and(|known| !known.about.queues.is_empty()) {
+        if view.worker(&worker)?.is_some_and(|stored| !stored.about.queues.is_empty()) {
             served.push((worker, AboutWorker::default()));
         }
     }
@@ -128,46 +140,46 @@ fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>
 }
 
 /// Refuses names that a worker cannot have. Those of nodes are theirs: what was said of another one would be taken for them.
-pub fn check_worker(name: &str) -> Answer<()> {
+pub fn check_worker(name: &str) -> ServiceResult<()> {
     if name.is_empty() || name.contains(char::is_control) {
-        return Err(Refusal::field(Code::InvalidField, "worker", "a worker has a name, in printable characters"));
+        return Err(ServiceError::field(Code::InvalidField, "worker", "a worker has a name, in printable characters"));
     }
-    if read_node_worker(name).is_some() {
+    if parse_node_worker(name).is_some() {
         let message = format!("only a node of the cluster is called {name}");
-        return Err(Refusal::field(Code::InvalidField, "worker", message));
+        return Err(ServiceError::field(Code::InvalidField, "worker", message));
     }
     check_bytes("worker", name, limits::WORKER_BYTES)
 }
 
-pub fn check_bytes(field: &str, text: &str, most: usize) -> Answer<()> {
-    if text.len() > most {
-        let message = format!("it has {} bytes, the limit is {most}", text.len());
-        return Err(Refusal::field(Code::LimitExceeded, field, message));
+pub fn check_bytes(field: &str, text: &str, max: usize) -> ServiceResult<()> {
+    if text.len() > max {
+        let message = format!("it has {} bytes, the limit is {max}", text.len());
+        return Err(ServiceError::field(Code::LimitExceeded, field, message));
     }
     Ok(())
 }
 
 /// At least one, and at most so many.
-pub fn check_count(field: &str, count: usize, most: usize) -> Answer<()> {
-    if count > most {
-        return Err(Refusal::field(Code::LimitExceeded, field, format!("there are {count}, the limit is {most}")));
+pub fn check_count(field: &str, count: usize, max: usize) -> ServiceResult<()> {
+    if count > max {
+        return Err(ServiceError::field(Code::LimitExceeded, field, format!("there are {count}, the limit is {max}")));
     }
     if count == 0 && field == "queues" {
-        return Err(Refusal::field(Code::InvalidField, field, "a claim names at least one queue"));
+        return Err(ServiceError::field(Code::InvalidField, field, "a claim names at least one queue"));
     }
     Ok(())
 }
 
 /// So often that nobody who waits here for these is held to be weak or lost, even if he has just come from another node.
-fn hear_every(view: &View, queues: Vec<(String, String)>) -> Result<Duration, StoreError> {
-    let mut every = HEAR_EVERY;
+fn touch_interval(view: &View, queues: Vec<(String, String)>) -> Result<Duration, StoreError> {
+    let mut interval = MAX_TOUCH_INTERVAL;
     for (namespace, queue) in queues {
         if let Some(queue) = view.queue(&namespace, &queue)? {
             let (lost_after, weak_after) = (queue.settings.lost_after(), queue.settings.weak_after());
-            every = every.min(lost_after.to_std() / 3).min(weak_after.to_std() / 2);
+            interval = interval.min(lost_after.to_std() / 3).min(weak_after.to_std() / 2);
         }
     }
-    Ok(every)
+    Ok(interval)
 }
 
 #[cfg(test)]
@@ -178,7 +190,7 @@ mod tests {
     use crate::testing::OneNode;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn nobody_counts_on_a_node_that_was_removed() {
+    async fn a_removed_node_is_deregistered_as_a_worker() {
         let node = OneNode::start().await;
         let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };
         let worker = |id| WorkerName { namespace: "default".into(), name: node_worker(NodeId(id)) };
@@ -192,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_waits_is_heard_before_his_queue_holds_him_to_be_weak() {
+    async fn waiters_are_touched_before_they_count_as_weak() {
         let node = OneNode::start().await;
         let queues = [("mail", None, Some(8)), ("post", Some(9), None), ("slow", None, None)];
         for (queue, lost_after, weak_after) in queues {
@@ -200,11 +212,14 @@ mod tests {
             let settings = QueueSettings { lost_after, weak_after, ..QueueSettings::default() };
             node.write(Command::PutQueue { namespace: "default".into(), queue: queue.into(), settings }).await;
         }
-        let every = |queues: &[&str]| {
+        let interval = |queues: &[&str]| {
             let queues = queues.iter().map(|queue| ("default".to_owned(), (*queue).to_owned()));
-            hear_every(&node.replica.store().view(), queues.collect()).unwrap().as_secs()
+            touch_interval(&node.replica.store().view(), queues.collect()).unwrap().as_secs()
         };
-        assert_eq!([every(&[]), every(&["slow"]), every(&["mail"]), every(&["slow", "mail", "post"])], [20, 20, 4, 3]);
+        assert_eq!(
+            [interval(&[]), interval(&["slow"]), interval(&["mail"]), interval(&["slow", "mail", "post"])],
+            [20, 20, 4, 3]
+        );
         node.stop().await;
     }
 }

@@ -14,7 +14,7 @@ fn quoted(text: &str) -> BTreeSet<String> {
 }
 
 /// Crate, and the crates of this workspace it may depend on, by the page's table.
-fn arrows(page: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn allowed_dependencies(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     let (_, table) = page.split_once("| Crate | May depend on |").unwrap();
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
     rows.map(|row| {
@@ -37,24 +37,24 @@ fn dependencies(manifest: &toml::Table) -> BTreeSet<String> {
 }
 
 #[test]
-fn arrows_only_go_down() {
+fn crate_dependencies_match_the_docs_and_have_no_cycle() {
     let root = Path::new("..");
     let page = std::fs::read_to_string(root.join("docs/ARCHITECTURE.md")).unwrap();
     let workspace = manifest(&root.join("Cargo.toml"));
     let members = workspace["workspace"]["members"].as_array().unwrap();
     let members: BTreeSet<String> = members.iter().filter_map(toml::Value::as_str).map(str::to_owned).collect();
-    let arrows = arrows(&page);
-    assert_eq!(members, arrows.keys().cloned().collect(), "the table has every crate");
-    let mut below = BTreeSet::new();
+    let allowed = allowed_dependencies(&page);
+    assert_eq!(members, allowed.keys().cloned().collect(), "the table has every crate");
+    let mut sorted = BTreeSet::new();
     for name in &members {
         assert!(page.contains(&format!("### `{name}/`")), "the page has no section on {name}");
         let found = dependencies(&manifest(&root.join(name).join("Cargo.toml")));
-        assert_eq!(found, arrows[name], "what {name} depends on");
+        assert_eq!(found, allowed[name], "what {name} depends on");
     }
     // Listed from below: whatever a crate depends on comes before it.
-    while below.len() < members.len() {
-        let next = arrows.iter().find(|(name, needs)| !below.contains(*name) && needs.is_subset(&below));
-        below.insert(next.expect("the arrows have no circle").0.clone());
+    while sorted.len() < members.len() {
+        let next = allowed.iter().find(|(name, needs)| !sorted.contains(*name) && needs.is_subset(&sorted));
+        sorted.insert(next.expect("the arrows have no circle").0.clone());
     }
 }
 
@@ -75,7 +75,7 @@ fn modules(root: &Path, directory: &Path, found: &mut BTreeMap<String, String>) 
 /// The modules whose names stand in a file's `use` lines. What is within a module, or around it, is one with it.
 fn uses(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
     let parent = module.rsplit_once('/').map_or(String::new(), |(parent, _)| format!("{parent}/"));
-    let is_around = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+    let is_ancestor = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
     // Tests may look anywhere.
     let (text, _) = text.split_once("\nmod tests {").unwrap_or((text, ""));
     let lines = text.lines().map(|line| line.trim_start_matches("pub(crate) ").trim_start_matches("pub "));
@@ -89,24 +89,25 @@ fn uses(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<St
             }
             Some(path)
         })
-        .filter(|used| !is_around(used, module) && !is_around(module, used))
+        .filter(|used| !is_ancestor(used, module) && !is_ancestor(module, used))
         .collect()
 }
 
 #[test]
-fn no_file_stands_in_a_circle() {
+fn modules_have_no_dependency_cycle() {
     for name in ["model", "seam", "timer", "store", "raft", "runner", "server", "client", "campanile", "bench", "cli"] {
         let (root, mut all) = (Path::new("..").join(name).join("src"), BTreeMap::new());
         modules(&root, &root, &mut all);
-        let mut left: BTreeMap<&String, BTreeSet<String>> =
+        let mut remaining: BTreeMap<&String, BTreeSet<String>> =
             all.iter().map(|(module, text)| (module, uses(module, text, &all))).collect();
-        assert!(left.values().any(|uses| !uses.is_empty()), "{name}: nothing was read");
+        assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: nothing was read");
         // From below, as with the crates.
-        while !left.is_empty() {
-            let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| left.contains_key(used));
-            let next: Vec<&String> = left.iter().filter(|(_, uses)| free(uses)).map(|(module, _)| *module).collect();
-            assert!(!next.is_empty(), "{name}: among these files is a circle: {left:#?}");
-            left.retain(|module, _| !next.contains(module));
+        while !remaining.is_empty() {
+            let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| remaining.contains_key(used));
+            let next: Vec<&String> =
+                remaining.iter().filter(|(_, uses)| free(uses)).map(|(module, _)| *module).collect();
+            assert!(!next.is_empty(), "{name}: among these files is a circle: {remaining:#?}");
+            remaining.retain(|module, _| !next.contains(module));
         }
     }
 }

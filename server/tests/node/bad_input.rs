@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::common;
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Response};
 use campanile_model::{Level, limits};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +14,7 @@ const TASK: &str = "/v1/namespaces/default/tasks/t";
 const TASKS: &str = "/v1/namespaces/default/tasks";
 
 /// A definition that is right, with one field changed.
-fn with(field: &str, value: Value) -> String {
+fn with_field(field: &str, value: Value) -> String {
     let mut task = json!({
         "schedules": [{"at": "2099-01-01T00:00:00Z"}],
         "target": {"http": {"url": "http://127.0.0.1:9/hook"}},
@@ -24,11 +24,11 @@ fn with(field: &str, value: Value) -> String {
 }
 
 fn schedule(schedule: Value) -> String {
-    with("schedules", json!([schedule]))
+    with_field("schedules", json!([schedule]))
 }
 
 fn target(http: Value) -> String {
-    with("target", json!({ "http": http }))
+    with_field("target", json!({ "http": http }))
 }
 
 struct Case {
@@ -52,7 +52,7 @@ fn get(name: &'static str, path: &str, status: u16, code: &'static str, field: &
     Case { name, method: "GET", path: path.into(), headers: Vec::new(), body: String::new(), status, code, field }
 }
 
-fn definitions() -> Vec<Case> {
+fn definition_cases() -> Vec<Case> {
     let long = |length: usize| "x".repeat(length);
     vec![
         put("malformed JSON", "{\"schedules\": [".into(), "malformed_json", ""),
@@ -61,18 +61,18 @@ fn definitions() -> Vec<Case> {
         put("an array", "[]".into(), "invalid_field", ""),
         put("no target", "{}".into(), "invalid_field", "target"),
         put("no url", target(json!({"method": "PUT"})), "invalid_field", "target.http.url"),
-        put("unknown field", with("scheduels", json!([])), "unknown_field", "scheduels"),
-        put("unknown nested field", with("retry", json!({"attempts": 3})), "unknown_field", "retry.attempts"),
-        put("unknown target", with("target", json!({"smtp": {}})), "invalid_field", "target"),
-        put("wrong type", with("timeout", json!(30)), "invalid_field", "timeout"),
-        put("name of another task in the body", with("name", json!("other")), "invalid_field", "name"),
-        put("name of a wrong type", with("name", json!(7)), "invalid_field", "name"),
-        put("empty name", with("name", json!("")), "invalid_field", "name"),
-        put("state that there is not", with("state", json!("bogus")), "invalid_field", "state"),
-        put("nothing for a target", with("target", json!(null)), "invalid_field", "target"),
+        put("unknown field", with_field("scheduels", json!([])), "unknown_field", "scheduels"),
+        put("unknown nested field", with_field("retry", json!({"attempts": 3})), "unknown_field", "retry.attempts"),
+        put("unknown target", with_field("target", json!({"smtp": {}})), "invalid_field", "target"),
+        put("wrong type", with_field("timeout", json!(30)), "invalid_field", "timeout"),
+        put("name of another task in the body", with_field("name", json!("other")), "invalid_field", "name"),
+        put("name of a wrong type", with_field("name", json!(7)), "invalid_field", "name"),
+        put("empty name", with_field("name", json!("")), "invalid_field", "name"),
+        put("state that there is not", with_field("state", json!("bogus")), "invalid_field", "state"),
+        put("nothing for a target", with_field("target", json!(null)), "invalid_field", "target"),
         put(
             "payload that no list could show",
-            with("payload", (0..125).fold(json!(1), |inner, _| json!([inner]))),
+            with_field("payload", (0..125).fold(json!(1), |inner, _| json!([inner]))),
             "limit_exceeded",
             "",
         ),
@@ -99,7 +99,7 @@ fn definitions() -> Vec<Case> {
             "invalid_field",
             "schedules[0].at",
         ),
-        put("an array for an object", with("retry", json!([])), "invalid_field", "retry"),
+        put("an array for an object", with_field("retry", json!([])), "invalid_field", "retry"),
         put("an array for a schedule", schedule(json!(["2099-01-01T00:00:00Z"])), "invalid_field", "schedules[0]"),
         put("negative delay", schedule(json!({"delay": "-5s"})), "invalid_field", "schedules[0].delay"),
         put("interval below the limit", schedule(json!({"every": "1ms"})), "limit_exceeded", "schedules[0].every"),
@@ -111,7 +111,7 @@ fn definitions() -> Vec<Case> {
         ),
         put(
             "too many schedules",
-            with("schedules", json!(vec![json!({"every": "1m"}); limits::SCHEDULES + 1])),
+            with_field("schedules", json!(vec![json!({"every": "1m"}); limits::SCHEDULES + 1])),
             "limit_exceeded",
             "schedules",
         ),
@@ -121,7 +121,12 @@ fn definitions() -> Vec<Case> {
             "limit_exceeded",
             "schedules[0].cron",
         ),
-        put("payload over the limit", with("payload", json!(long(limits::PAYLOAD_BYTES))), "limit_exceeded", "payload"),
+        put(
+            "payload over the limit",
+            with_field("payload", json!(long(limits::PAYLOAD_BYTES))),
+            "limit_exceeded",
+            "payload",
+        ),
         put("URL that is none", target(json!({"url": "not a url"})), "invalid_field", "target.http.url"),
         put("URL of another scheme", target(json!({"url": "ftp://a/b"})), "invalid_field", "target.http.url"),
         put("URL without host", target(json!({"url": "http:///b"})), "invalid_field", "target.http.url"),
@@ -193,28 +198,33 @@ fn definitions() -> Vec<Case> {
         ),
         put(
             "secret whose name is none",
-            with("target", json!({"exec": {"argv": ["/bin/true"], "env": {"KEY": {"secret": "a b"}}}})),
+            with_field("target", json!({"exec": {"argv": ["/bin/true"], "env": {"KEY": {"secret": "a b"}}}})),
             "invalid_field",
             "target.exec.env.KEY",
         ),
-        put("priority out of range", with("priority", json!(101)), "limit_exceeded", "priority"),
-        put("no attempts", with("retry", json!({"max_attempts": 0})), "limit_exceeded", "retry.max_attempts"),
-        put("jitter above one", with("retry", json!({"jitter": 1.5})), "limit_exceeded", "retry.jitter"),
-        put("grace too short", with("catch_up", json!({"grace": "0s"})), "limit_exceeded", "catch_up.grace"),
-        put("unknown policy", with("catch_up", json!({"policy": "fire_twice"})), "invalid_field", "catch_up.policy"),
-        put("unknown overlap", with("overlap", json!("maybe")), "invalid_field", "overlap"),
-        put("timeout too long", with("timeout", json!("2h")), "limit_exceeded", "timeout"),
-        put("never again", with("remaining", json!(0)), "invalid_field", "remaining"),
+        put("priority out of range", with_field("priority", json!(101)), "limit_exceeded", "priority"),
+        put("no attempts", with_field("retry", json!({"max_attempts": 0})), "limit_exceeded", "retry.max_attempts"),
+        put("jitter above one", with_field("retry", json!({"jitter": 1.5})), "limit_exceeded", "retry.jitter"),
+        put("grace too short", with_field("catch_up", json!({"grace": "0s"})), "limit_exceeded", "catch_up.grace"),
+        put(
+            "unknown policy",
+            with_field("catch_up", json!({"policy": "fire_twice"})),
+            "invalid_field",
+            "catch_up.policy",
+        ),
+        put("unknown overlap", with_field("overlap", json!("maybe")), "invalid_field", "overlap"),
+        put("timeout too long", with_field("timeout", json!("2h")), "limit_exceeded", "timeout"),
+        put("never again", with_field("remaining", json!(0)), "invalid_field", "remaining"),
         put(
             "label key too long",
-            with("labels", json!({"k".repeat(limits::LABEL_BYTES + 1): "v"})),
+            with_field("labels", json!({"k".repeat(limits::LABEL_BYTES + 1): "v"})),
             "limit_exceeded",
             "",
         ),
     ]
 }
 
-fn requests() -> Vec<Case> {
+fn request_cases() -> Vec<Case> {
     let definition = schedule(json!({"every": "1h"}));
     let case = |name, method, path: &str, headers, body: &str, status, code, field| Case {
         name,
@@ -227,7 +237,7 @@ fn requests() -> Vec<Case> {
         field,
     };
     let long_name = format!("{TASKS}/{}", "n".repeat(limits::NAME_BYTES + 1));
-    let named_as_id = with("name", json!("t12345"));
+    let named_as_id = with_field("name", json!("t12345"));
     let batch = format!("{TASKS}:batch");
     let too_many = "{}\n".repeat(limits::BATCH_TASKS + 1);
     vec![
@@ -423,17 +433,17 @@ fn requests() -> Vec<Case> {
     ]
 }
 
-fn check(case: &Case, answer: &Answer) -> Result<(), String> {
-    let content_type = answer.headers.get("content-type").map(String::as_str);
-    if answer.status != case.status || content_type != Some("application/problem+json") {
+fn check(case: &Case, response: &Response) -> Result<(), String> {
+    let content_type = response.headers.get("content-type").map(String::as_str);
+    if response.status != case.status || content_type != Some("application/problem+json") {
         return Err(format!(
             "{}: {} {content_type:?} {}",
             case.name,
-            answer.status,
-            String::from_utf8_lossy(&answer.body)
+            response.status,
+            String::from_utf8_lossy(&response.body)
         ));
     }
-    let problem = answer.json();
+    let problem = response.json();
     let expected = json!({
         "code": case.code,
         "status": case.status,
@@ -456,22 +466,22 @@ fn check(case: &Case, answer: &Answer) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_mistake_is_answered_and_nothing_is_written() {
+async fn each_mistake_gets_its_error_and_nothing_is_written() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
-    let mut wrong = Vec::new();
-    for case in definitions().into_iter().chain(requests()) {
-        let answer = http::send(address, case.method, &case.path, &case.headers, case.body.as_bytes()).await;
-        wrong.extend(check(&case, &answer).err());
+    let mut failures = Vec::new();
+    for case in definition_cases().into_iter().chain(request_cases()) {
+        let response = http::send(address, case.method, &case.path, &case.headers, case.body.as_bytes()).await;
+        failures.extend(check(&case, &response).err());
     }
-    assert!(wrong.is_empty(), "{} wrong answers:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} wrong answers:\n{}", failures.len(), failures.join("\n"));
     let list = http::send(address, "GET", TASKS, &[], b"").await.json();
     assert_eq!(list, json!({"items": []}), "something was written");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_keys_and_names_are_kept_to() {
+async fn conditional_headers_and_idempotency_keys_are_honoured() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
     let hourly = schedule(json!({"every": "1h"}));
@@ -510,7 +520,7 @@ async fn versions_keys_and_names_are_kept_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_read_of_a_task_is_not_written_over_another() {
+async fn a_body_read_from_one_task_cannot_overwrite_another() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
     let send = async |method, path: &str, body: String| http::send(address, method, path, &[], body.as_bytes()).await;
@@ -525,14 +535,14 @@ async fn what_was_read_of_a_task_is_not_written_over_another() {
         read.to_string()
     };
     for (body, field) in [(read.to_string(), "id"), (without("name"), "id"), (without("id"), "name")] {
-        let refused = send("PUT", &path(&hourly), body).await;
-        assert_eq!((refused.status, &refused.json()["field"]), (400, &json!(field)));
+        let rejected = send("PUT", &path(&hourly), body).await;
+        assert_eq!((rejected.status, &rejected.json()["field"]), (400, &json!(field)));
     }
     assert_eq!(send("PUT", &path(&daily), read.to_string()).await.json()["change"], "unchanged");
     // Lines create: what had no name is made anew, and what asks for an id as its name is refused.
     let lines = format!("{read}\n{}\n", without("id"));
-    let answer = send("POST", &format!("{TASKS}:batch"), lines).await;
-    let lines = String::from_utf8(answer.body).unwrap();
+    let response = send("POST", &format!("{TASKS}:batch"), lines).await;
+    let lines = String::from_utf8(response.body).unwrap();
     let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&lines[0]["status"], &lines[1]["error"]["field"]), (&json!(201), &json!("name")));
     assert_ne!(lines[0]["task"]["id"], daily["id"]);
@@ -541,7 +551,7 @@ async fn what_was_read_of_a_task_is_not_written_over_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instant_in_the_past_fires_at_once_and_says_so() {
+async fn a_time_in_the_past_fires_at_once_with_a_warning() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
     let past = schedule(json!({"at": "2020-01-01T00:00:00Z"}));
@@ -571,21 +581,21 @@ async fn an_instant_in_the_past_fires_at_once_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_preview_shows_no_more_than_may_fire() {
+async fn a_preview_stops_at_the_remaining_fires() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
-    let count = |shown: Answer| shown.json()["items"].as_array().unwrap().len();
+    let count = |preview: Response| preview.json()["items"].as_array().unwrap().len();
     let mut task: Value = serde_json::from_str(&schedule(json!({"every": "1h"}))).unwrap();
     task["remaining"] = json!(2);
-    let of_definition = "/v1/namespaces/default/preview?count=5";
-    let shown = http::send(address, "POST", of_definition, &[], task.to_string().as_bytes()).await;
-    assert_eq!(count(shown), 2);
+    let preview_path = "/v1/namespaces/default/preview?count=5";
+    let preview = http::send(address, "POST", preview_path, &[], task.to_string().as_bytes()).await;
+    assert_eq!(count(preview), 2);
     for (state, left) in [("active", 2), ("finished", 0)] {
         task["state"] = json!(state);
         let path = format!("{TASKS}/{state}");
         assert_eq!(http::send(address, "PUT", &path, &[], task.to_string().as_bytes()).await.status, 201);
-        let shown = http::send(address, "GET", &format!("{path}/preview?count=5"), &[], b"").await;
-        assert_eq!(count(shown), left, "{state}");
+        let preview = http::send(address, "GET", &format!("{path}/preview?count=5"), &[], b"").await;
+        assert_eq!(count(preview), left, "{state}");
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
@@ -595,12 +605,12 @@ async fn a_task_that_has_finished_can_be_written_back() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
     let put = async |path: &str, task: &Value| http::send(address, "PUT", path, &[], task.to_string().as_bytes()).await;
-    let mut over: Value = serde_json::from_str(&schedule(json!({"every": "1h"}))).unwrap();
-    over["end_at"] = json!("2020-01-01T00:00:00Z");
-    let refused = put(TASK, &over).await;
-    assert_eq!((refused.status, refused.code().as_str()), (400, "never_occurs"), "a new one would do nothing");
-    over["state"] = json!("finished");
-    assert_eq!(put(TASK, &over).await.status, 201, "it is restored");
+    let mut expired: Value = serde_json::from_str(&schedule(json!({"every": "1h"}))).unwrap();
+    expired["end_at"] = json!("2020-01-01T00:00:00Z");
+    let rejected = put(TASK, &expired).await;
+    assert_eq!((rejected.status, rejected.code().as_str()), (400, "never_occurs"), "a new one would do nothing");
+    expired["state"] = json!("finished");
+    assert_eq!(put(TASK, &expired).await.status, 201, "it is restored");
 
     let mut read = http::send(address, "GET", TASK, &[], b"").await.json();
     assert_eq!(put(TASK, &read).await.json()["change"], "unchanged");
@@ -612,10 +622,10 @@ async fn a_task_that_has_finished_can_be_written_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_location_leads_to_the_task_and_a_condition_is_never_passed_over() {
+async fn location_resolves_and_unsupported_conditions_are_rejected() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
-    let named = with("name", json!("a/b"));
+    let named = with_field("name", json!("a/b"));
     let created = http::send(address, "POST", TASKS, &[], named.as_bytes()).await;
     let read = http::send(address, "GET", &created.headers["location"], &[], b"").await;
     assert_eq!((created.status, read.status, &read.json()["name"]), (201, 200, &json!("a/b")));
@@ -626,21 +636,22 @@ async fn a_location_leads_to_the_task_and_a_condition_is_never_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_line_of_a_batch_refuses_only_itself() {
+async fn an_invalid_batch_line_fails_alone() {
     let node = common::single_node(|_| {}).await;
     let good = schedule(json!({"every": "1h"}));
-    let named = with("name", json!("same"));
+    let named = with_field("name", json!("same"));
     let body = format!("{good}\n{{\"schedules\": 7}}\n\nnonsense\n{named}\n{named}\n");
-    let answer = http::send(node.api_address().unwrap(), "POST", &format!("{TASKS}:batch"), &[], body.as_bytes()).await;
-    assert_eq!(answer.status, 200);
+    let response =
+        http::send(node.api_address().unwrap(), "POST", &format!("{TASKS}:batch"), &[], body.as_bytes()).await;
+    assert_eq!(response.status, 200);
     let lines: Vec<Value> =
-        String::from_utf8(answer.body).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let told: Vec<_> = lines
+        String::from_utf8(response.body).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let results: Vec<_> = lines
         .iter()
         .map(|line| (line["line"].as_u64().unwrap(), line["status"].as_u64().unwrap(), line["error"]["code"].as_str()))
         .collect();
     assert_eq!(
-        told,
+        results,
         [
             (1, 201, None),
             (2, 400, Some("invalid_field")),
@@ -653,29 +664,30 @@ async fn a_bad_line_of_a_batch_refuses_only_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_that_the_cluster_does_not_know_yet_refuses_only_itself() {
+async fn a_batch_line_above_the_feature_level_fails_alone() {
     let node = common::single_node(|config| config.replica.max_level = Level::WORK).await;
     let good = schedule(json!({"every": "1h"}));
     let new = json!({"target": {"queue": {"name": "mail"}}, "concurrency": {"key": "a", "limit": 1}});
     let body = format!("{good}\n{new}\n{good}\n");
-    let answer = http::send(node.api_address().unwrap(), "POST", &format!("{TASKS}:batch"), &[], body.as_bytes()).await;
-    let lines = String::from_utf8(answer.body).unwrap();
+    let response =
+        http::send(node.api_address().unwrap(), "POST", &format!("{TASKS}:batch"), &[], body.as_bytes()).await;
+    let lines = String::from_utf8(response.body).unwrap();
     let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let told: Vec<_> = lines.iter().map(|line| (line["status"].as_u64(), line["error"]["code"].as_str())).collect();
-    assert_eq!(told, [(Some(201), None), (Some(503), Some("level_too_low")), (Some(201), None)]);
+    let results: Vec<_> = lines.iter().map(|line| (line["status"].as_u64(), line["error"]["code"].as_str())).collect();
+    assert_eq!(results, [(Some(201), None), (Some(503), Some("level_too_low")), (Some(201), None)]);
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_with_a_key_is_made_once() {
+async fn a_batch_with_an_idempotency_key_is_applied_once() {
     let node = common::single_node(|_| {}).await;
-    let (good, named) = (schedule(json!({"every": "1h"})), with("name", json!("same")));
+    let (good, named) = (schedule(json!({"every": "1h"})), with_field("name", json!("same")));
     let send = async |lines: &[&str]| {
         let path = format!("{TASKS}:batch");
         let headers = [("idempotency-key", "k")];
-        let answer =
+        let response =
             http::send(node.api_address().unwrap(), "POST", &path, &headers, lines.join("\n").as_bytes()).await;
-        let lines = String::from_utf8(answer.body).unwrap();
+        let lines = String::from_utf8(response.body).unwrap();
         let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         lines.map(|line| (line["status"].as_u64().unwrap(), line["task"]["id"].clone())).collect::<Vec<_>>()
     };
@@ -689,7 +701,7 @@ async fn a_batch_with_a_key_is_made_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_on_all_addresses_is_called_by_no_webhook() {
+async fn webhooks_cannot_call_a_node_that_listens_on_all_addresses() {
     let node = common::single_node(|config| config.listen = Some("0.0.0.0:0".into())).await;
     let address = SocketAddr::from(([127, 0, 0, 1], node.api_address().unwrap().port()));
     let cluster = http::send(address, "GET", "/v1/cluster", &[], b"").await.json();
@@ -713,27 +725,27 @@ async fn a_node_on_all_addresses_is_called_by_no_webhook() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_with_retry_after_and_still_reads() {
+async fn a_full_disk_rejects_writes_with_retry_after_but_serves_reads() {
     let node = common::single_node(|config| config.min_free_disk_bytes = u64::MAX).await;
     let address = node.api_address().unwrap();
-    let refused = common::within("writes are refused", async {
+    let rejected = common::within("writes are refused", async {
         loop {
-            let answer = http::send(address, "PUT", TASK, &[], schedule(json!({"every": "1h"})).as_bytes()).await;
-            if answer.status == 503 {
-                return answer;
+            let response = http::send(address, "PUT", TASK, &[], schedule(json!({"every": "1h"})).as_bytes()).await;
+            if response.status == 503 {
+                return response;
             }
             tokio::task::yield_now().await;
         }
     })
     .await;
-    assert_eq!(refused.code(), "disk_full");
-    assert_eq!(refused.headers["retry-after"], "30");
+    assert_eq!(rejected.code(), "disk_full");
+    assert_eq!(rejected.headers["retry-after"], "30");
     // A batch of which nothing is taken is refused as a whole; a line that is wrong anyway keeps its own answer.
     let good = schedule(json!({"every": "1h"}));
     let batch = format!("{TASKS}:batch");
-    let refused = http::send(address, "POST", &batch, &[], format!("{good}\n{good}\n").as_bytes()).await;
-    assert_eq!((refused.status, refused.code().as_str()), (503, "disk_full"));
-    assert_eq!(refused.headers["retry-after"], "30");
+    let rejected = http::send(address, "POST", &batch, &[], format!("{good}\n{good}\n").as_bytes()).await;
+    assert_eq!((rejected.status, rejected.code().as_str()), (503, "disk_full"));
+    assert_eq!(rejected.headers["retry-after"], "30");
     let mixed = http::send(address, "POST", &batch, &[], format!("{good}\nnonsense\n").as_bytes()).await;
     assert_eq!(mixed.status, 200);
     assert_eq!(http::send(address, "GET", TASKS, &[], b"").await.status, 200);
@@ -744,28 +756,28 @@ async fn a_full_disk_refuses_writes_with_retry_after_and_still_reads() {
 async fn oversized_and_broken_requests_leave_the_node_serving() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
-    let oversized = with("payload", json!("x".repeat(limits::BODY_BYTES)));
-    let answer = http::send(address, "PUT", TASK, &[], oversized.as_bytes()).await;
-    assert_eq!((answer.status, answer.code().as_str()), (413, "body_too_large"));
+    let oversized = with_field("payload", json!("x".repeat(limits::BODY_BYTES)));
+    let response = http::send(address, "PUT", TASK, &[], oversized.as_bytes()).await;
+    assert_eq!((response.status, response.code().as_str()), (413, "body_too_large"));
     // Nor is one asked for, or waited for, that says how large it is.
     for expect in ["expect: 100-continue\r\n", ""] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let head = format!("PUT {TASK} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{expect}");
         let head = format!("{head}content-length: 20000000000\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
-        let answer = tokio::time::timeout(limits::REQUEST_READ.to_std() / 2, http::receive(&mut stream)).await;
-        let answer = answer.expect("an answer");
-        assert_eq!((answer.status, answer.code().as_str()), (413, "body_too_large"));
+        let response = tokio::time::timeout(limits::REQUEST_READ.to_std() / 2, http::receive(&mut stream)).await;
+        let response = response.expect("an answer");
+        assert_eq!((response.status, response.code().as_str()), (413, "body_too_large"));
     }
     for garbage in [&b"\x16\x03\x01\x02\x00\x01\x00"[..], b"GET\r\n\r\n", b"\0\0\0\0", &[0xff; 70_000]] {
-        speak(address, garbage).await;
+        send_raw(address, garbage).await;
     }
     assert_eq!(http::send(address, "GET", "/livez", &[], b"").await.status, 200);
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_head_that_does_not_end_is_refused_at_the_limit() {
+async fn an_oversized_request_head_is_rejected() {
     let node = common::single_node(|_| {}).await;
     let address = node.api_address().unwrap();
     let long = "x".repeat(limits::HEAD_BYTES - 200);
@@ -773,8 +785,8 @@ async fn a_head_that_does_not_end_is_refused_at_the_limit() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!("GET /livez HTTP/1.1\r\nx-long: {}", "x".repeat(limits::HEAD_BYTES));
     stream.write_all(&head.as_bytes()[..limits::HEAD_BYTES]).await.unwrap();
-    let answer = common::within("it is refused", http::receive(&mut stream)).await;
-    assert_eq!(answer.status, 431);
+    let response = common::within("it is refused", http::receive(&mut stream)).await;
+    assert_eq!(response.status, 431);
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
@@ -785,28 +797,28 @@ async fn garbage_on_the_peer_port_leaves_the_node_serving() {
     let peer: SocketAddr = peer.parse().unwrap();
     let http2_then_garbage = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0xff; 4096]].concat();
     for garbage in [&b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..], &[0; 1024], &[0xff; 70_000], &http2_then_garbage] {
-        speak(peer, garbage).await;
+        send_raw(peer, garbage).await;
     }
-    let answer =
+    let response =
         http::send(node.api_address().unwrap(), "PUT", TASK, &[], schedule(json!({"every": "1h"})).as_bytes()).await;
-    assert_eq!(answer.status, 201);
+    assert_eq!(response.status, 201);
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_that_does_not_come_is_answered_in_time() {
+async fn an_incomplete_body_times_out() {
     let node = common::single_node(|_| {}).await;
     let mut stream = TcpStream::connect(node.api_address().unwrap()).await.unwrap();
     let head = format!("PUT {TASK} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: 100\r\n\r\n{{");
     stream.write_all(head.as_bytes()).await.unwrap();
     let limit = limits::REQUEST_READ.to_std() + std::time::Duration::from_secs(10);
-    let answer = tokio::time::timeout(limit, http::receive(&mut stream)).await.expect("an answer");
-    assert_eq!((answer.status, answer.code().as_str()), (408, "request_timeout"));
+    let response = tokio::time::timeout(limit, http::receive(&mut stream)).await.expect("an answer");
+    assert_eq!((response.status, response.code().as_str()), (408, "request_timeout"));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_too_many_is_refused_at_once_and_the_others_are_not() {
+async fn only_batches_over_the_concurrency_limit_are_rejected() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let path = "/v1/namespaces/default/tasks:batch";
@@ -822,14 +834,14 @@ async fn a_batch_too_many_is_refused_at_once_and_the_others_are_not() {
             line.len()
         );
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut asked = [0; CONTINUE.len()];
-        common::within("a request for the body", stream.read_exact(&mut asked)).await.unwrap();
-        assert_eq!(asked, *CONTINUE);
+        let mut interim = [0; CONTINUE.len()];
+        common::within("a request for the body", stream.read_exact(&mut interim)).await.unwrap();
+        assert_eq!(interim, *CONTINUE);
         held.push(stream);
     }
-    let refused = post().await;
-    assert_eq!((refused.status, refused.code().as_str()), (503, "overloaded"));
-    assert!(refused.headers.contains_key("retry-after"), "{refused:?}");
+    let rejected = post().await;
+    assert_eq!((rejected.status, rejected.code().as_str()), (503, "overloaded"));
+    assert!(rejected.headers.contains_key("retry-after"), "{rejected:?}");
     let single = http::send(api, "POST", "/v1/namespaces/default/tasks", &[], line.as_bytes()).await;
     assert_eq!(single.status, 201, "other writes have places of their own");
     for mut stream in held {
@@ -841,7 +853,7 @@ async fn a_batch_too_many_is_refused_at_once_and_the_others_are_not() {
 }
 
 /// Sends bytes and hears the other side out, whatever it says.
-async fn speak(address: SocketAddr, bytes: &[u8]) {
+async fn send_raw(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
@@ -849,14 +861,14 @@ async fn speak(address: SocketAddr, bytes: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_too_fast_is_told_so_and_may_ask_whether_the_node_lives() {
+async fn a_rate_limited_caller_gets_429_but_can_check_liveness() {
     let node = common::single_node(|config| config.requests_per_caller = Some(1)).await;
     let api = node.api_address().unwrap();
     let get = |path| http::send(api, "GET", path, &[], b"");
-    let asked = [get("/v1/namespaces").await, get("/v1/namespaces").await, get("/v1/namespaces").await];
-    let refused = asked.iter().find(|answer| answer.status == 429).expect("three in a second are too many");
-    assert_eq!(refused.code(), "rate_limited");
-    assert_eq!(refused.headers["retry-after"], "1");
+    let responses = [get("/v1/namespaces").await, get("/v1/namespaces").await, get("/v1/namespaces").await];
+    let rejected = responses.iter().find(|response| response.status == 429).expect("three in a second are too many");
+    assert_eq!(rejected.code(), "rate_limited");
+    assert_eq!(rejected.headers["retry-after"], "1");
     for _ in 0..5 {
         assert_eq!(get("/livez").await.status, 200);
     }

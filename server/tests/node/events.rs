@@ -8,14 +8,14 @@ use tokio::net::TcpStream;
 
 use crate::common::http::send;
 use crate::common::{self, within};
-use crate::work::{ask, claim};
+use crate::work::{call_api, claim};
 
 async fn finished_run(api: SocketAddr) -> Value {
-    let (status, started) = ask(api, "POST", "tasks/seen/trigger", Value::Null).await;
+    let (status, started) = call_api(api, "POST", "tasks/seen/trigger", Value::Null).await;
     assert_eq!(status, 202, "{started}");
     let run = claim(api, json!({})).await["runs"][0].clone();
-    let line = json!({"run": run["run"], "token": run["token"], "result": "succeed"});
-    ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+    let item = json!({"run": run["run"], "token": run["token"], "result": "succeed"});
+    call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     run["run"].clone()
 }
 
@@ -25,16 +25,16 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
     let api = node.api_address().unwrap();
     for task in ["seen", "other"] {
         let (status, _) =
-            ask(api, "PUT", &format!("tasks/{task}"), json!({"target": {"queue": {"name": "mail"}}})).await;
+            call_api(api, "PUT", &format!("tasks/{task}"), json!({"target": {"queue": {"name": "mail"}}})).await;
         assert_eq!(status, 201);
     }
-    let (_, start) = ask(api, "GET", "events", Value::Null).await;
+    let (_, start) = call_api(api, "GET", "events", Value::Null).await;
     assert_eq!(start["items"], json!([]), "from now on");
     let next = start["next"].as_str().unwrap().to_owned();
     let run = finished_run(api).await;
     let page = async {
         loop {
-            let (status, page) = ask(api, "GET", &format!("events?after={next}&wait=5s"), Value::Null).await;
+            let (status, page) = call_api(api, "GET", &format!("events?after={next}&wait=5s"), Value::Null).await;
             assert_eq!(status, 200, "{page}");
             let states = page["items"].as_array().unwrap().iter().map(|event| event["state"].clone());
             let states: Vec<Value> = states.collect();
@@ -47,9 +47,9 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
     assert_eq!(states, ["pending", "running", "succeeded"]);
     assert!(page["items"].as_array().unwrap().iter().all(|event| event["run"] == run && event["task"] == "seen"));
     let second = page["items"][1]["id"].as_str().unwrap();
-    let (_, rest) = ask(api, "GET", &format!("events?after={second}"), Value::Null).await;
+    let (_, rest) = call_api(api, "GET", &format!("events?after={second}"), Value::Null).await;
     assert_eq!(rest["items"], json!([page["items"][2]]));
-    let (_, none) = ask(api, "GET", &format!("events?after={next}&task=other"), Value::Null).await;
+    let (_, none) = call_api(api, "GET", &format!("events?after={next}&task=other"), Value::Null).await;
     assert_eq!(none["items"], json!([]));
 
     let mut stream = TcpStream::connect(api).await.unwrap();
@@ -57,15 +57,15 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let another = finished_run(api).await;
-    let mut heard = String::new();
-    while !heard.contains(another.as_str().unwrap()) {
-        let mut part = [0; 4096];
-        let length = within("the stream goes on", stream.read(&mut part)).await.unwrap();
-        assert!(length > 0, "{heard}");
-        heard += &String::from_utf8_lossy(&part[..length]);
+    let mut received = String::new();
+    while !received.contains(another.as_str().unwrap()) {
+        let mut chunk = [0; 4096];
+        let length = within("the stream goes on", stream.read(&mut chunk)).await.unwrap();
+        assert!(length > 0, "{received}");
+        received += &String::from_utf8_lossy(&chunk[..length]);
     }
-    assert!(heard.contains("content-type: text/event-stream"), "{heard}");
-    assert!(heard.contains("event: succeeded\ndata: {") && !heard.contains("event: running"), "{heard}");
+    assert!(received.contains("content-type: text/event-stream"), "{received}");
+    assert!(received.contains("event: succeeded\ndata: {") && !received.contains("event: running"), "{received}");
 
     for (query, code, field) in [
         ("after=x", "invalid_field", "after"),
@@ -76,7 +76,7 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
         ("task=nobody", "task_not_found", ""),
         ("since=1", "unknown_field", "since"),
     ] {
-        let (_, problem) = ask(api, "GET", &format!("events?{query}"), Value::Null).await;
+        let (_, problem) = call_api(api, "GET", &format!("events?{query}"), Value::Null).await;
         assert_eq!(
             (&problem["code"], problem["field"].as_str().unwrap_or_default()),
             (&json!(code), field),
@@ -84,13 +84,13 @@ async fn events_come_in_order_as_pages_and_as_a_stream() {
         );
     }
     let headers = [("accept", "text/event-stream"), ("last-event-id", "99999999")];
-    let refused = send(api, "GET", "/v1/namespaces/default/events", &headers, b"").await;
-    assert_eq!((refused.status, &refused.json()["code"]), (410, &json!("events_gone")), "from another cluster");
+    let rejected = send(api, "GET", "/v1/namespaces/default/events", &headers, b"").await;
+    assert_eq!((rejected.status, &rejected.json()["code"]), (410, &json!("events_gone")), "from another cluster");
     within("a stream does not hold up the end", node.shutdown(common::DRAIN)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_is_told_nothing_of_one_that_had_its_name() {
+async fn a_recreated_namespace_has_no_old_events() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let call = async |method: &str, path: &str, body: &str| {

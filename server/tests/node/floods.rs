@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::common::{self, http, within};
 
 /// Frames of one kind.
-const MANY: u32 = 5000;
+const FLOOD_FRAMES: u32 = 5000;
 /// Kinds of frames (RFC 9113, section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -17,8 +17,8 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 /// A request that is whole, and one whose body is to come.
-const ENDS: u8 = 5;
-const GOES_ON: u8 = 4;
+const END_HEADERS_AND_STREAM: u8 = 5;
+const END_HEADERS: u8 = 4;
 /// `GET /livez`, in the words of RFC 7541.
 const REQUEST: &[u8] = b"\x82\x86\x04\x06/livez\x01\x09localhost";
 
@@ -29,8 +29,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 async fn connect(api: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(api).await.unwrap();
-    let begin = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
-    stream.write_all(&begin).await.unwrap();
+    let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
+    stream.write_all(&preface).await.unwrap();
     stream
 }
 
@@ -39,46 +39,46 @@ async fn flood(api: SocketAddr, frames: &[u8]) -> String {
     let mut stream = connect(api).await;
     // It need not take all of them.
     let _ = stream.write_all(frames).await;
-    let mut said = Vec::new();
-    let _ = within("the connection is closed", stream.read_to_end(&mut said)).await;
-    String::from_utf8_lossy(&said).into_owned()
+    let mut received = Vec::new();
+    let _ = within("the connection is closed", stream.read_to_end(&mut received)).await;
+    String::from_utf8_lossy(&received).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_floods_a_node_with_frames_is_shown_out() {
+async fn a_frame_flood_closes_the_connection() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let requests = |number: u32| {
         let stream = 2 * number + 1;
-        [frame(HEADERS, ENDS, stream, REQUEST), frame(RESET, 0, stream, &[0, 0, 0, 8])].concat()
+        [frame(HEADERS, END_HEADERS_AND_STREAM, stream, REQUEST), frame(RESET, 0, stream, &[0, 0, 0, 8])].concat()
     };
     let post = [&b"\x83"[..], &REQUEST[1..]].concat();
-    let after = |first: Vec<u8>, kind: u8| [first, frame(kind, 0, 1, b"").repeat(MANY as usize)].concat();
-    for (frames, why) in [
-        ((0..MANY).flat_map(requests).collect::<Vec<u8>>(), "too_many_resets"),
+    let after = |first: Vec<u8>, kind: u8| [first, frame(kind, 0, 1, b"").repeat(FLOOD_FRAMES as usize)].concat();
+    for (frames, reason) in [
+        ((0..FLOOD_FRAMES).flat_map(requests).collect::<Vec<u8>>(), "too_many_resets"),
         (after(frame(HEADERS, 0, 1, REQUEST), CONTINUATION), "too_many_continuations"),
-        (after(frame(HEADERS, GOES_ON, 1, &post), DATA), "too_many_data_frames"),
+        (after(frame(HEADERS, END_HEADERS, 1, &post), DATA), "too_many_data_frames"),
     ] {
-        let said = flood(api, &frames).await;
-        assert!(said.contains(why), "{why}: {said:?}");
-        assert_eq!(http::send(api, "GET", "/livez", &[], b"").await.status, 200, "after {why}");
+        let received = flood(api, &frames).await;
+        assert!(received.contains(reason), "{reason}: {received:?}");
+        assert_eq!(http::send(api, "GET", "/livez", &[], b"").await.status, 200, "after {reason}");
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_that_want_an_answer_each_keep_nobody_waiting() {
+async fn ping_and_settings_floods_do_not_block_other_clients() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     for (kind, payload) in [(SETTINGS, &b""[..]), (PING, &[7; 8][..])] {
-        let frames = frame(kind, 0, 0, payload).repeat(MANY as usize);
+        let frames = frame(kind, 0, 0, payload).repeat(FLOOD_FRAMES as usize);
         // Who takes the answers can go on for ever; who does not is not listened to.
-        for takes_answers in [true, false] {
-            let (mut answers, mut stream) = connect(api).await.into_split();
+        for reads_acks in [true, false] {
+            let (mut acks, mut stream) = connect(api).await.into_split();
             let flooding = async { while stream.write_all(&frames).await.is_ok() {} };
-            let listening = async {
-                let mut some = [0; 4096];
-                while takes_answers && answers.read(&mut some).await.is_ok_and(|bytes| bytes > 0) {}
+            let reading = async {
+                let mut buffer = [0; 4096];
+                while reads_acks && acks.read(&mut buffer).await.is_ok_and(|bytes| bytes > 0) {}
             };
             let others = async {
                 for _ in 0..50 {
@@ -86,7 +86,7 @@ async fn frames_that_want_an_answer_each_keep_nobody_waiting() {
                 }
             };
             let flooded = async {
-                tokio::join!(flooding, listening);
+                tokio::join!(flooding, reading);
                 std::future::pending::<()>().await
             };
             tokio::select! {

@@ -1,14 +1,14 @@
 //! A node in this process, tried from outside.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
-mod access;
 mod architecture;
+mod auth;
 mod bad_input;
 mod common;
-mod document;
 mod events;
 mod floods;
-mod flow;
-mod stopping;
+mod limits_and_successors;
+mod openapi;
+mod shutdown;
 mod webhooks;
 mod work;

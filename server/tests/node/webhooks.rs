@@ -18,22 +18,22 @@ use crate::common::{self, http};
 const TASKS: &str = "/v1/namespaces/default/tasks";
 
 /// A receiver that answers the first request of each connection, and hangs up at the second.
-async fn receiver(answer: &str) -> SocketAddr {
+async fn receiver(response: &str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let answer = answer.to_owned();
+    let response = response.to_owned();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer_once(stream, answer.clone()));
+            tokio::spawn(respond_once(stream, response.clone()));
         }
     });
     address
 }
 
-async fn answer_once(mut stream: TcpStream, answer: String) {
+async fn respond_once(mut stream: TcpStream, response: String) {
     read_head(&mut stream).await;
     // A node may have gone meanwhile.
-    let _ = stream.write_all(answer.as_bytes()).await;
+    let _ = stream.write_all(response.as_bytes()).await;
     read_head(&mut stream).await;
 }
 
@@ -47,61 +47,61 @@ async fn read_head(stream: &mut TcpStream) {
 }
 
 /// A task with this beside its webhook.
-async fn put(api: SocketAddr, name: &str, receiver: SocketAddr, more: &Value) {
+async fn put(api: SocketAddr, name: &str, receiver: SocketAddr, extra: &Value) {
     let mut task = json!({"target": {"http": {"url": format!("http://{receiver}/")}}});
-    task.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let answer = http::send(api, "PUT", &format!("{TASKS}/{name}"), &[], task.to_string().as_bytes()).await;
-    assert_eq!(answer.status, 201, "{}", answer.json());
+    task.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+    let response = http::send(api, "PUT", &format!("{TASKS}/{name}"), &[], task.to_string().as_bytes()).await;
+    assert_eq!(response.status, 201, "{}", response.json());
 }
 
 /// Triggers a task, and waits for the end of its run.
-async fn ended(api: SocketAddr, name: &str) -> Value {
-    let path = triggered(api, name).await;
-    run_once(api, &path, |run| !run["finished_at"].is_null()).await
+async fn run_to_end(api: SocketAddr, name: &str) -> Value {
+    let path = trigger(api, name).await;
+    poll_until(api, &path, |run| !run["finished_at"].is_null()).await
 }
 
 /// Triggers a task, and answers the path of its run.
-async fn triggered(api: SocketAddr, name: &str) -> String {
+async fn trigger(api: SocketAddr, name: &str) -> String {
     let triggered = http::send(api, "POST", &format!("{TASKS}/{name}/trigger"), &[], b"").await.json();
     format!("/v1/namespaces/default/runs/{}", triggered["run"].as_str().expect("a run"))
 }
 
 /// A run as soon as it is so.
-async fn run_once(api: SocketAddr, path: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-    let seen = async {
+async fn poll_until(api: SocketAddr, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    let poll = async {
         loop {
             let run = http::send(api, "GET", path, &[], b"").await.json();
-            if is_so(&run) {
+            if condition(&run) {
                 return run;
             }
             tokio::task::yield_now().await;
         }
     };
-    common::within("the run gets there", seen).await
+    common::within("the run gets there", poll).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_want_to_wait_for_an_hour_has_the_next_attempt_made_now() {
+async fn retry_now_skips_the_backoff_of_a_webhook() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let busy = receiver("HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
     put(api, "busy", busy, &json!({"retry": {"max_attempts": 2, "initial": "1h", "max": "1h"}})).await;
-    let path = triggered(api, "busy").await;
-    run_once(api, &path, |run| run["state"] == "retrying").await;
+    let path = trigger(api, "busy").await;
+    poll_until(api, &path, |run| run["state"] == "retrying").await;
     let again = http::send(api, "POST", &format!("{path}/retry"), &[], b"").await;
-    let told = again.json()["detail"].as_str().unwrap_or_default().to_owned();
-    assert!(again.status == 409 && told.contains("retry-now"), "{told}");
+    let detail = again.json()["detail"].as_str().unwrap_or_default().to_owned();
+    assert!(again.status == 409 && detail.contains("retry-now"), "{detail}");
     let now = http::send(api, "POST", &format!("{path}/retry-now"), &[], b"").await;
     assert_eq!((now.status, &now.json()["attempt"]), (200, &json!(2)));
-    let run = run_once(api, &path, |run| !run["finished_at"].is_null()).await;
+    let run = poll_until(api, &path, |run| !run["finished_at"].is_null()).await;
     assert_eq!((&run["state"], run["attempts"].as_array().map(Vec::len)), (&json!("failed"), Some(2)), "{run}");
-    let over = http::send(api, "POST", &format!("{path}/retry-now"), &[], b"").await;
-    assert_eq!((over.status, &over.json()["code"]), (409, &json!("run_finished")));
+    let finished = http::send(api, "POST", &format!("{path}/retry-now"), &[], b"").await;
+    assert_eq!((finished.status, &finished.json()["code"]), (409, &json!("run_finished")));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_waits_for_a_connection_no_longer_than_its_run_has_time() {
+async fn deadlines_apply_while_a_webhook_waits_for_a_connection() {
     let node = common::single_node(|config| config.http_connections_per_host = 1).await;
     let api = node.api_address().unwrap();
     common::within("the cluster knows how webhooks are missed", async {
@@ -113,29 +113,29 @@ async fn a_webhook_waits_for_a_connection_no_longer_than_its_run_has_time() {
     // It takes connections, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let receiver = silent.local_addr().unwrap();
-    for (name, more) in [
+    for (name, extra) in [
         ("patient", json!({"timeout": "10s"})),
         ("until", json!({"deadline": "300ms"})),
         ("soon", json!({"start_by": "300ms"})),
     ] {
-        put(api, name, receiver, &more).await;
+        put(api, name, receiver, &extra).await;
     }
-    triggered(api, "patient").await;
-    let waits = triggered(api, "patient").await;
-    let why = run_once(api, &format!("{waits}/why"), |why| why["why"] == "concurrency_reached").await;
+    trigger(api, "patient").await;
+    let waiting = trigger(api, "patient").await;
+    let why = poll_until(api, &format!("{waiting}/why"), |why| why["why"] == "concurrency_reached").await;
     let limit = format!("1 to {receiver} (`--http-connections-per-host`)");
     assert!(why["detail"].as_str().is_some_and(|detail| detail.ends_with(&limit)), "{why}");
-    for (name, state, by) in [("until", "failed", "deadline"), ("soon", "missed", "start_by")] {
-        let run = ended(api, name).await;
+    for (name, state, cause) in [("until", "failed", "deadline"), ("soon", "missed", "start_by")] {
+        let run = run_to_end(api, name).await;
         let error = run["attempts"][0]["error"].as_str().unwrap_or_default();
-        assert!(run["state"] == state && error.contains(by), "{run}");
+        assert!(run["state"] == state && error.contains(cause), "{run}");
     }
     let ledger = http::send(api, "GET", &format!("{TASKS}/soon/ledger"), &[], b"").await.json();
     assert_eq!((&ledger["items"][0]["reason"], &ledger["tally"]["not_started"]), (&json!("not_started"), &json!(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_says_which_webhooks_wait_for_a_connection_of_any() {
+async fn every_node_explains_webhooks_waiting_on_any_node() {
     let peers: BTreeMap<NodeId, String> = (1..=3).map(|id| (NodeId(id), common::free_address())).collect();
     let mut nodes = Vec::new();
     for (id, peer) in &peers {
@@ -153,11 +153,11 @@ async fn every_node_says_which_webhooks_wait_for_a_connection_of_any() {
     put(api, "patient", silent.local_addr().unwrap(), &json!({"timeout": "1m"})).await;
     let mut runs = Vec::new();
     for _ in 0..6 {
-        runs.push(triggered(api, "patient").await);
+        runs.push(trigger(api, "patient").await);
     }
     for node in &nodes {
         let api = node.api_address().unwrap();
-        let all_are_known = async {
+        let all_explained = async {
             let mut waiting = 0;
             // Each node has no more than one on its way.
             while waiting < runs.len() - nodes.len() {
@@ -168,19 +168,19 @@ async fn every_node_says_which_webhooks_wait_for_a_connection_of_any() {
                 }
             }
         };
-        common::within("the node knows of all that wait", all_are_known).await;
+        common::within("the node knows of all that wait", all_explained).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_attempt_that_none_follows_meets_no_forgotten_connection() {
+async fn a_single_attempt_never_uses_a_stale_connection() {
     let node = common::single_node(|_| {}).await;
     let (api, receiver) = (node.api_address().unwrap(), receiver("HTTP/1.1 204 No Content\r\n\r\n").await);
     let (once, alone) = (json!({"delivery": "at_most_once"}), json!({"retry": {"max_attempts": 1}}));
-    for (name, more) in [("once", once), ("alone", alone)] {
-        put(api, name, receiver, &more).await;
+    for (name, extra) in [("once", once), ("alone", alone)] {
+        put(api, name, receiver, &extra).await;
         for _ in 0..3 {
-            let run = ended(api, name).await;
+            let run = run_to_end(api, name).await;
             assert_eq!(run["state"], "succeeded", "{run}");
         }
     }
@@ -188,7 +188,7 @@ async fn an_attempt_that_none_follows_meets_no_forgotten_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_is_the_answer_however_odd_the_rest_of_the_head() {
+async fn the_status_decides_despite_malformed_response_headers() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let many = "set-cookie: a=b\r\n".repeat(2000);
@@ -209,21 +209,21 @@ async fn the_status_is_the_answer_however_odd_the_rest_of_the_head() {
         let receiver = receiver(&format!("HTTP/1.1 200 Fine\r\n{odd}content-length: 0\r\n\r\n")).await;
         let name = format!("odd-{number}");
         put(api, &name, receiver, &json!({"retry": {"max_attempts": 1}})).await;
-        let run = ended(api, &name).await;
-        let told = (run["state"].as_str(), run["attempts"][0]["status"].as_u64());
-        assert_eq!(told, (Some("succeeded"), Some(200)), "{odd:?}: {run}");
+        let run = run_to_end(api, &name).await;
+        let outcome = (run["state"].as_str(), run["attempts"][0]["status"].as_u64());
+        assert_eq!(outcome, (Some("succeeded"), Some(200)), "{odd:?}: {run}");
     }
     for (name, head) in [
         ("later", "HTTP/1.2 200 Fine\r\ncontent-length: 0"),
         ("old", "HTTP/1.0 200 Fine\r\ntransfer-encoding: chunked"),
     ] {
         put(api, name, receiver(&format!("{head}\r\n\r\n")).await, &json!({})).await;
-        let run = ended(api, name).await;
+        let run = run_to_end(api, name).await;
         assert_eq!((&run["state"], run["attempts"].as_array().map(Vec::len)), (&json!("succeeded"), Some(1)), "{run}");
     }
     // What is no answer is told in words.
     put(api, "tls", receiver("\u{15}\u{3}\u{1}\r\n\r\n").await, &json!({"retry": {"max_attempts": 1}})).await;
-    let run = ended(api, "tls").await;
+    let run = run_to_end(api, "tls").await;
     let error = run["attempts"][0]["error"].as_str().unwrap_or_default();
     assert!(error.starts_with("the head of the receiver's answer cannot be read"), "{run}");
     node.shutdown(common::DRAIN).await.unwrap();

@@ -9,50 +9,50 @@ use serde_json::{Value, json};
 
 use crate::common::{self, http, within};
 
-pub async fn ask(api: SocketAddr, method: &str, path: &str, body: Value) -> (u16, Value) {
+pub async fn call_api(api: SocketAddr, method: &str, path: &str, body: Value) -> (u16, Value) {
     let text = if body.is_null() { String::new() } else { body.to_string() };
-    let answer = http::send(api, method, &format!("/v1/namespaces/default/{path}"), &[], text.as_bytes()).await;
-    let body = if answer.body.is_empty() { Value::Null } else { answer.json() };
-    (answer.status, body)
+    let response = http::send(api, method, &format!("/v1/namespaces/default/{path}"), &[], text.as_bytes()).await;
+    let body = if response.body.is_empty() { Value::Null } else { response.json() };
+    (response.status, body)
 }
 
-pub async fn claim(api: SocketAddr, more: Value) -> Value {
+pub async fn claim(api: SocketAddr, extra: Value) -> Value {
     let mut claim = json!({"worker": "w1", "queues": ["mail"], "wait": "20s"});
-    claim.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let (status, answer) = within("an answer to a claim", ask(api, "POST", "claims", claim)).await;
-    assert_eq!(status, 200, "{answer}");
-    answer
+    claim.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+    let (status, response) = within("an answer to a claim", call_api(api, "POST", "claims", claim)).await;
+    assert_eq!(status, 200, "{response}");
+    response
 }
 
 async fn trigger(api: SocketAddr) -> String {
-    let (status, answer) = ask(api, "POST", "tasks/welcome/trigger", Value::Null).await;
-    assert_eq!(status, 202, "{answer}");
-    answer["run"].as_str().expect("a run").to_owned()
+    let (status, response) = call_api(api, "POST", "tasks/welcome/trigger", Value::Null).await;
+    assert_eq!(status, 202, "{response}");
+    response["run"].as_str().expect("a run").to_owned()
 }
 
-async fn end_with(api: SocketAddr, run: &str, token: &Value, output: Value) -> (u16, Value) {
-    let line = json!({"run": run, "token": token, "result": "succeed", "output": output});
-    ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await
+async fn complete_with(api: SocketAddr, run: &str, token: &Value, output: Value) -> (u16, Value) {
+    let item = json!({"run": run, "token": token, "result": "succeed", "output": output});
+    call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await
 }
 
-async fn create(api: SocketAddr, more: Value) {
+async fn create(api: SocketAddr, extra: Value) {
     let mut task = json!({"target": {"queue": {"name": "mail"}}, "payload": {"to": "a@b.example"}});
-    task.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let (status, answer) = ask(api, "PUT", "tasks/welcome", task).await;
-    assert!(status < 300, "{answer}");
+    task.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+    let (status, response) = call_api(api, "PUT", "tasks/welcome", task).await;
+    assert!(status < 300, "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_waits_gets_a_run_beats_and_completes_it() {
+async fn a_worker_claims_heartbeats_and_completes_a_run() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let waiting = tokio::spawn(claim(api, json!({"claim_id": "1", "capacity": 4})));
-    let heard = async {
+    let responding = async {
         // A worker that waits is not written down at once; a claim that is answered is.
         while http::send(api, "GET", "/metrics", &[], b"").await.status != 200 {}
     };
-    within("the node answers", heard).await;
+    within("the node answers", responding).await;
     let run = trigger(api).await;
     let claimed = waiting.await.unwrap();
     let first = &claimed["runs"][0];
@@ -61,22 +61,22 @@ async fn a_worker_waits_gets_a_run_beats_and_completes_it() {
     assert_eq!(claim(api, json!({"claim_id": "1"})).await["runs"], claimed["runs"], "the answer may have been lost");
 
     let token = &first["token"];
-    let held = json!({"run": run, "token": token, "progress": 0.4, "checkpoint": {"sent": 3}});
-    let beat = json!({"worker": "w1", "runs": [held, {"run": run, "token": 7}]});
-    let (_, beaten) = ask(api, "POST", "beats", beat).await;
-    assert_eq!((&beaten["runs"][0]["state"], &beaten["runs"][0]["expires_in"]), (&json!("ok"), &json!("30s")));
-    assert_eq!(beaten["runs"][1]["state"], "lost");
+    let lease = json!({"run": run, "token": token, "progress": 0.4, "checkpoint": {"sent": 3}});
+    let heartbeat = json!({"worker": "w1", "runs": [lease, {"run": run, "token": 7}]});
+    let (_, renewed) = call_api(api, "POST", "beats", heartbeat).await;
+    assert_eq!((&renewed["runs"][0]["state"], &renewed["runs"][0]["expires_in"]), (&json!("ok"), &json!("30s")));
+    assert_eq!(renewed["runs"][1]["state"], "lost");
     let further = json!({"worker": "w1", "runs": [{"run": run, "token": token, "progress": 0.7}]});
-    assert_eq!(ask(api, "POST", "beats", further).await.1["runs"][0]["state"], "ok");
-    let (_, view) = ask(api, "GET", &format!("runs/{run}"), Value::Null).await;
+    assert_eq!(call_api(api, "POST", "beats", further).await.1["runs"][0]["state"], "ok");
+    let (_, view) = call_api(api, "GET", &format!("runs/{run}"), Value::Null).await;
     assert_eq!(view["progress"], json!(0.7), "although the lease is as good as new");
-    let (_, why) = ask(api, "GET", &format!("runs/{run}/why"), Value::Null).await;
+    let (_, why) = call_api(api, "GET", &format!("runs/{run}/why"), Value::Null).await;
     assert_eq!((&why["why"], &why["state"]), (&json!("running"), &json!("running")));
 
-    let end = |result: &str, more: Value| {
-        let mut line = json!({"run": run, "token": token, "result": result});
-        line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]}))
+    let end = |result: &str, extra: Value| {
+        let mut item = json!({"run": run, "token": token, "result": result});
+        item.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]}))
     };
     let (_, again) = end("fail", json!({"error": "no route", "retry": "0s"})).await;
     assert_eq!((&again["runs"][0]["status"], &again["runs"][0]["state"]), (&json!(200), &json!("retrying")));
@@ -86,37 +86,37 @@ async fn a_worker_waits_gets_a_run_beats_and_completes_it() {
     assert_eq!((&stale["runs"][0]["status"], &stale["runs"][0]["state"]), (&json!(409), &json!("lease_lost")));
     let token = &second["runs"][0]["token"];
     for _ in 0..2 {
-        let (_, done) = end_with(api, &run, token, json!([1])).await;
+        let (_, done) = complete_with(api, &run, token, json!([1])).await;
         assert_eq!((&done["runs"][0]["status"], &done["runs"][0]["state"]), (&json!(200), &json!("succeeded")));
     }
-    let (_, another) = end_with(api, &run, token, json!([2])).await;
+    let (_, another) = complete_with(api, &run, token, json!([2])).await;
     assert_eq!((&another["runs"][0]["status"], &another["runs"][0]["code"]), (&json!(409), &json!("run_finished")));
-    let (_, view) = ask(api, "GET", &format!("runs/{run}"), Value::Null).await;
+    let (_, view) = call_api(api, "GET", &format!("runs/{run}"), Value::Null).await;
     assert_eq!((&view["state"], &view["output"], &view["worker"]), (&json!("succeeded"), &json!([1]), &json!("w1")));
-    let (_, workers) = ask(api, "GET", "workers", Value::Null).await;
+    let (_, workers) = call_api(api, "GET", "workers", Value::Null).await;
     assert_eq!((&workers["items"][0]["name"], &workers["items"][0]["state"]), (&json!("w1"), &json!("alive")));
-    let (_, queue) = ask(api, "GET", "queues/mail", Value::Null).await;
+    let (_, queue) = call_api(api, "GET", "queues/mail", Value::Null).await;
     assert_eq!((&queue["waiting"], &queue["leased"]), (&json!(0), &json!(0)));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_gets_what_is_retried_now() {
+async fn retry_now_makes_a_run_claimable() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let run = trigger(api).await;
     let first = claim(api, json!({})).await;
     let path = format!("runs/{run}/retry-now");
-    let now = || ask(api, "POST", &path, Value::Null);
-    let (status, refused) = now().await;
-    let told = refused["detail"].as_str().unwrap_or_default();
-    assert!(status == 409 && refused["code"] == "run_live" && told.contains("worker \"w1\" has it"), "{refused}");
-    let line = json!({"run": run, "token": first["runs"][0]["token"], "result": "fail", "error": "no", "retry": "1h"});
-    let (_, failed) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+    let now = || call_api(api, "POST", &path, Value::Null);
+    let (status, rejected) = now().await;
+    let detail = rejected["detail"].as_str().unwrap_or_default();
+    assert!(status == 409 && rejected["code"] == "run_live" && detail.contains("worker \"w1\" has it"), "{rejected}");
+    let item = json!({"run": run, "token": first["runs"][0]["token"], "result": "fail", "error": "no", "retry": "1h"});
+    let (_, failed) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     assert_eq!(failed["runs"][0]["state"], "retrying", "{failed}");
-    let (status, waits) = now().await;
-    assert_eq!((status, &waits["state"]), (200, &json!("pending")), "{waits}");
+    let (status, pending) = now().await;
+    assert_eq!((status, &pending["state"]), (200, &json!("pending")), "{pending}");
     let second = claim(api, json!({})).await;
     assert_eq!((&second["runs"][0]["run"], &second["runs"][0]["attempt"]), (&json!(run), &json!(2)));
     node.shutdown(common::DRAIN).await.unwrap();
@@ -128,28 +128,28 @@ async fn applied(api: SocketAddr) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_worker_says_again_of_a_run_that_has_ended_is_not_written_again() {
+async fn a_repeated_completion_writes_no_log_entry() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let run = trigger(api).await;
     let claimed = claim(api, json!({})).await;
     let token = &claimed["runs"][0]["token"];
-    let first = end_with(api, &run, token, json!([1])).await;
+    let first = complete_with(api, &run, token, json!([1])).await;
     assert_eq!(first.1["runs"][0]["state"], "succeeded");
     let before = applied(api).await;
     for _ in 0..60 {
-        assert_eq!(end_with(api, &run, token, json!([1])).await, first);
+        assert_eq!(complete_with(api, &run, token, json!([1])).await, first);
     }
     let written = applied(api).await - before;
     assert!(written < 30, "{written} entries for sixty requests");
-    let (_, another) = end_with(api, &run, token, json!([2])).await;
+    let (_, another) = complete_with(api, &run, token, json!([2])).await;
     assert_eq!(another["runs"][0]["code"], "run_finished");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_written_of_runs_that_a_worker_never_had() {
+async fn reports_on_unknown_runs_write_no_log_entry() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let runs: Vec<Value> = (1..500).map(|number| json!({"run": format!("r{number}"), "token": number})).collect();
@@ -157,9 +157,9 @@ async fn nothing_is_written_of_runs_that_a_worker_never_had() {
     ended.iter_mut().for_each(|run| run["result"] = json!("succeed"));
     let before = applied(api).await;
     for _ in 0..30 {
-        let (_, beaten) = ask(api, "POST", "beats", json!({"worker": "w1", "runs": runs})).await;
-        assert_eq!(beaten["runs"][498]["state"], "lost", "{beaten}");
-        let (_, completed) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": ended})).await;
+        let (_, renewed) = call_api(api, "POST", "beats", json!({"worker": "w1", "runs": runs})).await;
+        assert_eq!(renewed["runs"][498]["state"], "lost", "{renewed}");
+        let (_, completed) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": ended})).await;
         assert_eq!(completed["runs"][498]["code"], "lease_lost", "{completed}");
     }
     let written = applied(api).await - before;
@@ -168,23 +168,23 @@ async fn nothing_is_written_of_runs_that_a_worker_never_had() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_given_comes_back_as_it_was_written() {
+async fn payloads_checkpoints_and_outputs_keep_their_json_text() {
     // A reader of values rounds the first, and writes all of them in another way.
     const TEXT: &str = r#"{"id":18446744073709551616,"n":[1E+2,-0,1.00],"a":"\u00e4\/"}"#;
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let send = async |method: &str, path: &str, body: &str| {
-        let answer = http::send(api, method, &format!("/v1/namespaces/default/{path}"), &[], body.as_bytes()).await;
-        assert!(answer.status < 300, "{}", answer.json());
-        answer
+        let response = http::send(api, method, &format!("/v1/namespaces/default/{path}"), &[], body.as_bytes()).await;
+        assert!(response.status < 300, "{}", response.json());
+        response
     };
-    let has = |answer: &http::Answer, field: &str| {
-        let text = String::from_utf8_lossy(&answer.body);
+    let has = |response: &http::Response, field: &str| {
+        let text = String::from_utf8_lossy(&response.body);
         assert!(text.contains(&format!(r#""{field}":{TEXT}"#)), "{text}");
     };
-    let line = |claimed: &http::Answer, more: &str| {
+    let item = |claimed: &http::Response, extra: &str| {
         let run = &claimed.json()["runs"][0];
-        format!(r#"{{"worker": "w1", "runs": [{{"run": {}, "token": {}, {more}}}]}}"#, run["run"], run["token"])
+        format!(r#"{{"worker": "w1", "runs": [{{"run": {}, "token": {}, {extra}}}]}}"#, run["run"], run["token"])
     };
     let claim = r#"{"worker": "w1", "queues": ["mail"], "wait": "20s"}"#;
     let payload = format!(r#"{{"payload": {TEXT}}}"#);
@@ -196,11 +196,11 @@ async fn what_is_given_comes_back_as_it_was_written() {
     send("POST", "tasks/welcome/trigger", "").await;
     let first = send("POST", "claims", claim).await;
     has(&first, "payload");
-    send("POST", "beats", &line(&first, &format!(r#""checkpoint": {TEXT}"#))).await;
-    send("POST", "completions", &line(&first, r#""result": "fail", "retry": "0s""#)).await;
+    send("POST", "beats", &item(&first, &format!(r#""checkpoint": {TEXT}"#))).await;
+    send("POST", "completions", &item(&first, r#""result": "fail", "retry": "0s""#)).await;
     let second = send("POST", "claims", claim).await;
     has(&second, "checkpoint");
-    send("POST", "completions", &line(&second, &format!(r#""result": "succeed", "output": {TEXT}"#))).await;
+    send("POST", "completions", &item(&second, &format!(r#""result": "succeed", "output": {TEXT}"#))).await;
     let run = format!("runs/{}", second.json()["runs"][0]["run"].as_str().unwrap());
     let ended = send("GET", &run, "").await;
     has(&ended, "output");
@@ -211,48 +211,48 @@ async fn what_is_given_comes_back_as_it_was_written() {
         let claimed = send("POST", "claims", claim).await;
         has(&claimed, "payload");
         has(&send("GET", &format!("runs/{}", claimed.json()["runs"][0]["run"].as_str().unwrap()), "").await, "payload");
-        send("POST", "completions", &line(&claimed, r#""result": "succeed""#)).await;
+        send("POST", "completions", &item(&claimed, r#""result": "succeed""#)).await;
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_dead_letters_some_are_started_again_with_another_payload() {
+async fn selected_dead_letters_are_replayed_with_a_new_payload() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let runs = [trigger(api).await, trigger(api).await, trigger(api).await];
     for run in claim(api, json!({"max": 3})).await["runs"].as_array().unwrap() {
-        let line = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
-        let (_, ended) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+        let item = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
+        let (_, ended) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
         assert_eq!(ended["runs"][0]["state"], "failed");
     }
     let replay = json!({"runs": [runs[1], "r5"], "payload": {"to": "b@b.example"}});
-    let (_, replayed) = ask(api, "POST", "queues/mail/dead/replay", replay).await;
+    let (_, replayed) = call_api(api, "POST", "queues/mail/dead/replay", replay).await;
     assert_eq!(replayed["runs"][0], json!({"run": "r5", "code": "run_not_found"}));
     let again = claim(api, json!({})).await["runs"][0].clone();
     assert_eq!((&again["run"], &again["payload"]["to"]), (&replayed["runs"][1]["replayed_as"], &json!("b@b.example")));
-    let (_, purged) = ask(api, "POST", "queues/mail/dead/purge", json!({"runs": [runs[2]]})).await;
+    let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", json!({"runs": [runs[2]]})).await;
     assert_eq!(purged["runs"], json!([{"run": runs[2]}]));
-    let (_, purged) = ask(api, "POST", "queues/mail/dead/purge", json!({"runs": []})).await;
+    let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", json!({"runs": []})).await;
     assert_eq!(purged["runs"], json!([]), "nobody is named");
-    let (_, dead) = ask(api, "GET", "queues/mail/dead", Value::Null).await;
+    let (_, dead) = call_api(api, "GET", "queues/mail/dead", Value::Null).await;
     assert_eq!((dead["items"].as_array().map(Vec::len), &dead["items"][0]["id"]), (Some(1), &json!(runs[0])));
-    for wrong in [json!({"runs": [runs[0]], "task": "welcome"}), json!({"payload": 1})] {
-        assert_eq!(ask(api, "POST", "queues/mail/dead/purge", wrong).await.0, 400);
+    for invalid in [json!({"runs": [runs[0]], "task": "welcome"}), json!({"payload": 1})] {
+        assert_eq!(call_api(api, "POST", "queues/mail/dead/purge", invalid).await.0, 400);
     }
     // Each of them would have a copy.
     let many: Vec<String> = (1..=100).map(|run| format!("r{run}")).collect();
     let copies = json!({"runs": many, "payload": "x".repeat(50_000)});
-    let (status, refused) = ask(api, "POST", "queues/mail/dead/replay", copies).await;
-    assert_eq!((status, &refused["code"], &refused["field"]), (400, &json!("limit_exceeded"), &json!("runs")));
-    let (_, purged) = ask(api, "POST", "queues/mail/dead/purge", Value::Null).await;
+    let (status, rejected) = call_api(api, "POST", "queues/mail/dead/replay", copies).await;
+    assert_eq!((status, &rejected["code"], &rejected["field"]), (400, &json!("limit_exceeded"), &json!("runs")));
+    let (_, purged) = call_api(api, "POST", "queues/mail/dead/purge", Value::Null).await;
     assert_eq!(purged["runs"], json!([{"run": runs[0]}]), "all that is said is optional");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_dead_letters_that_come_to_one_key_one_is_started_again() {
+async fn only_one_dead_letter_per_dedup_key_is_replayed() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     within("the cluster says who is deduplicated", async {
@@ -263,23 +263,23 @@ async fn of_dead_letters_that_come_to_one_key_one_is_started_again() {
     .await;
     create(api, json!({"dedup": {"key": "{{ payload.to }}", "ttl": "1h"}})).await;
     for to in ["b", "c"] {
-        assert_eq!(ask(api, "POST", "tasks/welcome/trigger", json!({"payload": {"to": to}})).await.0, 202);
+        assert_eq!(call_api(api, "POST", "tasks/welcome/trigger", json!({"payload": {"to": to}})).await.0, 202);
     }
     for run in claim(api, json!({"max": 2})).await["runs"].as_array().unwrap() {
-        let line = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
-        ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+        let item = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
+        call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     }
-    let (_, replayed) = ask(api, "POST", "queues/mail/dead/replay", json!({"payload": {"to": "d"}})).await;
-    let [first, second] = [0, 1].map(|place| &replayed["runs"][place]);
+    let (_, replayed) = call_api(api, "POST", "queues/mail/dead/replay", json!({"payload": {"to": "d"}})).await;
+    let [first, second] = [0, 1].map(|index| &replayed["runs"][index]);
     assert!(first["replayed_as"].is_string() && first["code"].is_null(), "{replayed}");
     assert_eq!(second, &json!({"run": second["run"], "code": "deduplicated"}));
-    let (_, dead) = ask(api, "GET", "queues/mail/dead", Value::Null).await;
+    let (_, dead) = call_api(api, "GET", "queues/mail/dead", Value::Null).await;
     assert_eq!((dead["items"].as_array().map(Vec::len), &dead["items"][0]["id"]), (Some(1), &second["run"]));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_not_heard_an_answer_gets_it_again() {
+async fn repeated_releases_and_replays_return_the_first_result() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     within("the cluster remembers such answers", async {
@@ -290,10 +290,10 @@ async fn who_has_not_heard_an_answer_gets_it_again() {
     .await;
     create(api, json!({})).await;
     let run = trigger(api).await;
-    let end = async |worker: &str, token: &Value, more: Value| {
-        let mut line = json!({"run": run, "token": token});
-        line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        ask(api, "POST", "completions", json!({"worker": worker, "runs": [line]})).await.1["runs"][0].clone()
+    let end = async |worker: &str, token: &Value, extra: Value| {
+        let mut item = json!({"run": run, "token": token});
+        item.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        call_api(api, "POST", "completions", json!({"worker": worker, "runs": [item]})).await.1["runs"][0].clone()
     };
     let token = claim(api, json!({})).await["runs"][0]["token"].clone();
     let released = end("w1", &token, json!({"result": "release"})).await;
@@ -309,23 +309,23 @@ async fn who_has_not_heard_an_answer_gets_it_again() {
     let again = &first["runs"][0]["replayed_as"];
     assert!(again.is_string() && first == second, "{first} {second}");
     assert_eq!(
-        ask(api, "POST", "queues/mail/dead/replay", json!({"runs": [run]})).await.1,
+        call_api(api, "POST", "queues/mail/dead/replay", json!({"runs": [run]})).await.1,
         first,
         "without a key, too"
     );
     let otherwise = json!({"runs": [run, again], "payload": 7});
     let replaced = json!({"run": run, "replayed_as": again, "code": "no_dead_letter"});
-    let (_, told) = ask(api, "POST", "queues/mail/dead/replay", otherwise).await;
-    assert_eq!(told["runs"], json!([replaced, {"run": again, "code": "run_live"}]));
-    let (_, told) = ask(api, "POST", "queues/mail/dead/purge", json!({"runs": [run]})).await;
-    assert_eq!(told["runs"], json!([replaced]));
-    let refused = http::send(api, "POST", path, &[("idempotency-key", "all")], b"").await;
-    assert_eq!((refused.status, &refused.json()["field"]), (400, &json!("Idempotency-Key")));
+    let (_, reply) = call_api(api, "POST", "queues/mail/dead/replay", otherwise).await;
+    assert_eq!(reply["runs"], json!([replaced, {"run": again, "code": "run_live"}]));
+    let (_, reply) = call_api(api, "POST", "queues/mail/dead/purge", json!({"runs": [run]})).await;
+    assert_eq!(reply["runs"], json!([replaced]));
+    let rejected = http::send(api, "POST", path, &[("idempotency-key", "all")], b"").await;
+    assert_eq!((rejected.status, &rejected.json()["field"]), (400, &json!("Idempotency-Key")));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_may_be_begun_once_only_goes_back_if_its_worker_has_not_begun() {
+async fn an_at_most_once_run_is_requeued_only_if_declined() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     within("the cluster knows the difference", async {
@@ -338,17 +338,17 @@ async fn what_may_be_begun_once_only_goes_back_if_its_worker_has_not_begun() {
     let run = trigger(api).await;
     for (result, state) in [("decline", "pending"), ("release", "failed")] {
         let token = claim(api, json!({})).await["runs"][0]["token"].clone();
-        let held = json!({"worker": "w1", "runs": [{"run": run, "token": token}]});
-        assert_eq!(ask(api, "POST", "beats", held).await.1["runs"][0]["state"], "ok");
-        let line = json!({"run": run, "token": token, "result": result});
-        let (_, ended) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+        let lease = json!({"worker": "w1", "runs": [{"run": run, "token": token}]});
+        assert_eq!(call_api(api, "POST", "beats", lease).await.1["runs"][0]["state"], "ok");
+        let item = json!({"run": run, "token": token, "result": result});
+        let (_, ended) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
         assert_eq!(ended["runs"][0]["state"], state, "{ended}");
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_that_replay_a_queue_at_one_time_start_each_letter_once() {
+async fn concurrent_replays_start_each_dead_letter_once() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     within("the cluster knows such replays", async {
@@ -361,13 +361,13 @@ async fn two_that_replay_a_queue_at_one_time_start_each_letter_once() {
     for _ in 0..3 {
         let run = trigger(api).await;
         let token = claim(api, json!({})).await["runs"][0]["token"].clone();
-        let line = json!({"run": run, "token": token, "result": "fail", "retry": "never"});
-        ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+        let item = json!({"run": run, "token": token, "result": "fail", "retry": "never"});
+        call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     }
-    let replay = || ask(api, "POST", "queues/mail/dead/replay", json!({}));
+    let replay = || call_api(api, "POST", "queues/mail/dead/replay", json!({}));
     let ((_, first), (_, second)) = tokio::join!(replay(), replay());
     // One that comes when all is done finds none.
-    let lists = [&first, &second].map(|answer| answer["runs"].as_array().unwrap());
+    let lists = [&first, &second].map(|response| response["runs"].as_array().unwrap());
     assert!(lists.iter().all(|runs| runs.iter().all(|run| run["replayed_as"].is_string())), "{first} {second}");
     let again = claim(api, json!({"max": 9})).await;
     assert_eq!(again["runs"].as_array().map(Vec::len), Some(3), "{again}");
@@ -375,23 +375,23 @@ async fn two_that_replay_a_queue_at_one_time_start_each_letter_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_comes_again_only_with_a_payload_that_makes_its_keys() {
+async fn a_retry_needs_a_payload_that_resolves_its_keys() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    let put = async |more: Value| {
+    let put = async |extra: Value| {
         let mut task = json!({"target": {"queue": {"name": "mail"}}});
-        task.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        ask(api, "PUT", "tasks/welcome", task).await.0
+        task.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        call_api(api, "PUT", "tasks/welcome", task).await.0
     };
     assert_eq!(put(json!({})).await, 201);
     let runs = [trigger(api).await, trigger(api).await];
     for run in claim(api, json!({"max": 2})).await["runs"].as_array().unwrap() {
-        let line = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
-        ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line]})).await;
+        let item = json!({"run": run["run"], "token": run["token"], "result": "fail", "retry": "never"});
+        call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item]})).await;
     }
-    let replay = async |request: Value| ask(api, "POST", "queues/mail/dead/replay", request).await.1;
-    let shown = replay(json!({"dry_run": true, "max": 1})).await;
-    assert_eq!(shown, json!({"runs": [{"run": runs[0]}], "more": true}));
+    let replay = async |request: Value| call_api(api, "POST", "queues/mail/dead/replay", request).await.1;
+    let dry_run_result = replay(json!({"dry_run": true, "max": 1})).await;
+    assert_eq!(dry_run_result, json!({"runs": [{"run": runs[0]}], "more": true}));
     assert_eq!(replay(json!({"dry_run": true, "max": 2})).await["more"], json!(false), "these are all");
     let path = "/v1/namespaces/default/tasks/welcome/trigger";
     let once = async || http::send(api, "POST", path, &[("idempotency-key", "once")], b"").await.json();
@@ -399,23 +399,23 @@ async fn a_run_comes_again_only_with_a_payload_that_makes_its_keys() {
 
     assert_eq!(put(json!({"concurrency": {"key": "customer-{{ payload.customer }}", "limit": 1}})).await, 200);
     assert_eq!(once().await, first, "it was answered before");
-    let (status, refused) = ask(api, "POST", &format!("runs/{}/retry", runs[0]), Value::Null).await;
-    assert_eq!((status, &refused["field"]), (400, &json!("concurrency.key")), "{refused}");
-    let refused = runs.each_ref().map(|run| json!({"run": run, "code": "invalid_field"}));
+    let (status, rejected) = call_api(api, "POST", &format!("runs/{}/retry", runs[0]), Value::Null).await;
+    assert_eq!((status, &rejected["field"]), (400, &json!("concurrency.key")), "{rejected}");
+    let rejected = runs.each_ref().map(|run| json!({"run": run, "code": "invalid_field"}));
     for dry_run in [true, false] {
-        assert_eq!(replay(json!({"dry_run": dry_run})).await["runs"], json!(refused), "{dry_run}");
+        assert_eq!(replay(json!({"dry_run": dry_run})).await["runs"], json!(rejected), "{dry_run}");
     }
-    assert_eq!(replay(json!({"runs": [runs[0]]})).await["runs"], json!([refused[0]]), "one alone, too");
-    let shown = replay(json!({"dry_run": true, "payload": {"customer": 7}})).await;
-    assert_eq!(shown["runs"], json!(runs.each_ref().map(|run| json!({"run": run}))));
+    assert_eq!(replay(json!({"runs": [runs[0]]})).await["runs"], json!([rejected[0]]), "one alone, too");
+    let dry_run_result = replay(json!({"dry_run": true, "payload": {"customer": 7}})).await;
+    assert_eq!(dry_run_result["runs"], json!(runs.each_ref().map(|run| json!({"run": run}))));
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn webhooks_that_failed_for_good_are_dead_letters_of_all_tasks_together() {
+async fn failed_webhooks_share_one_dead_letter_queue() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    let (status, none) = ask(api, "GET", "queues/@http/dead", Value::Null).await;
+    let (status, none) = call_api(api, "GET", "queues/@http/dead", Value::Null).await;
     assert_eq!((status, &none["items"]), (200, &json!([])), "there need not be one");
     within("the cluster knows of such letters", async {
         while node.replica().levels().current() < Level::LETTERS {
@@ -423,15 +423,20 @@ async fn webhooks_that_failed_for_good_are_dead_letters_of_all_tasks_together() 
         }
     })
     .await;
-    let nobody = json!({"http": {"url": format!("http://{}/", common::free_address())}});
+    let unreachable = json!({"http": {"url": format!("http://{}/", common::free_address())}});
     for task in ["a", "b"] {
-        let (_, put) =
-            ask(api, "PUT", &format!("tasks/{task}"), json!({"target": nobody, "retry": {"max_attempts": 1}})).await;
+        let (_, put) = call_api(
+            api,
+            "PUT",
+            &format!("tasks/{task}"),
+            json!({"target": unreachable, "retry": {"max_attempts": 1}}),
+        )
+        .await;
         assert_eq!(put["code"], Value::Null, "{put}");
-        ask(api, "POST", &format!("tasks/{task}/trigger"), Value::Null).await;
+        call_api(api, "POST", &format!("tasks/{task}/trigger"), Value::Null).await;
     }
     let dead = async |count: usize| loop {
-        let (_, dead) = ask(api, "GET", "queues/@http/dead", Value::Null).await;
+        let (_, dead) = call_api(api, "GET", "queues/@http/dead", Value::Null).await;
         let dead = dead["items"].as_array().expect("a list").clone();
         if dead.len() == count {
             return dead;
@@ -440,12 +445,13 @@ async fn webhooks_that_failed_for_good_are_dead_letters_of_all_tasks_together() 
     };
     let both = within("both have failed", dead(2)).await;
     let of_b = both.iter().find(|run| run["task"] == "b").expect("a run of b")["id"].clone();
-    let (_, shown) = ask(api, "POST", "queues/@http/dead/replay", json!({"task": "b", "dry_run": true})).await;
-    assert_eq!(shown["runs"], json!([{"run": of_b}]));
-    let (_, purged) = ask(api, "POST", "queues/@http/dead/purge", json!({"task": "b"})).await;
+    let (_, dry_run_result) =
+        call_api(api, "POST", "queues/@http/dead/replay", json!({"task": "b", "dry_run": true})).await;
+    assert_eq!(dry_run_result["runs"], json!([{"run": of_b}]));
+    let (_, purged) = call_api(api, "POST", "queues/@http/dead/purge", json!({"task": "b"})).await;
     assert_eq!(purged["runs"], json!([{"run": of_b}]));
     let first = within("the other is left", dead(1)).await[0]["id"].clone();
-    let (_, replayed) = ask(api, "POST", "queues/@http/dead/replay", json!({"payload": 7})).await;
+    let (_, replayed) = call_api(api, "POST", "queues/@http/dead/replay", json!({"payload": 7})).await;
     assert_eq!(replayed["runs"][0]["run"], first);
     let again = within("it fails again", async {
         loop {
@@ -464,18 +470,18 @@ async fn webhooks_that_failed_for_good_are_dead_letters_of_all_tasks_together() 
         ("DELETE", "queues/@http", Value::Null, (404, "queue_not_found")),
         ("GET", "queues/@http", Value::Null, (404, "queue_not_found")),
     ] {
-        let (status, refused) = ask(api, method, path, body).await;
-        assert_eq!((status, refused["code"].as_str().unwrap_or_default()), expected, "{method} {path}: {refused}");
+        let (status, rejected) = call_api(api, method, path, body).await;
+        assert_eq!((status, rejected["code"].as_str().unwrap_or_default()), expected, "{method} {path}: {rejected}");
     }
-    assert_eq!(ask(api, "GET", "queues", Value::Null).await.1["items"], json!([]));
-    let (status, queue) = ask(api, "PUT", "queues/@http", json!({"retention": "30d"})).await;
+    assert_eq!(call_api(api, "GET", "queues", Value::Null).await.1["items"], json!([]));
+    let (status, queue) = call_api(api, "PUT", "queues/@http", json!({"retention": "30d"})).await;
     assert_eq!((status, &queue["retention"]), (200, &json!("30d")), "but those that failed may stay for longer");
-    assert_eq!(ask(api, "DELETE", "queues/@http", Value::Null).await.0, 204);
+    assert_eq!(call_api(api, "DELETE", "queues/@http", Value::Null).await.0, 204);
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_silent_worker_has_goes_to_the_next() {
+async fn a_silent_workers_run_goes_to_the_next_worker() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
@@ -488,30 +494,30 @@ async fn what_a_silent_worker_has_goes_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_says_that_its_workers_are_paused() {
+async fn a_waiting_run_reports_that_its_workers_are_paused() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     claim(api, json!({"wait": "0s"})).await;
     let why = format!("runs/{}/why", trigger(api).await);
-    let says = async |what: &str| {
+    let wait_for_detail = async |expected: &str| {
         // Who waits for the first time is written down a moment later.
-        while !ask(api, "GET", &why, Value::Null).await.1["detail"].as_str().unwrap().contains(what) {
+        while !call_api(api, "GET", &why, Value::Null).await.1["detail"].as_str().unwrap().contains(expected) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within("the worker is known", says("among them")).await;
-    ask(api, "POST", "workers/w1/pause", Value::Null).await;
-    within("it is paused", says("paused or drained")).await;
+    within("the worker is known", wait_for_detail("among them")).await;
+    call_api(api, "POST", "workers/w1/pause", Value::Null).await;
+    within("it is paused", wait_for_detail("paused or drained")).await;
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn labels_that_nobody_has_are_taken_with_a_warning() {
+async fn labels_that_match_no_worker_give_a_warning() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
-    let warned = async |more: Value| {
-        let (status, task) = ask(api, "PUT", "tasks/picky", more).await;
+    let warned = async |extra: Value| {
+        let (status, task) = call_api(api, "PUT", "tasks/picky", extra).await;
         assert!(status < 300, "{task}");
         let warning = &task["warnings"][0];
         (warning["code"] == "no_workers").then(|| warning["field"].as_str().unwrap().to_owned())
@@ -519,13 +525,13 @@ async fn labels_that_nobody_has_are_taken_with_a_warning() {
     let wants = |gpu: &str| json!({"target": {"queue": {"name": "mail", "labels": {"gpu": gpu}}}});
     assert_eq!(warned(wants("yes")).await, None, "who comes may have any labels");
     claim(api, json!({"wait": "0s", "labels": {"gpu": "yes"}})).await;
-    let known = async {
+    let registered = async {
         // Who waits for the first time is written down a moment later.
         while warned(wants("no")).await.is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within("the worker is known", known).await;
+    within("the worker is known", registered).await;
     assert_eq!(warned(wants("no")).await.as_deref(), Some("target.queue.labels"));
     assert_eq!(warned(wants("yes")).await, None);
     let all = json!({"target": {"queue": {"name": "mail"}}, "broadcast": {"labels": {"zone": "eu"}}});
@@ -533,8 +539,8 @@ async fn labels_that_nobody_has_are_taken_with_a_warning() {
     let on = |node: &str| json!({"target": {"exec": {"argv": ["/bin/true"], "labels": {"node": node}}}});
     assert_eq!(warned(on("99")).await.as_deref(), Some("target.exec.labels"));
     assert_eq!(warned(on("1")).await, None);
-    let lines = format!("{}\n{}\n", wants("yes"), wants("no"));
-    let batch = http::send(api, "POST", "/v1/namespaces/default/tasks:batch", &[], lines.as_bytes()).await;
+    let batch_body = format!("{}\n{}\n", wants("yes"), wants("no"));
+    let batch = http::send(api, "POST", "/v1/namespaces/default/tasks:batch", &[], batch_body.as_bytes()).await;
     let text = String::from_utf8(batch.body).unwrap();
     let warned: Vec<bool> = text.lines().map(|line| line.contains("no_workers")).collect();
     assert_eq!(warned, [false, true], "{text}");
@@ -542,7 +548,7 @@ async fn labels_that_nobody_has_are_taken_with_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_not_heard_of_what_he_claims_gets_a_run_at_a_time() {
+async fn a_worker_that_never_heartbeats_gets_one_run_at_a_time() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
@@ -554,29 +560,29 @@ async fn who_is_not_heard_of_what_he_claims_gets_a_run_at_a_time() {
         claimed["runs"].as_array().expect("a list").clone()
     };
     assert_eq!(runs().await.len(), 3);
-    let one = runs().await;
-    assert_eq!(one.len(), 1, "they went back without a beat");
-    let beat = json!({"worker": "w1", "runs": [{"run": one[0]["run"], "token": one[0]["token"]}]});
-    assert_eq!(ask(api, "POST", "beats", beat).await.1["runs"][0]["state"], "ok");
+    let single = runs().await;
+    assert_eq!(single.len(), 1, "they went back without a beat");
+    let heartbeat = json!({"worker": "w1", "runs": [{"run": single[0]["run"], "token": single[0]["token"]}]});
+    assert_eq!(call_api(api, "POST", "beats", heartbeat).await.1["runs"][0]["state"], "ok");
     assert_eq!(runs().await.len(), 2, "it is heard again");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_ends_runs_or_gives_them_back_need_not_beat() {
+async fn completing_or_releasing_runs_avoids_probation() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
-    for (more, result) in [(2, "succeed"), (2, "release"), (0, "succeed")] {
-        for _ in 0..more {
+    for (new_runs, result) in [(2, "succeed"), (2, "release"), (0, "succeed")] {
+        for _ in 0..new_runs {
             trigger(api).await;
         }
         let claimed = claim(api, json!({"max": 9})).await;
         let runs = claimed["runs"].as_array().expect("a list");
         assert_eq!(runs.len(), 2, "it gets as much as others");
-        let line = |run: &Value| json!({"run": run["run"], "token": run["token"], "result": result});
-        let ends = json!({"worker": "w1", "runs": runs.iter().map(line).collect::<Vec<_>>()});
-        assert_eq!(ask(api, "POST", "completions", ends).await.0, 200);
+        let item = |run: &Value| json!({"run": run["run"], "token": run["token"], "result": result});
+        let ends = json!({"worker": "w1", "runs": runs.iter().map(item).collect::<Vec<_>>()});
+        assert_eq!(call_api(api, "POST", "completions", ends).await.0, 200);
         // Only then is it looked up what became of them.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -584,44 +590,44 @@ async fn who_ends_runs_or_gives_them_back_need_not_beat() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_alone_does_not_make_a_run_ones_own() {
+async fn another_worker_cannot_use_a_fencing_token() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let run = trigger(api).await;
     let token = claim(api, json!({})).await["runs"][0]["token"].clone();
-    let beat = json!({"worker": "w2", "runs": [{"run": run, "token": token}]});
-    assert_eq!(ask(api, "POST", "beats", beat).await.1["runs"][0]["state"], "lost");
+    let heartbeat = json!({"worker": "w2", "runs": [{"run": run, "token": token}]});
+    assert_eq!(call_api(api, "POST", "beats", heartbeat).await.1["runs"][0]["state"], "lost");
     let released = json!({"worker": "w2", "runs": [{"run": run, "token": token, "result": "release"}]});
-    assert_eq!(ask(api, "POST", "completions", released).await.1["runs"][0]["code"], "lease_lost");
-    assert_eq!(end_with(api, &run, &token, json!(1)).await.1["runs"][0]["state"], "succeeded");
+    assert_eq!(call_api(api, "POST", "completions", released).await.1["runs"][0]["code"], "lease_lost");
+    assert_eq!(complete_with(api, &run, &token, json!(1)).await.1["runs"][0]["state"], "succeeded");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_for_a_node_that_was_drained_goes_on_when_it_is_resumed() {
+async fn a_drained_node_runs_waiting_handlers_after_resume() {
     let handlers = Handlers::default();
     handlers.register("greet", |_, _: Value| async { Ok(()) });
     let node = common::single_node(|config| config.handlers = handlers).await;
     let api = node.api_address().unwrap();
     create(api, json!({"target": {"handler": {"name": "greet"}}})).await;
     let succeeds = async |run: String| {
-        while ask(api, "GET", &format!("runs/{run}"), Value::Null).await.1["state"] != "succeeded" {
+        while call_api(api, "GET", &format!("runs/{run}"), Value::Null).await.1["state"] != "succeeded" {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     within("the node works", succeeds(trigger(api).await)).await;
-    assert_eq!(ask(api, "POST", "workers/node-1/drain", Value::Null).await.0, 200);
+    assert_eq!(call_api(api, "POST", "workers/node-1/drain", Value::Null).await.0, 200);
     let run = trigger(api).await;
     // It asks meanwhile, and gets nothing.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(ask(api, "POST", "workers/node-1/resume", Value::Null).await.0, 200);
+    assert_eq!(call_api(api, "POST", "workers/node-1/resume", Value::Null).await.0, 200);
     within("what waited is done", succeeds(run)).await;
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancel_answers_a_claim_that_waits_and_a_stop_does_too() {
+async fn a_cancel_or_a_shutdown_ends_a_waiting_claim() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
@@ -630,22 +636,22 @@ async fn a_cancel_answers_a_claim_that_waits_and_a_stop_does_too() {
     let begun = Instant::now();
     let waiting = tokio::spawn(claim(api, json!({})));
     // The claim may come after the cancel: then it waits, and the next cancel answers it.
-    let told = async {
-        let (status, _) = ask(api, "POST", &format!("runs/{run}/cancel"), Value::Null).await;
+    let cancelling = async {
+        let (status, _) = call_api(api, "POST", &format!("runs/{run}/cancel"), Value::Null).await;
         assert_eq!(status, 200);
         while !waiting.is_finished() {
             let run = trigger(api).await;
-            ask(api, "POST", &format!("runs/{run}/cancel"), Value::Null).await;
+            call_api(api, "POST", &format!("runs/{run}/cancel"), Value::Null).await;
         }
         waiting.await.unwrap()
     };
-    let answer = within("the claim is answered", told).await;
+    let response = within("the claim is answered", cancelling).await;
     assert!(begun.elapsed() < Duration::from_secs(15));
-    let is_told = answer["cancelled"] == json!([{"run": run, "token": token}]);
-    assert!(is_told || answer["runs"][0]["run"].is_string(), "{answer}");
-    let beat = json!({"worker": "w1", "runs": [{"run": run, "token": token}]});
-    let (_, beaten) = ask(api, "POST", "beats", beat).await;
-    assert_eq!(beaten["runs"][0]["state"], "cancel");
+    let reports_cancel = response["cancelled"] == json!([{"run": run, "token": token}]);
+    assert!(reports_cancel || response["runs"][0]["run"].is_string(), "{response}");
+    let heartbeat = json!({"worker": "w1", "runs": [{"run": run, "token": token}]});
+    let (_, renewed) = call_api(api, "POST", "beats", heartbeat).await;
+    assert_eq!(renewed["runs"][0]["state"], "cancel");
 
     let waiting = tokio::spawn(claim(api, json!({"queues": ["mail"], "worker": "w9"})));
     let stopping = Instant::now();
@@ -656,41 +662,41 @@ async fn a_cancel_answers_a_claim_that_waits_and_a_stop_does_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_gives_out_as_much_as_it_is_told() {
+async fn a_queue_honours_its_pause_and_concurrency_settings() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     for _ in 0..3 {
         trigger(api).await;
     }
-    let (status, queue) = ask(api, "PUT", "queues/mail", json!({"paused": true})).await;
+    let (status, queue) = call_api(api, "PUT", "queues/mail", json!({"paused": true})).await;
     assert_eq!((status, &queue["paused"], &queue["waiting"]), (200, &json!(true), &json!(3)));
     assert_eq!(claim(api, json!({"max": 9, "wait": "0s"})).await["runs"], json!([]));
     // As it was read, with one change.
     let mut settings = queue;
     (settings["paused"], settings["concurrency"]) = (json!(false), json!(2));
-    assert_eq!(ask(api, "PUT", "queues/mail", settings).await.0, 200);
+    assert_eq!(call_api(api, "PUT", "queues/mail", settings).await.0, 200);
     let two = claim(api, json!({"max": 9})).await;
     assert_eq!(two["runs"].as_array().map(Vec::len), Some(2));
-    let (_, all) = ask(api, "GET", "queues/mail/runs", Value::Null).await;
+    let (_, all) = call_api(api, "GET", "queues/mail/runs", Value::Null).await;
     let states: Vec<_> = all["items"].as_array().unwrap().iter().map(|run| run["state"].clone()).collect();
     assert_eq!(states, ["running", "running", "pending"]);
-    let (_, first) = ask(api, "GET", "queues/mail/runs?limit=2", Value::Null).await;
+    let (_, first) = call_api(api, "GET", "queues/mail/runs?limit=2", Value::Null).await;
     let token = first["next_page_token"].as_str().expect("there is another page");
-    let (_, second) = ask(api, "GET", &format!("queues/mail/runs?page_token={token}"), Value::Null).await;
+    let (_, second) = call_api(api, "GET", &format!("queues/mail/runs?page_token={token}"), Value::Null).await;
     assert_eq!((&second["items"][0], second["items"].as_array().map(Vec::len)), (&all["items"][2], Some(1)));
-    assert_eq!(ask(api, "GET", "queues/absent/runs", Value::Null).await.1["code"], "queue_not_found");
+    assert_eq!(call_api(api, "GET", "queues/absent/runs", Value::Null).await.1["code"], "queue_not_found");
     let waiting = tokio::spawn(claim(api, json!({"worker": "w2"})));
-    let line = |place: usize| json!({"run": two["runs"][place]["run"], "token": two["runs"][place]["token"], "result": "succeed"});
-    let (_, done) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": [line(0)]})).await;
+    let item = |index: usize| json!({"run": two["runs"][index]["run"], "token": two["runs"][index]["token"], "result": "succeed"});
+    let (_, done) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": [item(0)]})).await;
     assert_eq!(done["runs"][0]["status"], 200);
     assert_eq!(waiting.await.unwrap()["runs"].as_array().map(Vec::len), Some(1), "another may go");
-    assert_eq!(ask(api, "DELETE", "queues/mail", Value::Null).await.1["code"], "queue_not_empty");
+    assert_eq!(call_api(api, "DELETE", "queues/mail", Value::Null).await.1["code"], "queue_not_empty");
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_one_run_or_queue_costs_a_worker_no_other() {
+async fn an_invalid_run_or_queue_does_not_fail_the_others() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
@@ -698,39 +704,41 @@ async fn what_is_wrong_with_one_run_or_queue_costs_a_worker_no_other() {
     trigger(api).await;
     let claimed = claim(api, json!({"queues": ["nope", "mail", "neither"], "max": 2})).await;
     assert_eq!(claimed["runs"].as_array().map(Vec::len), Some(2), "{claimed}");
-    let refused: Vec<_> = claimed["refused"].as_array().unwrap().iter().map(|it| (&it["queue"], &it["code"])).collect();
+    let rejected: Vec<_> =
+        claimed["refused"].as_array().unwrap().iter().map(|item| (&item["queue"], &item["code"])).collect();
     let code = json!("queue_not_found");
-    assert_eq!(refused, [(&json!("nope"), &code), (&json!("neither"), &code)]);
-    let held = |place: usize| json!({"run": claimed["runs"][place]["run"], "token": claimed["runs"][place]["token"]});
-    for (more, state, code) in [
+    assert_eq!(rejected, [(&json!("nope"), &code), (&json!("neither"), &code)]);
+    let lease = |index: usize| json!({"run": claimed["runs"][index]["run"], "token": claimed["runs"][index]["token"]});
+    for (extra, state, code) in [
         (json!({"progress": 1.01}), "ok", "limit_exceeded"),
         (json!({"progress": -0.1}), "ok", "invalid_field"),
         (json!({"progress": "x"}), "ok", "invalid_field"),
         (json!({"more": 1}), "ok", "unknown_field"),
         (json!({"token": "5"}), "refused", "invalid_field"),
     ] {
-        let mut wrong = held(1);
-        wrong.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let (status, beaten) = ask(api, "POST", "beats", json!({"worker": "w1", "runs": [held(0), wrong]})).await;
-        assert_eq!((status, &beaten["runs"][0]["state"]), (200, &json!("ok")), "{more}: {beaten}");
-        let (told, run) = (&beaten["runs"][1], &claimed["runs"][1]["run"]);
+        let mut invalid = lease(1);
+        invalid.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        let (status, renewed) =
+            call_api(api, "POST", "beats", json!({"worker": "w1", "runs": [lease(0), invalid]})).await;
+        assert_eq!((status, &renewed["runs"][0]["state"]), (200, &json!("ok")), "{extra}: {renewed}");
+        let (reply, run) = (&renewed["runs"][1], &claimed["runs"][1]["run"]);
         assert_eq!(
-            (&told["run"], &told["state"], &told["code"]),
+            (&reply["run"], &reply["state"], &reply["code"]),
             (run, &json!(state), &json!(code)),
-            "{more}: {beaten}"
+            "{extra}: {renewed}"
         );
-        assert_eq!(told["expires_in"].is_null(), state == "refused", "{more}: {beaten}");
+        assert_eq!(reply["expires_in"].is_null(), state == "refused", "{extra}: {renewed}");
     }
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_workers_get_wrong_is_answered_by_name() {
+async fn invalid_worker_requests_name_the_field() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     create(api, json!({})).await;
     let long = "x".repeat(101);
-    let (much, many) = ("y".repeat(70_000), vec!["mail"; 17]);
+    let (oversized, many) = ("y".repeat(70_000), vec!["mail"; 17]);
     let claims = [
         (json!({"queues": ["mial"]}), 404, "queue_not_found", "queues[0]"),
         (json!({"queues": []}), 400, "invalid_field", "queues"),
@@ -753,44 +761,44 @@ async fn what_workers_get_wrong_is_answered_by_name() {
     for (change, status, code, field) in claims {
         let mut claim = json!({"worker": "w1", "queues": ["mail"]});
         claim.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
-        let (got, problem) = ask(api, "POST", "claims", claim).await;
+        let (got, problem) = call_api(api, "POST", "claims", claim).await;
         assert_eq!(
             (got, &problem["code"], &problem["field"]),
             (status, &json!(code), &json!(field)),
             "{change}: {problem}"
         );
     }
-    let line = |more: Value| {
-        let mut line = json!({"run": "r1", "token": 1, "result": "succeed"});
-        line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        line
+    let item = |extra: Value| {
+        let mut item = json!({"run": "r1", "token": 1, "result": "succeed"});
+        item.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        item
     };
-    let lines = [
-        line(json!({})),
-        line(json!({"output": much})),
-        line(json!({"error": "why"})),
-        line(json!({"result": "fail", "output": 1})),
-        line(json!({"result": "fail", "retry": "x"})),
-        line(json!({"result": "perhaps"})),
-        line(json!({"more": 1})),
+    let items = [
+        item(json!({})),
+        item(json!({"output": oversized})),
+        item(json!({"error": "why"})),
+        item(json!({"result": "fail", "output": 1})),
+        item(json!({"result": "fail", "retry": "x"})),
+        item(json!({"result": "perhaps"})),
+        item(json!({"more": 1})),
         json!(7),
-        line(json!({})),
+        item(json!({})),
     ];
-    let (status, answer) = ask(api, "POST", "completions", json!({"worker": "w1", "runs": lines})).await;
-    assert_eq!(status, 200, "{answer}");
-    let codes: Vec<_> = answer["runs"].as_array().unwrap().iter().map(|run| run["code"].as_str().unwrap()).collect();
+    let (status, response) = call_api(api, "POST", "completions", json!({"worker": "w1", "runs": items})).await;
+    assert_eq!(status, 200, "{response}");
+    let codes: Vec<_> = response["runs"].as_array().unwrap().iter().map(|run| run["code"].as_str().unwrap()).collect();
     let [too_much, invalid, unknown, lost] = ["limit_exceeded", "invalid_field", "unknown_field", "lease_lost"];
     assert_eq!(codes, [lost, too_much, invalid, invalid, invalid, invalid, unknown, invalid, lost]);
-    let (retry, nameless) = (&answer["runs"][4], &answer["runs"][7]);
+    let (retry, nameless) = (&response["runs"][4], &response["runs"][7]);
     assert_eq!((&retry["run"], &retry["status"], &nameless["run"]), (&json!("r1"), &json!(400), &json!("r0")));
     assert!(retry["detail"].as_str().unwrap().starts_with("retry: "), "{retry}");
-    let beat = json!({"worker": "w1", "runs": [{"run": "r1", "token": 1, "checkpoint": much}]});
-    let (_, answer) = ask(api, "POST", "beats", beat).await;
-    assert!(answer["runs"][0]["reason"].as_str().unwrap().contains("70002 bytes"), "{answer}");
-    assert_eq!(answer["runs"][0]["code"], "limit_exceeded", "{answer}");
+    let heartbeat = json!({"worker": "w1", "runs": [{"run": "r1", "token": 1, "checkpoint": oversized}]});
+    let (_, response) = call_api(api, "POST", "beats", heartbeat).await;
+    assert!(response["runs"][0]["reason"].as_str().unwrap().contains("70002 bytes"), "{response}");
+    assert_eq!(response["runs"][0]["code"], "limit_exceeded", "{response}");
     for call in ["beats", "completions"] {
-        let (status, refused) = ask(api, "POST", call, json!({"worker": "node-1", "runs": []})).await;
-        assert_eq!((status, &refused["field"]), (400, &json!("worker")), "{call}: nobody speaks for a node");
+        let (status, rejected) = call_api(api, "POST", call, json!({"worker": "node-1", "runs": []})).await;
+        assert_eq!((status, &rejected["field"]), (400, &json!("worker")), "{call}: nobody speaks for a node");
     }
     for (settings, field) in [
         (json!({"rate": "0/s"}), "rate"),
@@ -800,15 +808,17 @@ async fn what_workers_get_wrong_is_answered_by_name() {
         (json!({"weak_after": "1m"}), "weak_after"),
         (json!({"weak_after": "9s", "lost_after": "9s"}), "weak_after"),
     ] {
-        let (status, problem) = ask(api, "PUT", "queues/mail", settings).await;
+        let (status, problem) = call_api(api, "PUT", "queues/mail", settings).await;
         assert_eq!((status, &problem["field"]), (400, &json!(field)), "{problem}");
     }
     let settings = json!({"weak_after": "8s", "lost_after": "9s"});
-    let (status, queue) = ask(api, "PUT", "queues/mail", settings).await;
+    let (status, queue) = call_api(api, "PUT", "queues/mail", settings).await;
     assert_eq!((status, &queue["weak_after"]), (200, &json!("8s")), "{queue}");
     let task = |target: Value| json!({"target": {"queue": target}});
-    for target in [json!({}), json!({"name": ""}), json!({"name": "a b"}), json!({"name": "mail", "fair_key": much})] {
-        let (status, problem) = ask(api, "PUT", "tasks/other", task(target.clone())).await;
+    for target in
+        [json!({}), json!({"name": ""}), json!({"name": "a b"}), json!({"name": "mail", "fair_key": oversized})]
+    {
+        let (status, problem) = call_api(api, "PUT", "tasks/other", task(target.clone())).await;
         assert_eq!(status, 400, "{target}: {problem}");
     }
     node.shutdown(common::DRAIN).await.unwrap();

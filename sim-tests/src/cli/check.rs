@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use super::output::{Output, write_file};
-use super::run::{cases, judge};
-use super::{Case, End};
+use super::run::{check_history, junit_cases};
+use super::{Case, ExitOutcome};
 use crate::history::{self, History, Source};
-use crate::report::{self, Facts, Summary};
+use crate::report::{self, RunDetails, Summary};
 use crate::scenario;
 
 #[derive(Args)]
@@ -39,37 +39,37 @@ pub struct Report {
 }
 
 impl Check {
-    pub fn execute(self, out: Output) -> Result<End> {
-        let (_, summary) = read_and_judge(&self.history, self.scenario.as_deref())?;
+    pub fn execute(self, out: Output) -> Result<ExitOutcome> {
+        let (_, summary) = read_and_check(&self.history, self.scenario.as_deref())?;
         if let Some(file) = &self.junit {
-            write_file(file, &report::junit(&self.history.display().to_string(), &cases(&summary)))?;
+            write_file(file, &report::junit(&self.history.display().to_string(), &junit_cases(&summary)))?;
         }
         out.print(&summary, report::text)?;
-        Ok(End::held(summary.held))
+        Ok(ExitOutcome::from_passed(summary.held))
     }
 }
 
 impl Report {
-    pub fn execute(self, out: Output) -> Result<End> {
-        let (history, summary) = read_and_judge(&self.history, self.scenario.as_deref())?;
+    pub fn execute(self, out: Output) -> Result<ExitOutcome> {
+        let (history, summary) = read_and_check(&self.history, self.scenario.as_deref())?;
         write_file(&self.out, &report::html(&history, &summary))?;
         out.print(&summary, |summary| format!("{}\nTimeline: {}", report::text(summary), self.out.display()))?;
-        Ok(End::held(summary.held))
+        Ok(ExitOutcome::from_passed(summary.held))
     }
 }
 
-fn read_and_judge(file: &Path, scenario: Option<&Path>) -> Result<(History, Summary)> {
+fn read_and_check(file: &Path, scenario: Option<&Path>) -> Result<(History, Summary)> {
     let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     let history = history::read(BufReader::new(opened)).with_context(|| file.display().to_string())?;
-    let named = scenario.map(scenario::read).transpose()?;
-    let verdict = judge(&history, named.as_ref());
+    let parsed_scenario = scenario.map(scenario::read).transpose()?;
+    let verdict = check_history(&history, parsed_scenario.as_ref());
     let header = &history.header;
     // The default scenario needs no file; of another one only the name is known, unless it was given.
     let replayable = scenario.is_some() || header.scenario == "default";
     let replay = header.seed.filter(|_| header.source == Source::Simulated && replayable).map(|seed| {
-        Case { scenario: scenario.map(Path::to_path_buf), planted: header.planted.clone() }.replay_line(seed)
+        Case { scenario: scenario.map(Path::to_path_buf), planted: header.planted.clone() }.replay_command(seed)
     });
-    let facts = Facts { pace: named.map(|scenario| scenario.pace), replay, ..Facts::default() };
-    let summary = Summary::of(&history, &verdict, facts);
+    let facts = RunDetails { pace: parsed_scenario.map(|scenario| scenario.pace), replay, ..RunDetails::default() };
+    let summary = Summary::new(&history, &verdict, facts);
     Ok((history, summary))
 }

@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit, set_parent_process_death_signal};
 
-use super::STOOD_STILL;
-use super::simulator::{self, Named};
+use super::EXIT_LIVELOCK;
+use super::simulator::{self, CatalogEntry};
 use crate::report::Summary;
 
 /// Longer than this in real time, and a simulation is taken to have no end.
-const LONGEST: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 /// The variable in which a process is told who waits for it.
-const WAITS: &str = "CAMPANILE_SIM_WAITS";
+const PARENT_PID_VAR: &str = "CAMPANILE_SIM_WAITS";
 /// Of what a crashed process said last.
 const TAIL_BYTES: usize = 2000;
 
 /// A simulation is of no use when nobody waits for it any more: it ends with the process that started it, however that
 /// ends.
-pub fn end_with_parent() {
-    if std::env::var(WAITS).is_ok_and(|id| id == parent_id().to_string()) {
+pub fn exit_with_parent() {
+    if std::env::var(PARENT_PID_VAR).is_ok_and(|id| id == parent_id().to_string()) {
         // Without that it is as useless, and no more.
         let _ = set_parent_process_death_signal(Some(Signal::KILL));
     }
@@ -53,23 +53,23 @@ pub struct Trial<'t> {
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Processor time.
-    pub computing: Duration,
+    pub cpu_time: Duration,
     /// Bytes of address space.
     pub memory: Option<u64>,
 }
 
 /// How it ended.
 #[derive(Clone, Debug)]
-pub enum Ended {
-    Judged(Box<Summary>),
+pub enum TrialResult {
+    Completed(Box<Summary>),
     /// It said no verdict.
     Crashed {
-        how: String,
-        said: String,
+        status: String,
+        stderr: String,
     },
     /// Its simulated time stood still, or it was still at it when its time was over: a quarter of an hour, or less where
     /// it was given less.
-    Endless,
+    Hung,
 }
 
 impl Simulator {
@@ -84,7 +84,7 @@ impl Simulator {
         Ok(Self { program })
     }
 
-    pub fn run(&self, trial: &Trial<'_>) -> Result<Ended> {
+    pub fn run(&self, trial: &Trial<'_>) -> Result<TrialResult> {
         let mut arguments: Vec<OsString> = vec!["run".into(), "--json".into()];
         let mut option = |name: &str, value: Option<OsString>| {
             if let Some(value) = value {
@@ -97,11 +97,11 @@ impl Simulator {
         option("--history", path(trial.history));
         option("--report", path(trial.report));
         arguments.extend(path(trial.scenario));
-        self.start(&arguments, trial)?.ended()
+        self.start(&arguments, trial)?.wait_for_result()
     }
 
     /// What `planted` or `marks` lists.
-    pub fn names(&self, verb: &str) -> Result<Vec<Named>> {
+    pub fn names(&self, verb: &str) -> Result<Vec<CatalogEntry>> {
         let process = self.start(&[verb.into(), "--json".into()], &Trial::default())?;
         let (status, stdout, stderr) = process.wait()?;
         if !status.is_some_and(|status| status.success()) {
@@ -122,39 +122,39 @@ pub struct Process(Child);
 
 impl Process {
     pub fn start(mut command: Command, limits: Option<Limits>) -> Result<Self> {
-        command.env(WAITS, std::process::id().to_string());
+        command.env(PARENT_PID_VAR, std::process::id().to_string());
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let child = child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
-        if let Some(Limits { computing, memory }) = limits {
+        if let Some(Limits { cpu_time, memory }) = limits {
             // Past the first of the two it is told by a signal of its own, which says why it ended.
-            let seconds = computing.as_secs();
-            let computing = Rlimit { current: Some(seconds), maximum: Some(seconds + 10) };
+            let seconds = cpu_time.as_secs();
+            let cpu_time = Rlimit { current: Some(seconds), maximum: Some(seconds + 10) };
             let memory = Rlimit { current: memory, maximum: memory };
-            for (resource, limit) in [(Resource::Cpu, computing), (Resource::As, memory)] {
+            for (resource, limit) in [(Resource::Cpu, cpu_time), (Resource::As, memory)] {
                 prlimit(Some(Pid::from_child(&child)), resource, limit).context("cannot limit a child process")?;
             }
         }
         Ok(Self(child))
     }
 
-    fn ended(self) -> Result<Ended> {
+    fn wait_for_result(self) -> Result<TrialResult> {
         let (status, stdout, stderr) = self.wait()?;
-        let Some(status) = status else { return Ok(Ended::Endless) };
+        let Some(status) = status else { return Ok(TrialResult::Hung) };
         match status.code() {
             Some(0 | 1) => {
                 let summary: Summary = serde_json::from_slice(&stdout).context("the verdict of a child process")?;
-                Ok(Ended::Judged(Box::new(summary)))
+                Ok(TrialResult::Completed(Box::new(summary)))
             }
             Some(2) => {
-                let said = tail(&stderr);
-                let said = serde_json::from_str::<serde_json::Value>(&said)
+                let message = tail(&stderr);
+                let message = serde_json::from_str::<serde_json::Value>(&message)
                     .ok()
                     .and_then(|json| json["error"].as_str().map(str::to_owned))
-                    .unwrap_or(said);
-                bail!("{said}")
+                    .unwrap_or(message);
+                bail!("{message}")
             }
-            Some(code) if code == i32::from(STOOD_STILL) => Ok(Ended::Endless),
-            _ => Ok(Ended::Crashed { how: status.to_string(), said: tail(&stderr) }),
+            Some(code) if code == i32::from(EXIT_LIVELOCK) => Ok(TrialResult::Hung),
+            _ => Ok(TrialResult::Crashed { status: status.to_string(), stderr: tail(&stderr) }),
         }
     }
 
@@ -172,10 +172,10 @@ impl Process {
         let mut pause = Duration::from_millis(1);
         let status = loop {
             if let Some(status) = self.0.try_wait().context("cannot wait for a child process")? {
-                let over_time = status.signal() == Some(Signal::XCPU.as_raw());
-                break (!over_time).then_some(status);
+                let cpu_exceeded = status.signal() == Some(Signal::XCPU.as_raw());
+                break (!cpu_exceeded).then_some(status);
             }
-            if started.elapsed() > LONGEST {
+            if started.elapsed() > TIMEOUT {
                 self.0.kill().context("cannot end a child process")?;
                 self.0.wait().context("cannot wait for a child process")?;
                 break None;
@@ -197,38 +197,38 @@ fn tail(bytes: &[u8]) -> String {
     text.trim().trim_start_matches("error: ").to_string()
 }
 
-impl Ended {
-    pub fn held(&self) -> bool {
-        matches!(self, Self::Judged(summary) if summary.held)
+impl TrialResult {
+    pub fn passed(&self) -> bool {
+        matches!(self, Self::Completed(summary) if summary.held)
     }
 
     /// What was broken, by name; a process that crashed or never ended has broken that.
-    pub fn broken(&self) -> Vec<String> {
+    pub fn failed_checks(&self) -> Vec<String> {
         match self {
-            Self::Judged(summary) => summary.broken(),
+            Self::Completed(summary) => summary.failed_checks(),
             Self::Crashed { .. } => vec!["crash".into()],
-            Self::Endless => vec!["endless".into()],
+            Self::Hung => vec!["endless".into()],
         }
     }
 
-    pub fn trace(&self) -> Option<&str> {
+    pub fn trace_hash(&self) -> Option<&str> {
         match self {
-            Self::Judged(summary) => summary.facts.trace_hash.as_deref(),
+            Self::Completed(summary) => summary.facts.trace_hash.as_deref(),
             _ => None,
         }
     }
 
     /// In a sentence.
-    pub fn why(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
-            Self::Judged(summary) => match summary.violations().min_by_key(|violation| violation.t) {
+            Self::Completed(summary) => match summary.violations().min_by_key(|violation| violation.t) {
                 Some(first) => format!("{}: {} (at {:.3} s)", first.invariant, first.what, first.t as f64 / 1e6),
                 None => "held".into(),
             },
-            Self::Crashed { how, said } => {
-                format!("crash, {how}: {}", said.lines().find(|line| line.contains("panicked")).unwrap_or(said))
+            Self::Crashed { status, stderr } => {
+                format!("crash, {status}: {}", stderr.lines().find(|line| line.contains("panicked")).unwrap_or(stderr))
             }
-            Self::Endless => "simulated time stood still, or it did not end in its time".into(),
+            Self::Hung => "simulated time stood still, or it did not end in its time".into(),
         }
     }
 }

@@ -8,18 +8,18 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::output::write_file;
-use crate::drive::draw::{variant, world};
+use crate::workload::generate::{variant, world_seed};
 
 /// Seeds kept for each mark.
-const KEPT: usize = 2;
+const SEEDS_PER_MARK: usize = 2;
 /// Variants of each that are run.
 const VARIANTS: u32 = 2;
 /// A mark is rare if at most one seed in so many reaches it...
-const RARE: u64 = 20;
+const RARE_ONE_IN: u64 = 20;
 /// ...which so many seeds tell.
-const TELLING: u64 = 40;
+const MIN_SEEDS: u64 = 40;
 
-const HEAD: &str = "\
+const FILE_HEADER: &str = "\
 # Seeds of the default scenario that reach what few others do, by mark: what `campanile-sim sweep --corpus` runs first.
 # `campanile-sim sweep --seeds 2000 --corpus-out FILE` writes it.
 
@@ -38,7 +38,7 @@ impl Corpus {
     }
 
     pub fn write(&self, file: &Path) -> Result<()> {
-        write_file(file, &format!("{HEAD}{}", toml::to_string(self)?))
+        write_file(file, &format!("{FILE_HEADER}{}", toml::to_string(self)?))
     }
 
     /// Every seed of it once, each with its variants behind it.
@@ -54,58 +54,58 @@ fn with_variants(seed: u64) -> impl Iterator<Item = u64> {
 
 /// None of a variant: its siblings are run already.
 fn variants(seed: u64) -> impl Iterator<Item = u64> {
-    (1..=VARIANTS).filter(move |_| world(seed) == seed).map(move |number| variant(seed, number))
+    (1..=VARIANTS).filter(move |_| world_seed(seed) == seed).map(move |number| variant(seed, number))
 }
 
 /// Which marks the seeds of a sweep have reached.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct Coverage {
     seeds: u64,
-    marks: BTreeMap<String, By>,
+    marks: BTreeMap<String, MarkHits>,
     /// Seeds whose variants have been asked for.
     varied: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct By {
+struct MarkHits {
     seeds: u64,
     first: Vec<u64>,
 }
 
-impl Reached {
+impl Coverage {
     /// Notes what a seed has reached. The variants that are worth running next, because a mark is rare and few have
     /// reached it.
-    pub fn note<'m>(&mut self, seed: u64, marks: impl Iterator<Item = &'m str>) -> Vec<u64> {
+    pub fn record<'m>(&mut self, seed: u64, marks: impl Iterator<Item = &'m str>) -> Vec<u64> {
         self.seeds += 1;
         for mark in marks {
-            let by = self.marks.entry(mark.to_owned()).or_default();
-            by.seeds += 1;
-            if by.first.len() < KEPT {
-                by.first.push(seed);
+            let hits = self.marks.entry(mark.to_owned()).or_default();
+            hits.seeds += 1;
+            if hits.first.len() < SEEDS_PER_MARK {
+                hits.first.push(seed);
             }
         }
-        let rare: BTreeSet<u64> = self.rare().flat_map(|(_, by)| &by.first).copied().collect();
+        let rare: BTreeSet<u64> = self.rare().flat_map(|(_, hits)| &hits.first).copied().collect();
         let new: Vec<u64> = rare.difference(&self.varied).copied().collect();
         self.varied.extend(&new);
         new.into_iter().flat_map(variants).collect()
     }
 
     /// What these seeds are run with already.
-    pub fn is_varied(&mut self, seeds: &[u64]) {
+    pub fn set_varied(&mut self, seeds: &[u64]) {
         self.varied.extend(seeds);
     }
 
-    fn rare(&self) -> impl Iterator<Item = (&String, &By)> {
-        self.marks.iter().filter(|(_, by)| self.seeds >= TELLING && by.seeds * RARE <= self.seeds)
+    fn rare(&self) -> impl Iterator<Item = (&String, &MarkHits)> {
+        self.marks.iter().filter(|(_, hits)| self.seeds >= MIN_SEEDS && hits.seeds * RARE_ONE_IN <= self.seeds)
     }
 
     pub fn corpus(&self) -> Corpus {
-        Corpus { marks: self.rare().map(|(mark, by)| (mark.clone(), by.first.clone())).collect() }
+        Corpus { marks: self.rare().map(|(mark, hits)| (mark.clone(), hits.first.clone())).collect() }
     }
 
     /// The rare ones, and how many seeds have reached each.
     pub fn rare_marks(&self) -> Vec<(&str, u64)> {
-        self.rare().map(|(mark, by)| (mark.as_str(), by.seeds)).collect()
+        self.rare().map(|(mark, hits)| (mark.as_str(), hits.seeds)).collect()
     }
 }
 
@@ -114,25 +114,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_reaches_a_rare_mark_is_varied_once() {
-        let mut reached = Reached::default();
-        for seed in 1..TELLING {
+    fn seed_that_hits_a_rare_mark_is_varied_once() {
+        let mut coverage = Coverage::default();
+        for seed in 1..MIN_SEEDS {
             let marks = ["usual"].into_iter().chain((seed == 7).then_some("rare"));
-            assert_eq!(reached.note(seed, marks), [0; 0], "too few to tell");
+            assert_eq!(coverage.record(seed, marks), [0; 0], "too few to tell");
         }
-        assert_eq!(reached.note(TELLING, ["usual"].into_iter()), [variant(7, 1), variant(7, 2)]);
-        assert_eq!(reached.note(variant(7, 1), ["rare"].into_iter()), [0; 0]);
-        assert_eq!(reached.note(99, ["other"].into_iter()), [variant(99, 1), variant(99, 2)]);
-        assert_eq!(reached.rare_marks(), [("other", 1), ("rare", 2)]);
-        let corpus = reached.corpus();
+        assert_eq!(coverage.record(MIN_SEEDS, ["usual"].into_iter()), [variant(7, 1), variant(7, 2)]);
+        assert_eq!(coverage.record(variant(7, 1), ["rare"].into_iter()), [0; 0]);
+        assert_eq!(coverage.record(99, ["other"].into_iter()), [variant(99, 1), variant(99, 2)]);
+        assert_eq!(coverage.rare_marks(), [("other", 1), ("rare", 2)]);
+        let corpus = coverage.corpus();
         assert_eq!(corpus.marks["rare"], [7, variant(7, 1)]);
         assert!(!corpus.marks.contains_key("usual"));
     }
 
     #[test]
-    fn the_corpus_of_the_default_scenario_can_be_read() {
+    fn default_corpus_is_valid() {
         let corpus = Corpus::read(Path::new("corpus.toml")).unwrap();
-        assert!(corpus.marks.values().all(|seeds| (1..=KEPT).contains(&seeds.len())));
+        assert!(corpus.marks.values().all(|seeds| (1..=SEEDS_PER_MARK).contains(&seeds.len())));
         #[cfg(madsim)]
         for mark in corpus.marks.keys() {
             let known = campanile_seam::sim::Mark::ALL.iter().any(|known| known.name() == mark);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corpus_is_read_as_it_was_written() {
+    fn corpus_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("corpus.toml");
         let corpus = Corpus { marks: [("a".to_owned(), vec![3, variant(8, 1)]), ("b".to_owned(), vec![3])].into() };

@@ -12,18 +12,18 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::End;
-use super::child::{Ended, Simulator, Trial};
+use super::ExitOutcome;
+use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
-use super::speed::STANDING;
+use super::speed::STEADY_SCENARIO;
 
 /// What was counted when it was last recorded.
-const RECORDED: &str = include_str!("../../cost.toml");
+const BASELINE: &str = include_str!("../../cost.toml");
 /// How much more than recorded a count may be.
 const TOLERANCE: f64 = 1.1;
 const SEED: u64 = 1;
 /// Tasks of the burst.
-const TOGETHER: usize = 500;
+const BURST_TASKS: usize = 500;
 
 #[derive(Args)]
 pub struct Cost {
@@ -46,44 +46,44 @@ struct Row {
 }
 
 impl Cost {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
-        let recorded: Counts = toml::from_str(RECORDED).context("sim-tests/cost.toml")?;
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
+        let recorded: Counts = toml::from_str(BASELINE).context("sim-tests/cost.toml")?;
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
         let counted = count(simulator, folder.path(), out)?;
         if let Some(file) = &self.record {
-            let about =
+            let header =
                 "# For each fire, counted by `campanile-sim cost --record`; CI fails where one grows by a tenth.\n\n";
-            write_file(file, &format!("{about}{}", toml::to_string(&counted)?))?;
+            write_file(file, &format!("{header}{}", toml::to_string(&counted)?))?;
         }
         let rows = compare(&counted, &recorded);
         out.print(&rows, |rows| markdown(rows))?;
-        Ok(End::held(self.record.is_some() || rows.iter().all(|row| !row.grown)))
+        Ok(ExitOutcome::from_passed(self.record.is_some() || rows.iter().all(|row| !row.grown)))
     }
 }
 
 fn count(simulator: &Simulator, folder: &Path, out: Output) -> Result<Counts> {
     let mut counts = Counts::new();
-    for (workload, scenario) in [("standing", STANDING.to_owned()), ("burst", burst())] {
+    for (workload, scenario) in [("standing", STEADY_SCENARIO.to_owned()), ("burst", burst_scenario())] {
         out.progress(&format!("counting {workload}"));
         let file = folder.join(format!("{workload}.toml"));
         write_file(&file, &scenario)?;
-        let ended = simulator.run(&Trial { scenario: Some(&file), seed: SEED, ..Trial::default() })?;
-        let Ended::Judged(summary) = &ended else { bail!("{workload}: {}", ended.why()) };
+        let result = simulator.run(&Trial { scenario: Some(&file), seed: SEED, ..Trial::default() })?;
+        let TrialResult::Completed(summary) = &result else { bail!("{workload}: {}", result.describe()) };
         if !summary.held {
-            bail!("{workload} does not hold: {}", ended.why());
+            bail!("{workload} does not hold: {}", result.describe());
         }
         let work = summary.facts.work.context("a verdict without its work")?;
         let per_fire = |count: u64| (count as f64 / summary.fired.max(1) as f64 * 100.0).round() / 100.0;
-        let of = work.counts().map(|(name, count)| (name.to_owned(), per_fire(count)));
-        counts.insert(workload.to_owned(), of.into());
+        let per_fire_counts = work.counts().map(|(name, count)| (name.to_owned(), per_fire(count)));
+        counts.insert(workload.to_owned(), per_fire_counts.into());
     }
     Ok(counts)
 }
 
 /// Tasks that are all due at the same instants.
-fn burst() -> String {
+fn burst_scenario() -> String {
     let mut text = String::from("name = \"burst\"\nspan = \"60s\"\n");
-    for n in 0..TOGETHER {
+    for n in 0..BURST_TASKS {
         // Writing to a string does not fail.
         let _ = write!(
             text,
@@ -137,16 +137,17 @@ mod tests {
     }
 
     #[test]
-    fn what_has_grown_by_more_than_a_tenth_is_found() {
+    fn growth_above_ten_percent_is_flagged() {
         let grown = |now| compare(&counts(now), &counts(10.0))[0].grown;
         assert_eq!([grown(5.0), grown(10.0), grown(10.9), grown(11.1)], [false, false, false, true]);
         assert!(compare(&counts(1.0), &Counts::new())[0].grown, "what is not recorded fails, or it would never be");
     }
 
     #[test]
-    fn what_is_recorded_can_be_read_and_is_of_both_workloads() {
-        let recorded: Counts = toml::from_str(RECORDED).unwrap();
-        let names: Vec<_> = crate::order::Work::default().counts().iter().map(|(name, _)| (*name).to_owned()).collect();
+    fn baseline_has_every_count_of_both_workloads() {
+        let recorded: Counts = toml::from_str(BASELINE).unwrap();
+        let names: Vec<_> =
+            crate::job::WorkCounts::default().counts().iter().map(|(name, _)| (*name).to_owned()).collect();
         for workload in ["standing", "burst"] {
             assert!(names.iter().all(|name| recorded[workload].contains_key(name)), "{workload}");
         }

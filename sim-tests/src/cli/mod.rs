@@ -38,7 +38,7 @@ pub const EXIT_STATUS_HELP: &str = "Exit status:\n  \
     3  simulated time stood still: a node tries something again and again without a pause";
 
 /// The last of these.
-pub const STOOD_STILL: u8 = 3;
+pub const EXIT_LIVELOCK: u8 = 3;
 
 /// Runs clusters in a bottle: whole clusters, with faults, in simulated time, from a seed
 #[derive(Parser)]
@@ -83,7 +83,7 @@ enum Command {
     /// Work for `real` until told to stop
     #[cfg(not(madsim))]
     #[command(hide = true)]
-    Smith(crate::real::Smith),
+    Smith(crate::real::WorkerProcess),
     /// Judge a stored history with the checkers of this build
     Check(check::Check),
     /// Make the HTML timeline of a stored history
@@ -110,7 +110,7 @@ impl Case {
     }
 
     /// The command line that runs a seed of it again.
-    fn replay_line(&self, seed: u64) -> String {
+    fn replay_command(&self, seed: u64) -> String {
         let mut line = format!("campanile-sim replay --seed {seed}");
         if let Some(commit) = commit() {
             line += &format!(" --build {commit}");
@@ -119,7 +119,7 @@ impl Case {
             line += &format!(" --planted {planted}");
         }
         if let Some(file) = &self.scenario {
-            line += &format!(" {}", quoted(&file.display().to_string()));
+            line += &format!(" {}", shell_quote(&file.display().to_string()));
         }
         line
     }
@@ -134,7 +134,7 @@ fn read_scenario(file: Option<&Path>) -> Result<Scenario> {
 }
 
 /// A word as a shell takes it.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
@@ -148,24 +148,24 @@ fn commit() -> Option<String> {
 
 /// How a verb ended, unless it could not be carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    Held,
-    Violated,
+enum ExitOutcome {
+    Passed,
+    Failed,
 }
 
-impl End {
-    fn held(held: bool) -> Self {
-        if held { Self::Held } else { Self::Violated }
+impl ExitOutcome {
+    fn from_passed(passed: bool) -> Self {
+        if passed { Self::Passed } else { Self::Failed }
     }
 }
 
 pub fn main() -> ExitCode {
-    child::end_with_parent();
+    child::exit_with_parent();
     let cli = Cli::parse();
     let json = cli.json;
     match dispatch(cli) {
-        Ok(End::Held) => ExitCode::SUCCESS,
-        Ok(End::Violated) => ExitCode::from(1),
+        Ok(ExitOutcome::Passed) => ExitCode::SUCCESS,
+        Ok(ExitOutcome::Failed) => ExitCode::from(1),
         Err(error) => {
             let text = format!("{error:#}");
             eprintln!(
@@ -177,22 +177,22 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn dispatch(cli: Cli) -> Result<End> {
+fn dispatch(cli: Cli) -> Result<ExitOutcome> {
     let out = Output { json: cli.json };
-    let children = || Simulator::new(cli.simulator.clone());
+    let simulator = || Simulator::new(cli.simulator.clone());
     match cli.command {
         Command::Run(run) => run.execute(out),
-        Command::Play(play) => play.execute(&children()?, out),
-        Command::Sweep(sweep) => sweep.execute(&children()?, out),
-        Command::Replay(replay) => replay.execute(&children()?, out),
-        Command::Shrink(shrink) => shrink.execute(&children()?, out),
-        Command::Hunt(hunt) => hunt.execute(&children()?, out),
+        Command::Play(play) => play.execute(&simulator()?, out),
+        Command::Sweep(sweep) => sweep.execute(&simulator()?, out),
+        Command::Replay(replay) => replay.execute(&simulator()?, out),
+        Command::Shrink(shrink) => shrink.execute(&simulator()?, out),
+        Command::Hunt(hunt) => hunt.execute(&simulator()?, out),
         Command::Mutate(mutate) => mutate.execute(out),
-        Command::Speed(speed) => speed.execute(&children()?, out),
-        Command::Cost(cost) => cost.execute(&children()?, out),
+        Command::Speed(speed) => speed.execute(&simulator()?, out),
+        Command::Cost(cost) => cost.execute(&simulator()?, out),
         Command::Real(real) => real.execute(out),
         #[cfg(not(madsim))]
-        Command::Smith(smith) => smith.work().map(|()| End::Held),
+        Command::Smith(smith) => smith.run().map(|()| ExitOutcome::Passed),
         Command::Check(check) => check.execute(out),
         Command::Report(report) => report.execute(out),
         Command::Planted => names::planted(cli.simulator, out),

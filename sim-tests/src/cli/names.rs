@@ -4,36 +4,38 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::End;
+use super::ExitOutcome;
 use super::child::Simulator;
 use super::output::Output;
-use super::simulator::{self, Named};
+use super::simulator::{self, CatalogEntry};
 use crate::scenario::nearest;
 
-pub fn planted(other: Option<PathBuf>, out: Output) -> Result<End> {
-    let names = match other {
+pub fn planted(executable: Option<PathBuf>, out: Output) -> Result<ExitOutcome> {
+    let names = match executable {
         Some(program) => Simulator::new(Some(program))?.names("planted")?,
         None => simulator::planted()?,
     };
     list(&names, out)
 }
 
-pub fn marks(other: Option<PathBuf>, out: Output) -> Result<End> {
-    let names = match other {
+pub fn marks(executable: Option<PathBuf>, out: Output) -> Result<ExitOutcome> {
+    let names = match executable {
         Some(program) => Simulator::new(Some(program))?.names("marks")?,
         None => simulator::marks()?,
     };
     list(&names, out)
 }
 
-fn list(names: &[Named], out: Output) -> Result<End> {
+fn list(names: &[CatalogEntry], out: Output) -> Result<ExitOutcome> {
     let width = names.iter().map(|named| named.name.len()).max().unwrap_or(0);
-    out.print(names, |names| names.iter().map(|Named { name, about }| format!("{name:width$}  {about}\n")).collect())?;
-    Ok(End::Held)
+    out.print(names, |names| {
+        names.iter().map(|CatalogEntry { name, about }| format!("{name:width$}  {about}\n")).collect()
+    })?;
+    Ok(ExitOutcome::Passed)
 }
 
 /// Refuses the name of a bug that nobody can plant.
-pub fn check_planted(given: &str, known: &[Named]) -> Result<()> {
+pub fn check_planted(given: &str, known: &[CatalogEntry]) -> Result<()> {
     if known.iter().any(|named| named.name == given) {
         return Ok(());
     }

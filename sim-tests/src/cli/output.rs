@@ -14,8 +14,8 @@ pub struct Output {
 
 impl Output {
     /// The document itself under `--json`, else what `people` makes of it.
-    pub fn print<T: Serialize + ?Sized>(self, document: &T, people: impl FnOnce(&T) -> String) -> Result<()> {
-        let text = if self.json { serde_json::to_string_pretty(document)? } else { people(document) };
+    pub fn print<T: Serialize + ?Sized>(self, document: &T, render: impl FnOnce(&T) -> String) -> Result<()> {
+        let text = if self.json { serde_json::to_string_pretty(document)? } else { render(document) };
         let written = writeln!(io::stdout().lock(), "{}", text.trim_end());
         match written {
             // As `head` or a pager does; there is nothing left to say to it.
@@ -47,6 +47,6 @@ pub fn write_file(file: &Path, text: &str) -> Result<()> {
 
 /// Writes a file as it is made.
 pub fn write_with(file: &Path, write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>) -> Result<()> {
-    let made = File::create(file).map(BufWriter::new).and_then(|mut out| write(&mut out).and_then(|()| out.flush()));
-    made.with_context(|| format!("cannot write {}", file.display()))
+    let result = File::create(file).map(BufWriter::new).and_then(|mut out| write(&mut out).and_then(|()| out.flush()));
+    result.with_context(|| format!("cannot write {}", file.display()))
 }

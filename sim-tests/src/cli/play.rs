@@ -12,9 +12,9 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use super::child::{Ended, Simulator, Trial};
+use super::child::{Simulator, Trial, TrialResult};
 use super::output::Output;
-use super::{Case, End, read_scenario};
+use super::{Case, ExitOutcome, read_scenario};
 use crate::report;
 
 #[derive(Args)]
@@ -31,7 +31,7 @@ pub struct Play {
 }
 
 #[derive(Serialize)]
-struct Played {
+struct PlayResult {
     scenario: PathBuf,
     /// The last one that was tried.
     seed: u64,
@@ -43,10 +43,10 @@ struct Played {
 }
 
 impl Play {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
         let next = AtomicUsize::new(0);
-        let mut all: Vec<Played> = Vec::new();
+        let mut results: Vec<PlayResult> = Vec::new();
         thread::scope(|scope| {
             let (sender, receiver) = mpsc::channel();
             for _ in 0..jobs {
@@ -55,7 +55,7 @@ impl Play {
                     let sender = sender;
                     while let Some(file) = self.files.get(next.fetch_add(1, Ordering::Relaxed)) {
                         // Nobody listens any more once one of them could not be played.
-                        if sender.send(self.one(file, simulator)).is_err() {
+                        if sender.send(self.play_file(file, simulator)).is_err() {
                             break;
                         }
                     }
@@ -63,50 +63,50 @@ impl Play {
             }
             drop(sender);
             for played in receiver {
-                let (played, ended) = played?;
+                let (played, result) = played?;
                 if !played.held {
-                    out.note(&format!("{}\n{}\n", said(&ended), played.replay));
+                    out.note(&format!("{}\n{}\n", describe(&result), played.replay));
                 }
-                all.push(played);
-                out.progress(&format!("{} of {} played", all.len(), self.files.len()));
+                results.push(played);
+                out.progress(&format!("{} of {} played", results.len(), self.files.len()));
             }
             anyhow::Ok(())
         })?;
         out.progress("");
-        all.sort_by(|a, b| a.scenario.cmp(&b.scenario));
-        out.print(&all, |all| text(all))?;
-        Ok(End::held(all.iter().all(|played| played.held)))
+        results.sort_by(|a, b| a.scenario.cmp(&b.scenario));
+        out.print(&results, |results| text(results))?;
+        Ok(ExitOutcome::from_passed(results.iter().all(|played| played.held)))
     }
 
-    fn one(&self, file: &Path, simulator: &Simulator) -> Result<(Played, Ended)> {
+    fn play_file(&self, file: &Path, simulator: &Simulator) -> Result<(PlayResult, TrialResult)> {
         let first = read_scenario(Some(file))?.seed.unwrap_or(1);
         let mut tried = 0;
         loop {
             let seed = first + tried;
             tried += 1;
-            let ended = simulator.run(&Trial { scenario: Some(file), seed, ..Trial::default() })?;
-            if tried < self.seeds && ended.broken() == ["marks"] {
+            let result = simulator.run(&Trial { scenario: Some(file), seed, ..Trial::default() })?;
+            if tried < self.seeds && result.failed_checks() == ["marks"] {
                 continue;
             }
-            let replay = Case { scenario: Some(file.into()), planted: None }.replay_line(seed);
-            let why = (!ended.held()).then(|| ended.why());
-            return Ok((Played { scenario: file.into(), seed, tried, held: ended.held(), why, replay }, ended));
+            let replay = Case { scenario: Some(file.into()), planted: None }.replay_command(seed);
+            let why = (!result.passed()).then(|| result.describe());
+            return Ok((PlayResult { scenario: file.into(), seed, tried, held: result.passed(), why, replay }, result));
         }
     }
 }
 
 /// The whole verdict, where there is one.
-fn said(ended: &Ended) -> String {
-    match ended {
-        Ended::Judged(summary) => report::text(summary),
-        _ => ended.why(),
+fn describe(result: &TrialResult) -> String {
+    match result {
+        TrialResult::Completed(summary) => report::text(summary),
+        _ => result.describe(),
     }
 }
 
-fn text(all: &[Played]) -> String {
-    let failed: Vec<&Played> = all.iter().filter(|played| !played.held).collect();
-    let mut text = format!("{} played, {} of them not as told\n", all.len(), failed.len());
-    for Played { scenario, why, tried, .. } in failed {
+fn text(results: &[PlayResult]) -> String {
+    let failed: Vec<&PlayResult> = results.iter().filter(|played| !played.held).collect();
+    let mut text = format!("{} played, {} of them not as told\n", results.len(), failed.len());
+    for PlayResult { scenario, why, tried, .. } in failed {
         let seeds = if *tried > 1 { format!(", with {tried} seeds") } else { String::new() };
         let _ = writeln!(text, "  {}{seeds}: {}", scenario.display(), why.as_deref().unwrap_or_default());
     }

@@ -7,10 +7,10 @@ use campanile_model::Millis;
 use clap::Args;
 
 use super::output::Output;
-use super::run::{Files, judge};
-use super::{End, quoted, read_scenario};
-use crate::order::RealOrder;
-use crate::report::{self, Facts, Summary};
+use super::run::{OutputFiles, check_history};
+use super::{ExitOutcome, read_scenario, shell_quote};
+use crate::job::RealJob;
+use crate::report::{self, RunDetails, Summary};
 
 #[derive(Args)]
 pub struct Real {
@@ -29,42 +29,42 @@ pub struct Real {
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     #[command(flatten)]
-    files: Files,
+    files: OutputFiles,
 }
 
 impl Real {
-    pub fn execute(self, out: Output) -> Result<End> {
-        let line = self.line();
+    pub fn execute(self, out: Output) -> Result<ExitOutcome> {
+        let line = self.command_line();
         let mut scenario = read_scenario(self.scenario.as_deref())?;
         scenario.workload.workshop |= self.scenario.is_none();
         if let Some(span) = self.span {
             scenario.span = span;
         }
         let seed = self.seed.or(scenario.seed).unwrap_or(1);
-        let order = RealOrder { scenario, seed, binary: self.binary, logs: self.logs };
+        let job = RealJob { scenario, seed, binary: self.binary, logs: self.logs };
         let started = std::time::Instant::now();
-        let driven = drive(&order, &|text| out.progress(text))?;
+        let result = drive(&job, &|text| out.progress(text))?;
         out.progress("");
-        let facts = Facts {
+        let facts = RunDetails {
             real_ms: Some(started.elapsed().as_millis() as u64),
             cpu_ms: None,
             replay: Some(format!("{line} --seed {seed}")),
-            ..Facts::default()
+            ..RunDetails::default()
         };
-        let verdict = judge(&driven.history, Some(&order.scenario));
-        let summary = Summary::of(&driven.history, &verdict, facts);
-        self.files.write(&driven.history, &summary)?;
+        let verdict = check_history(&result.history, Some(&job.scenario));
+        let summary = Summary::new(&result.history, &verdict, facts);
+        self.files.write(&result.history, &summary)?;
         out.print(&summary, report::text)?;
-        Ok(End::held(summary.held))
+        Ok(ExitOutcome::from_passed(summary.held))
     }
 
     /// The command line that asks and does the same again, but for the seed.
-    fn line(&self) -> String {
+    fn command_line(&self) -> String {
         let mut line = "campanile-sim real".to_owned();
         if let Some(file) = &self.scenario {
-            line += &format!(" {}", quoted(&file.display().to_string()));
+            line += &format!(" {}", shell_quote(&file.display().to_string()));
         }
-        line += &format!(" --binary {}", quoted(&self.binary.display().to_string()));
+        line += &format!(" --binary {}", shell_quote(&self.binary.display().to_string()));
         if let Some(span) = self.span {
             line += &format!(" --span {span}");
         }
@@ -77,7 +77,7 @@ impl Real {
 use crate::real::drive;
 
 #[cfg(madsim)]
-fn drive(_order: &RealOrder, _say: &(dyn Fn(&str) + Sync)) -> Result<crate::order::Driven> {
+fn drive(_job: &RealJob, _progress: &(dyn Fn(&str) + Sync)) -> Result<crate::job::RealResult> {
     anyhow::bail!(
         "this build simulates, and starts no real processes: take one of `cargo build -p campanile-sim-tests`"
     )

@@ -4,13 +4,13 @@ use campanile_seam::sim::Bound;
 use clap::Command;
 
 use super::{EXIT_STATUS_HELP, command};
-use crate::scenario::faults::{KINDS, PARTS};
+use crate::scenario::faults::{COMPONENTS, KINDS};
 
 const PAGE: &str = "../docs/reference/simulator.md";
 const GUIDE: &str = "../docs/guide/chaos.md";
 
 /// The page with everything between `<!-- made: NAME -->` and `<!-- end -->` made anew.
-fn made(page: &str) -> String {
+fn regenerate(page: &str) -> String {
     let mut out = String::new();
     let mut rest = page;
     while let Some((before, after)) = rest.split_once("<!-- made: ") {
@@ -18,7 +18,7 @@ fn made(page: &str) -> String {
         let (_, after) = after.split_once("<!-- end -->").unwrap();
         let part = match name {
             "faults" => faults(),
-            "parts" => PARTS.map(|part| format!("- `{part}`\n")).concat(),
+            "parts" => COMPONENTS.map(|part| format!("- `{part}`\n")).concat(),
             "bounds" => bounds(),
             "verbs" => verbs(),
             "exit" => format!("```text\n{EXIT_STATUS_HELP}\n```\n"),
@@ -50,7 +50,7 @@ fn bounds() -> String {
 
 fn verbs() -> String {
     let mut out = String::new();
-    let mut root = values_hidden(command());
+    let mut root = hide_env_values(command());
     root.build();
     for verb in root.get_subcommands_mut().filter(|verb| !verb.is_hide_set()) {
         let name = verb.get_name().to_string();
@@ -65,14 +65,14 @@ fn verbs() -> String {
     out
 }
 
-fn values_hidden(command: Command) -> Command {
-    command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(values_hidden)
+fn hide_env_values(command: Command) -> Command {
+    command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(hide_env_values)
 }
 
 #[test]
-fn the_page_on_the_simulator_is_current() {
+fn simulator_reference_is_up_to_date() {
     let written = std::fs::read_to_string(PAGE).unwrap();
-    let page = made(&written);
+    let page = regenerate(&written);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(PAGE, &page).unwrap();
     } else {
@@ -93,8 +93,10 @@ fn every_scenario_field_expectation_and_example_is_documented() {
     let json = serde_json::to_value(&scenario).unwrap();
     let top = json.as_object().unwrap().keys();
     let keys = |part: &str| json[part].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    let left_out = ["faults", "operations", "crontab", "tasks_dir"].map(String::from);
-    for field in top.cloned().chain(keys("workload")).chain(keys("swarm")).chain(keys("expect")).chain(left_out) {
+    let omitted_when_empty = ["faults", "operations", "crontab", "tasks_dir"].map(String::from);
+    for field in
+        top.cloned().chain(keys("workload")).chain(keys("swarm")).chain(keys("expect")).chain(omitted_when_empty)
+    {
         assert!(page.contains(&format!("`{field}`")), "{field}");
     }
     for entry in std::fs::read_dir("scenarios").unwrap() {
@@ -105,7 +107,7 @@ fn every_scenario_field_expectation_and_example_is_documented() {
 
 /// The scenarios and command lines that the guide shows are read as a user would have them read.
 #[test]
-fn what_the_guide_shows_is_right() {
+fn guide_examples_parse() {
     let guide = std::fs::read_to_string(GUIDE).unwrap();
     let blocks: Vec<(&str, &str)> =
         guide.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n')).collect();

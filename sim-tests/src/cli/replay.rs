@@ -4,9 +4,9 @@ use anyhow::{Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::child::{Ended, Simulator, Trial};
+use super::child::{Simulator, Trial, TrialResult};
 use super::output::Output;
-use super::{Case, End, commit};
+use super::{Case, ExitOutcome, commit};
 use crate::report::{self, Summary};
 
 #[derive(Args)]
@@ -22,7 +22,7 @@ pub struct Replay {
 }
 
 #[derive(Serialize)]
-struct Replayed {
+struct ReplayResult {
     same: bool,
     /// The trace hash of each run; absent where the process crashed.
     traces: [Option<String>; 2],
@@ -34,7 +34,7 @@ struct Replayed {
 }
 
 impl Replay {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         check_build(self.build.as_deref(), commit().as_deref())?;
         self.case.read()?;
         let trial = Trial {
@@ -44,42 +44,42 @@ impl Replay {
             ..Trial::default()
         };
         let runs = [simulator.run(&trial)?, simulator.run(&trial)?];
-        let traces = runs.each_ref().map(|run| run.trace().map(str::to_owned));
-        let replayed = Replayed {
+        let traces = runs.each_ref().map(|run| run.trace_hash().map(str::to_owned));
+        let result = ReplayResult {
             // Two crashes are as alike as their last words.
-            same: traces[0] == traces[1] && runs[0].why() == runs[1].why(),
+            same: traces[0] == traces[1] && runs[0].describe() == runs[1].describe(),
             traces,
-            held: runs.iter().all(Ended::held),
-            crash: runs.iter().find(|run| !matches!(run, Ended::Judged(_))).map(Ended::why),
+            held: runs.iter().all(TrialResult::passed),
+            crash: runs.iter().find(|run| !matches!(run, TrialResult::Completed(_))).map(TrialResult::describe),
             verdict: runs.into_iter().find_map(|run| match run {
-                Ended::Judged(summary) => Some(summary),
+                TrialResult::Completed(summary) => Some(summary),
                 _ => None,
             }),
         };
-        out.print(&replayed, text)?;
-        Ok(End::held(replayed.same && replayed.held))
+        out.print(&result, text)?;
+        Ok(ExitOutcome::from_passed(result.same && result.held))
     }
 }
 
 /// A seed of another commit is refused; where either is unknown there is nothing to compare.
-fn check_build(wanted: Option<&str>, this: Option<&str>) -> Result<()> {
-    match (wanted, this) {
-        (Some(wanted), Some(this)) if wanted != this => {
+fn check_build(expected: Option<&str>, actual: Option<&str>) -> Result<()> {
+    match (expected, actual) {
+        (Some(expected), Some(actual)) if expected != actual => {
             bail!(
-                "the seed was found with commit {wanted}, and this program is of {this}: check that commit out and build it"
+                "the seed was found with commit {expected}, and this program is of {actual}: check that commit out and build it"
             )
         }
         _ => Ok(()),
     }
 }
 
-fn text(replayed: &Replayed) -> String {
-    let mut out = replayed.verdict.as_ref().map_or_else(String::new, |summary| report::text(summary) + "\n");
-    if let Some(crash) = &replayed.crash {
+fn text(result: &ReplayResult) -> String {
+    let mut out = result.verdict.as_ref().map_or_else(String::new, |summary| report::text(summary) + "\n");
+    if let Some(crash) = &result.crash {
         out += &format!("{crash}\n\n");
     }
-    let [first, second] = replayed.traces.each_ref().map(|trace| trace.as_deref().unwrap_or("none"));
-    out + &match replayed.same {
+    let [first, second] = result.traces.each_ref().map(|trace| trace.as_deref().unwrap_or("none"));
+    out + &match result.same {
         true => format!("Ran twice with the same trace: {first}"),
         false => format!("NOT DETERMINISTIC: the traces differ: {first} and {second}"),
     }

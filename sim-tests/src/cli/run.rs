@@ -8,13 +8,13 @@ use clap::Args;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::output::{Output, write_file, write_with};
-use super::{Case, End, names, simulator};
-use crate::drive::draw;
+use super::{Case, ExitOutcome, names, simulator};
 use crate::history::{self, History};
-use crate::order::Order;
-use crate::report::{self, Facts, Judgement, Summary};
+use crate::job::SimJob;
+use crate::report::{self, Judgement, RunDetails, Summary};
 use crate::scenario::Scenario;
 use crate::verdict::{Finding, Verdict};
+use crate::workload::generate;
 use crate::{expectations, invariants};
 
 #[derive(Args)]
@@ -28,12 +28,12 @@ pub struct Run {
     #[arg(long, value_name = "FILE")]
     scenario_out: Option<PathBuf>,
     #[command(flatten)]
-    files: Files,
+    files: OutputFiles,
 }
 
 /// What else is made of a judged history.
 #[derive(Args)]
-pub struct Files {
+pub struct OutputFiles {
     /// Write the history, as JSON lines
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -46,35 +46,35 @@ pub struct Files {
 }
 
 impl Run {
-    pub fn execute(self, out: Output) -> Result<End> {
+    pub fn execute(self, out: Output) -> Result<ExitOutcome> {
         let scenario = self.case.read()?;
         let seed = self.seed.or(scenario.seed).unwrap_or(1);
         if let Some(planted) = &self.case.planted {
             names::check_planted(planted, &simulator::planted()?)?;
         }
         if let Some(file) = &self.scenario_out {
-            let written = Scenario { seed: Some(seed), ..draw::written_out(&scenario, seed) };
-            write_file(file, &written.text()?)?;
+            let expanded = Scenario { seed: Some(seed), ..generate::expand_scenario(&scenario, seed) };
+            write_file(file, &expanded.text()?)?;
         }
-        let (started, computed) = (Instant::now(), cpu_time());
-        let order = Order { scenario, seed, planted: self.case.planted.clone() };
-        let mut simulated = simulator::simulate(&order)?;
-        let (real, cpu) = (started.elapsed(), cpu_time().saturating_sub(computed));
-        let facts = Facts {
-            pace: Some(order.scenario.pace),
+        let (started, cpu_at_start) = (Instant::now(), cpu_time());
+        let job = SimJob { scenario, seed, planted: self.case.planted.clone() };
+        let mut simulated = simulator::simulate(&job)?;
+        let (real, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_at_start));
+        let facts = RunDetails {
+            pace: Some(job.scenario.pace),
             trace_hash: Some(format!("{:016x}", simulated.trace_hash)),
             simulated_ms: Some(simulated.simulated.as_millis() as u64),
             real_ms: Some(real.as_millis() as u64),
             cpu_ms: Some(cpu.as_millis() as u64),
             work: Some(simulated.work),
-            replay: Some(self.case.replay_line(seed)),
+            replay: Some(self.case.replay_command(seed)),
         };
-        let verdict = judge(&simulated.history, Some(&order.scenario));
+        let verdict = check_history(&simulated.history, Some(&job.scenario));
         simulated.history.add_messages(simulated.messages, &verdict);
-        let summary = Summary::of(&simulated.history, &verdict, facts);
+        let summary = Summary::new(&simulated.history, &verdict, facts);
         self.files.write(&simulated.history, &summary)?;
         out.print(&summary, report::text)?;
-        Ok(End::held(summary.held))
+        Ok(ExitOutcome::from_passed(summary.held))
     }
 }
 
@@ -84,18 +84,18 @@ fn cpu_time() -> Duration {
 }
 
 /// What the invariants say, and the scenario's expectations where it is known.
-pub fn judge(history: &History, scenario: Option<&Scenario>) -> Verdict {
+pub fn check_history(history: &History, scenario: Option<&Scenario>) -> Verdict {
     let mut verdict = invariants::check(history);
     if let Some(scenario) = scenario.filter(|scenario| scenario.expect != Default::default()) {
         verdict.findings.push(("expectations", expectations::check(scenario, history)));
     }
-    if let Some(missing) = scenario.and_then(|scenario| expectations::missing_closing(scenario, history)) {
+    if let Some(missing) = scenario.and_then(|scenario| expectations::missing_final_phase(scenario, history)) {
         verdict.findings.push(("closing", Finding::Violated(vec![missing])));
     }
     verdict
 }
 
-impl Files {
+impl OutputFiles {
     pub fn write(&self, history: &History, summary: &Summary) -> Result<()> {
         if let Some(file) = &self.history {
             write_with(file, |out| history::write(history, out))?;
@@ -104,19 +104,19 @@ impl Files {
             write_file(file, &report::html(history, summary))?;
         }
         if let Some(file) = &self.junit {
-            write_file(file, &report::junit(&suite(summary), &cases(summary)))?;
+            write_file(file, &report::junit(&suite_name(summary), &junit_cases(summary)))?;
         }
         Ok(())
     }
 }
 
-fn suite(summary: &Summary) -> String {
+fn suite_name(summary: &Summary) -> String {
     let seed = summary.seed.map_or_else(String::new, |seed| format!(", seed {seed}"));
     format!("{}{seed}", summary.scenario)
 }
 
 /// One case for each invariant, and one for each kind of fault that was left out.
-pub fn cases(summary: &Summary) -> Vec<report::Case> {
+pub fn junit_cases(summary: &Summary) -> Vec<report::Case> {
     let replay = summary.facts.replay.as_deref().unwrap_or_default();
     let seconds = summary.facts.real_ms.map_or(0.0, |ms| ms as f64 / 1000.0) / summary.findings.len().max(1) as f64;
     let case = |line: &report::FindingLine| {
@@ -133,10 +133,10 @@ pub fn cases(summary: &Summary) -> Vec<report::Case> {
         }
         case
     };
-    let left_out = summary.left_out.iter().map(|left| report::Case {
-        name: format!("fault {}", left.fault),
-        skipped: Some(left.why.clone()),
+    let skipped_faults = summary.left_out.iter().map(|skipped| report::Case {
+        name: format!("fault {}", skipped.fault),
+        skipped: Some(skipped.why.clone()),
         ..Default::default()
     });
-    summary.findings.iter().map(case).chain(left_out).collect()
+    summary.findings.iter().map(case).chain(skipped_faults).collect()
 }

@@ -3,11 +3,11 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::order::{Order, Simulated};
+use crate::job::{SimJob, SimResult};
 
 /// A bug that can be planted, or a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named {
+pub struct CatalogEntry {
     pub name: String,
     pub about: String,
 }
@@ -18,16 +18,16 @@ mod bound {
 
     use super::*;
 
-    pub fn simulate(order: &Order) -> Result<Simulated> {
+    pub fn simulate(order: &SimJob) -> Result<SimResult> {
         Ok(crate::world::simulate(order))
     }
 
-    pub fn planted() -> Result<Vec<Named>> {
-        Ok(Bug::ALL.iter().map(|bug| Named { name: bug.name().into(), about: bug.about().into() }).collect())
+    pub fn planted() -> Result<Vec<CatalogEntry>> {
+        Ok(Bug::ALL.iter().map(|bug| CatalogEntry { name: bug.name().into(), about: bug.about().into() }).collect())
     }
 
-    pub fn marks() -> Result<Vec<Named>> {
-        Ok(Mark::ALL.iter().map(|mark| Named { name: mark.name().into(), about: mark.about().into() }).collect())
+    pub fn marks() -> Result<Vec<CatalogEntry>> {
+        Ok(Mark::ALL.iter().map(|mark| CatalogEntry { name: mark.name().into(), about: mark.about().into() }).collect())
     }
 }
 
@@ -35,19 +35,19 @@ mod bound {
 mod bound {
     use super::*;
 
-    pub const ABSENT: &str = "this build has no simulator: run `make sim-build` and use the program it names, \
+    pub const NO_SIMULATOR: &str = "this build has no simulator: run `make sim-build` and use the program it names, \
         or name that program with --simulator";
 
-    pub fn simulate(_order: &Order) -> Result<Simulated> {
-        anyhow::bail!(ABSENT)
+    pub fn simulate(_order: &SimJob) -> Result<SimResult> {
+        anyhow::bail!(NO_SIMULATOR)
     }
 
-    pub fn planted() -> Result<Vec<Named>> {
-        anyhow::bail!(ABSENT)
+    pub fn planted() -> Result<Vec<CatalogEntry>> {
+        anyhow::bail!(NO_SIMULATOR)
     }
 
-    pub fn marks() -> Result<Vec<Named>> {
-        anyhow::bail!(ABSENT)
+    pub fn marks() -> Result<Vec<CatalogEntry>> {
+        anyhow::bail!(NO_SIMULATOR)
     }
 }
 

@@ -8,11 +8,11 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::End;
-use super::child::{Ended, Simulator, Trial};
+use super::ExitOutcome;
+use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
 
-pub const STANDING: &str = include_str!("../../scenarios/standing-workload.toml");
+pub const STEADY_SCENARIO: &str = include_str!("../../scenarios/standing-workload.toml");
 const NODES: [u32; 2] = [3, 5];
 
 #[derive(Args)]
@@ -38,21 +38,21 @@ struct Row {
 }
 
 impl Speed {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         if self.runs == 0 {
             bail!("--runs 0: there must be a run to measure");
         }
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
         let rows = self.measure(simulator, folder.path(), out)?;
         out.print(&rows, |rows| markdown(rows))?;
-        Ok(End::Held)
+        Ok(ExitOutcome::Passed)
     }
 
     fn measure(&self, simulator: &Simulator, folder: &Path, out: Output) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
         for nodes in NODES {
             let file = folder.join(format!("standing-{nodes}.toml"));
-            write_file(&file, &STANDING.replace("nodes = 3", &format!("nodes = {nodes}")))?;
+            write_file(&file, &STEADY_SCENARIO.replace("nodes = 3", &format!("nodes = {nodes}")))?;
             rows.push(self.row("10 tasks/s, no faults, 5 min", nodes, simulator, Some(&file), out)?);
         }
         rows.push(self.row("random clients and faults, 1 min", 3, simulator, None, out)?);
@@ -71,10 +71,10 @@ impl Speed {
         let (mut speeds, mut real_speeds) = (Vec::new(), Vec::new());
         for seed in 1..=self.runs {
             out.progress(&format!("{workload}, {nodes} nodes: run {seed} of {}", self.runs));
-            let ended = simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
-            let Ended::Judged(summary) = &ended else { bail!("seed {seed}: {}", ended.why()) };
+            let result = simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
+            let TrialResult::Completed(summary) = &result else { bail!("seed {seed}: {}", result.describe()) };
             if !summary.held {
-                bail!("seed {seed} does not hold: {}", ended.why());
+                bail!("seed {seed} does not hold: {}", result.describe());
             }
             let facts = &summary.facts;
             let simulated = facts.simulated_ms.context("a verdict without its simulated time")? as f64;

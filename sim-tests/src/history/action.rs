@@ -26,16 +26,19 @@ pub enum Action {
         idempotency_key: Option<String>,
         /// The state in which it begins, as of a task that is restored. Only of one that is `create_only`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        begins: Option<TaskStatus>,
+        #[serde(rename = "begins")]
+        initial_state: Option<TaskStatus>,
     },
     /// A put that has to be refused for what it says.
-    PutBad {
+    #[serde(rename = "put_bad")]
+    PutInvalid {
         name: String,
         spec: Box<TaskSpec>,
     },
-    /// `POST tasks:batch`: each line a [`Action::Put`] that only creates, or an [`Action::PutBad`].
+    /// `POST tasks:batch`: each line a [`Action::Put`] that only creates, or an [`Action::PutInvalid`].
     Batch {
-        lines: Vec<Action>,
+        #[serde(rename = "lines")]
+        items: Vec<Action>,
     },
     Pause {
         name: String,
@@ -123,7 +126,7 @@ impl Action {
     pub fn task_name(&self) -> Option<&str> {
         match self {
             Self::Put { name, .. }
-            | Self::PutBad { name, .. }
+            | Self::PutInvalid { name, .. }
             | Self::CancelRunOf { name }
             | Self::GetRunOf { name }
             | Self::RetryNowOf { name }
@@ -145,10 +148,10 @@ impl Action {
     }
 
     /// The same about another task.
-    pub fn of_task(mut self, other: String) -> Self {
+    pub fn with_task(mut self, other: String) -> Self {
         match &mut self {
             Self::Put { name, .. }
-            | Self::PutBad { name, .. }
+            | Self::PutInvalid { name, .. }
             | Self::CancelRunOf { name }
             | Self::GetRunOf { name }
             | Self::RetryNowOf { name }
@@ -194,7 +197,7 @@ impl Action {
     }
 
     /// The same, for the page after that of an operation.
-    pub fn of_page_after(mut self, op: u64) -> Self {
+    pub fn with_page_after(mut self, op: u64) -> Self {
         match &mut self {
             Self::ListTasks { page, .. } | Self::ListRuns { page, .. } | Self::Ledger { page, .. } => {
                 page.follows = Some(op);
@@ -213,7 +216,8 @@ pub enum Outcome {
     },
     /// The answer to a batch, line by line: each [`Outcome::Written`] or [`Outcome::Refused`].
     Batch {
-        lines: Vec<Outcome>,
+        #[serde(rename = "lines")]
+        items: Vec<Outcome>,
     },
     Triggered {
         triggered: Triggered,

@@ -7,11 +7,11 @@ use campanile_model::{Millis, NodeId, OccurrenceId, Reason, RunId, TaskId, Times
 use campanile_seam::sim::Bound;
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
+use super::access::AuthEvent;
 use super::action::{Action, Outcome};
-use super::operator::{Members, Told, Wanted};
+use super::operator::{ChangeOutcome, ClusterChange, Members};
 use super::rows::{RaftState, Rows, RunRow, TaskRow};
-use super::work::Work;
+use super::work::WorkEvent;
 use crate::plan::{Bounds, PlannedFault};
 
 /// Format of the lines; a reader refuses any other by name.
@@ -56,7 +56,7 @@ pub struct Header {
     pub namespace: String,
     /// Faults that were asked for and could not be done, or not as asked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub left_out: Vec<LeftOut>,
+    pub left_out: Vec<OmittedFault>,
 }
 
 fn default_namespace() -> String {
@@ -65,19 +65,19 @@ fn default_namespace() -> String {
 
 impl Header {
     /// A bound as it was in this history, where it is usually `usual`.
-    pub fn bound(&self, bound: Bound, usual: u64) -> u64 {
-        self.bounds.get(bound.name()).copied().unwrap_or(usual)
+    pub fn bound(&self, bound: Bound, default: u64) -> u64 {
+        self.bounds.get(bound.name()).copied().unwrap_or(default)
     }
 
     /// A time that is a bound.
-    pub fn time(&self, bound: Bound, usual: Millis) -> Millis {
-        Millis(self.bound(bound, usual.0))
+    pub fn time(&self, bound: Bound, default: Millis) -> Millis {
+        Millis(self.bound(bound, default.0))
     }
 }
 
 /// A kind of fault that a history lacks although it was asked for, or has in another form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftOut {
+pub struct OmittedFault {
     pub fault: String,
     /// Planned faults it concerns; 0 where the kind was not drawn at all.
     pub count: u64,
@@ -141,19 +141,24 @@ pub enum Event {
     },
 
     /// An operator asks a node for a change. All tries of one change have its number.
-    Ask {
+    #[serde(rename = "ask")]
+    ChangeRequested {
         call: u64,
         change: u64,
         node: NodeId,
-        wanted: Wanted,
+        #[serde(rename = "wanted")]
+        request: ClusterChange,
     },
     /// What came of it. A call without it is as one with `unknown`.
-    Told {
+    #[serde(rename = "told")]
+    ChangeReturned {
         call: u64,
-        answer: Told,
+        #[serde(rename = "answer")]
+        outcome: ChangeOutcome,
     },
     /// The operator does not try this change again: it is not made, as far as he knows.
-    GaveUp {
+    #[serde(rename = "gave_up")]
+    ChangeAbandoned {
         change: u64,
     },
     /// The members as a node knows them, whenever that changes.
@@ -169,7 +174,8 @@ pub enum Event {
     Task(TaskRow),
     Run(RunRow),
     /// Occurrences that the entry decided not to fire.
-    Lapse {
+    #[serde(rename = "lapse")]
+    Skipped {
         index: u64,
         task: TaskId,
         version: u32,
@@ -256,7 +262,8 @@ pub enum Event {
     /// The healed nodes have one leader and equal states, and nothing is due.
     Converged,
     /// Nothing is wrong any more, and the closing round begins.
-    Closing,
+    #[serde(rename = "closing")]
+    FinalPhase,
     /// The load has ended and what was due has been decided: the final state follows.
     FinalTask {
         task: Box<TaskView>,
@@ -274,17 +281,20 @@ pub enum Event {
         read: FinalRead,
     },
     /// What workers were told, in a namespace of their own.
-    Work(Work),
+    Work(WorkEvent),
     /// What those were told who had tokens.
-    Access(Access),
+    Access(AuthEvent),
     /// The entry wrote rows of somebody else's tasks, or took away a task's: neither is told.
-    Neighbour {
+    #[serde(rename = "neighbour")]
+    UnrecordedRows {
         index: u64,
     },
     /// A namespace that is not the default one was deleted: the clients', after all that, or a neighbour's.
-    Emptied(Emptied),
+    #[serde(rename = "emptied")]
+    NamespaceDeleted(NamespaceDeletion),
     /// A node did not tell an observer what it was asked for.
-    Untold {
+    #[serde(rename = "untold")]
+    ObservationFailed {
         node: NodeId,
         what: String,
         error: String,
@@ -297,17 +307,20 @@ pub enum Event {
         limit: u64,
     },
     /// How many commands of a kind were written to the log.
-    Commanded {
+    #[serde(rename = "commanded")]
+    CommandCount {
         command: String,
         count: u64,
     },
     /// A command of this entry has not done what it says: see [`crate::postconditions`].
-    Unmet {
+    #[serde(rename = "unmet")]
+    PostconditionFailed {
         index: u64,
         what: String,
     },
     /// How many postconditions of commands have held.
-    Met {
+    #[serde(rename = "met")]
+    PostconditionsHeld {
         count: u64,
     },
     /// How often a rare thing has happened.
@@ -327,17 +340,19 @@ pub enum Event {
 
 /// How a namespace went.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Emptied {
+pub struct NamespaceDeletion {
     /// That were in it.
     pub tasks: u64,
     /// The answer's code to a delete, and then to one with `force`: `deleted`, where it was.
-    pub asked: String,
+    #[serde(rename = "asked")]
+    pub unforced: String,
     pub forced: String,
     /// Tasks and live runs that the cluster counts afterwards.
     pub left: (u64, u64),
     /// What had happened in it that somebody was told who follows the next one of its name.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub told: u64,
+    #[serde(rename = "told")]
+    pub leaked_events: u64,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -350,7 +365,8 @@ fn is_zero(count: &u64) -> bool {
 pub enum FinalRead {
     /// What it finds is at least as new as this.
     Begun,
-    Whole,
+    #[serde(rename = "whole")]
+    Complete,
     Failed {
         error: String,
     },
@@ -387,7 +403,7 @@ pub struct Request {
 }
 
 /// Why a simulated node has stopped that was told to.
-pub const ASKED_TO: &str = "asked to";
+pub const STOP_REQUESTED: &str = "asked to";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
@@ -402,7 +418,8 @@ pub enum NodeEvent {
         reason: String,
     },
     /// A part of it panicked, or its process died of what nobody did to it.
-    Broke {
+    #[serde(rename = "broke")]
+    Crashed {
         how: String,
     },
     /// A new leader is ready to conduct.

@@ -22,19 +22,19 @@ pub enum FileError {
         "the history breaks off after line {line}: the last line of a whole one is an event `end`, which earlier \
          builds did not write"
     )]
-    BrokenOff { line: usize },
+    Truncated { line: usize },
 }
 
 /// The last line. In what is left of a history nothing may be wrong, for want of what is missing.
 #[derive(Serialize, Deserialize)]
-struct Last {
+struct EndLine {
     t: u64,
-    event: Word,
+    event: EndTag,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Word {
+enum EndTag {
     End,
 }
 
@@ -44,13 +44,13 @@ pub fn read(input: impl BufRead) -> Result<History, FileError> {
     let (first, _) = lines.next().ok_or(FileError::Empty)?;
     let header = read_header(&first?)?;
     let mut events: Vec<Timed> = Vec::new();
-    let mut is_whole = false;
+    let mut is_complete = false;
     for (text, line) in lines {
         let text = text?;
         let event: Timed = match serde_json::from_str(&text) {
             Ok(event) => event,
-            Err(_) if serde_json::from_str::<Last>(&text).is_ok() => {
-                is_whole = true;
+            Err(_) if serde_json::from_str::<EndLine>(&text).is_ok() => {
+                is_complete = true;
                 continue;
             }
             Err(error) => return Err(FileError::Line { line, error }),
@@ -61,8 +61,8 @@ pub fn read(input: impl BufRead) -> Result<History, FileError> {
         }
         events.push(event);
     }
-    if !is_whole {
-        return Err(FileError::BrokenOff { line: events.len() + 1 });
+    if !is_complete {
+        return Err(FileError::Truncated { line: events.len() + 1 });
     }
     Ok(History { header, events })
 }
@@ -84,5 +84,5 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     let mut line = |text: serde_json::Result<String>| writeln!(out, "{}", text?);
     line(serde_json::to_string(&history.header))?;
     history.events.iter().try_for_each(|event| line(serde_json::to_string(event)))?;
-    line(serde_json::to_string(&Last { t: history.end(), event: Word::End }))
+    line(serde_json::to_string(&EndLine { t: history.end(), event: EndTag::End }))
 }

@@ -14,21 +14,24 @@ mod paging;
 mod rows;
 mod work;
 
-pub use access::{Access, Tried};
+pub use access::{AuthEvent, AuthOutcome};
 pub use action::*;
 pub use event::*;
 pub use file::{FileError, read, write};
-pub use operator::{Members, Told, Wanted};
+pub use operator::{ChangeOutcome, ClusterChange, Members};
 pub use paging::{LedgerFilter, Paging, TaskFilter};
 pub use rows::*;
-pub use work::{Claimed, Heard, Joined, Late, Moved, Served, Stop, Taken, Work};
+pub use work::{
+    Claimed, CompletionOutcome, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, RunStage, StageChange,
+    WorkEvent,
+};
 
 use crate::verdict::Verdict;
 
 /// Messages this near to a violation are kept.
-const AROUND_US: u64 = 1_000_000;
+const MESSAGE_WINDOW_US: u64 = 1_000_000;
 /// Not more of them than this.
-const MOST_MESSAGES: usize = 20_000;
+const MAX_MESSAGES: usize = 20_000;
 
 /// A header and its events.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,9 +48,9 @@ impl History {
 
     /// Adds the messages around what was violated, for pictures: all of them would be most of a history.
     pub fn add_messages(&mut self, messages: Vec<Message>, verdict: &Verdict) {
-        let around: Vec<u64> = verdict.violations().map(|violation| violation.t).collect();
-        let is_near = |t: u64| around.iter().any(|violated| violated.abs_diff(t) <= AROUND_US);
-        let near = messages.into_iter().filter(|message| is_near(message.t)).take(MOST_MESSAGES);
+        let violation_times: Vec<u64> = verdict.violations().map(|violation| violation.t).collect();
+        let is_near = |t: u64| violation_times.iter().any(|violated| violated.abs_diff(t) <= MESSAGE_WINDOW_US);
+        let near = messages.into_iter().filter(|message| is_near(message.t)).take(MAX_MESSAGES);
         self.events.extend(near.map(Timed::from));
         // Stable: what happened at one instant keeps its order.
         self.events.sort_by_key(|event| event.t);

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 /// A change of members or of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
-pub enum Wanted {
+pub enum ClusterChange {
     AddNode { id: NodeId },
     RemoveNode { id: NodeId },
     TransferLeader { to: NodeId },
 }
 
-impl fmt::Display for Wanted {
+impl fmt::Display for ClusterChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddNode { id } => write!(f, "add node {id}"),
@@ -27,7 +27,7 @@ impl fmt::Display for Wanted {
 /// What a call of an operator came to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
-pub enum Told {
+pub enum ChangeOutcome {
     Done,
     /// Refused, with no effect: the HTTP status, the problem's code and what it says. Status 0: the node was not reached.
     Refused {
@@ -41,7 +41,7 @@ pub enum Told {
     },
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for ChangeOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => write!(f, "done"),

@@ -96,7 +96,7 @@ impl RunRow {
     }
 
     /// Whether its attempt was handed out while its shard had no owner.
-    pub fn is_nobodys(&self) -> bool {
+    pub fn is_unowned(&self) -> bool {
         self.state == RunState::Running && self.owner == NodeId::default()
     }
 }

@@ -4,37 +4,38 @@
 use campanile_model::RunState;
 
 use super::index::Facts;
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
-use crate::drive::workshop::{FEW, MAX_ATTEMPTS};
-use crate::history::{Event, Work};
+use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
+use crate::workload::workers::{MAX_ATTEMPTS, SINGLE_TASK};
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("as_set_up");
-    let tenures = Tenures::new(facts);
-    let hurried = facts.history.events.iter().filter_map(|timed| match timed.event {
-        Event::Work(Work::Hurried { run }) => Some(run),
+    let work_log = WorkerRuns::new(facts);
+    let retried_now = facts.history.events.iter().filter_map(|timed| match timed.event {
+        Event::Work(WorkEvent::RetryNowRequested { run }) => Some(run),
         _ => None,
     });
-    let hurried: Vec<_> = hurried.collect();
+    let retried_now: Vec<_> = retried_now.collect();
     for timed in &facts.history.events {
         match timed.event {
-            Event::Work(Work::Attempted { run, ended, takes_ms, succeeded, should_succeed }) => {
+            Event::Work(WorkEvent::Attempted { run, ended, takes_ms, succeeded, should_succeed }) => {
                 let ended = facts.since_start(ended);
                 let began = ended.saturating_sub(takes_ms * 1000 + facts.clock_error());
-                let is_touched = !facts.is_calm(began, ended + facts.clock_error());
-                report.hold(succeeded == should_succeed || (is_touched && !succeeded), ended, || {
+                let had_fault = !facts.is_calm(began, ended + facts.clock_error());
+                report.check(succeeded == should_succeed || (had_fault && !succeeded), ended, || {
                     let (did, should) = if succeeded { ("succeeded", "fail") } else { ("failed", "succeed") };
                     format!("an attempt of run {run} {did}, although its command is set up to {should}")
                 });
             }
-            Event::Work(Work::Deferred { run, token, asked, wait_ms }) => {
-                let Some(attempts) = tenures.runs.get(&run) else { continue };
+            Event::Work(WorkEvent::RetryDeferred { run, token, sent_at: asked, wait_ms }) => {
+                let Some(attempts) = work_log.runs.get(&run) else { continue };
                 // A worker may report twice, and only its first report counts.
-                let is_repeated =
-                    attempts.get(&token).is_some_and(|it| it.endings.iter().any(|ending| ending.asked < asked));
-                if is_repeated || hurried.contains(&run) {
+                let is_repeated = attempts
+                    .get(&token)
+                    .is_some_and(|tenure| tenure.completions.iter().any(|ending| ending.sent_at < asked));
+                if is_repeated || retried_now.contains(&run) {
                     continue;
                 }
                 let mut attempts = attempts.range(token..).map(|(_, tenure)| tenure.first());
@@ -45,26 +46,27 @@ pub fn check(facts: &Facts) -> Finding {
                 }
                 // A clock that is allowed to differ may shorten the wait.
                 let is_early = next.is_some_and(|next| next.t + facts.clock_error() < asked + wait_ms * 1000);
-                report.hold(!is_early, timed.t, || {
+                report.check(!is_early, timed.t, || {
                     format!("run {run} was retried before the {wait_ms} ms that its worker asked for")
                 });
                 // That task is delivered at most once.
-                let is_given_up =
-                    failed.it.task != FEW && next.is_none() && tenures.left.get(&run) == Some(&RunState::Failed);
-                report.hold(
-                    !is_given_up || failed.it.attempt >= MAX_ATTEMPTS || failed.it.part_of.is_some(),
+                let failed_for_good = failed.value.task != SINGLE_TASK
+                    && next.is_none()
+                    && work_log.final_states.get(&run) == Some(&RunState::Failed);
+                report.check(
+                    !failed_for_good || failed.value.attempt >= MAX_ATTEMPTS || failed.value.part_of.is_some(),
                     timed.t,
                     || {
                         format!(
                             "run {run} failed for good at attempt {}, although its worker asked for a retry",
-                            failed.it.attempt
+                            failed.value.attempt
                         )
                     },
                 );
             }
-            Event::Work(Work::UsedExpired { since, accepted }) => {
-                let is_right = !accepted || !facts.is_calm(since, timed.t);
-                report.hold(is_right, timed.t, || "an expired token was accepted".to_owned());
+            Event::Work(WorkEvent::UsedExpired { since, accepted }) => {
+                let is_expected = !accepted || !facts.is_calm(since, timed.t);
+                report.check(is_expected, timed.t, || "an expired token was accepted".to_owned());
             }
             _ => {}
         }
@@ -83,9 +85,9 @@ mod tests {
     const NAME: &str = "as_set_up";
 
     #[test]
-    fn a_command_fails_only_if_it_is_set_up_to_or_a_fault_touches_it() {
+    fn command_fails_only_if_configured_to_or_under_a_fault() {
         let attempt = |script: Script, succeeded, should_succeed| {
-            script.at(20_000).work(Work::Attempted {
+            script.at(20_000).work(WorkEvent::Attempted {
                 run: run(3),
                 ended: second(9),
                 takes_ms: 5000,
@@ -102,7 +104,12 @@ mod tests {
     #[test]
     fn a_retry_waits_as_long_as_the_worker_asked() {
         let retried_at = |ms| {
-            let deferred = Work::Deferred { run: run(3), token: Token(place(4)), asked: 2_000_000, wait_ms: 5000 };
+            let deferred = WorkEvent::RetryDeferred {
+                run: run(3),
+                token: Token(log_position(4)),
+                sent_at: 2_000_000,
+                wait_ms: 5000,
+            };
             Script::new().at(1000).claimed("w", 3, 4, 1, 990).at(2010).work(deferred).at(ms).claimed("w", 3, 6, 2, 2100)
         };
         accepts(NAME, retried_at(7100));
@@ -111,7 +118,7 @@ mod tests {
 
     #[test]
     fn an_expired_token_is_refused() {
-        accepts(NAME, Script::new().at(3000).work(Work::UsedExpired { since: 0, accepted: false }));
-        refuses(NAME, Script::new().at(3000).work(Work::UsedExpired { since: 0, accepted: true }));
+        accepts(NAME, Script::new().at(3000).work(WorkEvent::UsedExpired { since: 0, accepted: false }));
+        refuses(NAME, Script::new().at(3000).work(WorkEvent::UsedExpired { since: 0, accepted: true }));
     }
 }

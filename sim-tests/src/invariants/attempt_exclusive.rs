@@ -5,25 +5,25 @@
 use campanile_model::{AttemptResult, RunState};
 
 use super::index::{Delivered, Facts, RunFacts, index_of};
+use super::latency_bounds::LatencyBounds;
 use super::report::Report;
-use super::transit::Transit;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("attempt_exclusive");
-    let transit = Transit::new(facts.history);
+    let transit = LatencyBounds::new(facts.history);
     for (id, run) in &facts.runs {
         for pair in run.rows.windows(2) {
-            let (before, after) = (pair[0].it, pair[1].it);
-            report.hold(!before.state.is_finished(), pair[1].t, || {
+            let (before, after) = (pair[0].value, pair[1].value);
+            report.check(!before.state.is_finished(), pair[1].t, || {
                 format!("run {id} was {} and entry {} wrote it again", before.state.as_str(), after.index)
             });
             let ended = after.last.as_ref().filter(|last| last.token == before.token);
             // The attempt had failed, and in the same entry somebody had the next one begin.
-            let is_over = ended.is_some_and(|last| last.result != AttemptResult::OutcomeUnknown);
-            let goes_on = is_over && run.was_hurried(pair[1].t);
-            let repeated = before.state == RunState::Running && after.attempt > before.attempt && !goes_on;
-            report.hold(!repeated || facts.void_at(before.owner, before.token, after.index), pair[1].t, || {
+            let has_outcome = ended.is_some_and(|last| last.result != AttemptResult::OutcomeUnknown);
+            let retried_now = has_outcome && run.had_retry_now(pair[1].t);
+            let repeated = before.state == RunState::Running && after.attempt > before.attempt && !retried_now;
+            report.check(!repeated || facts.is_fenced_at(before.owner, before.token, after.index), pair[1].t, || {
                 format!(
                     "entry {} repeated attempt {} of run {id}, which node {} still had",
                     after.index, before.attempt, before.owner
@@ -31,19 +31,19 @@ pub fn check(facts: &Facts) -> Finding {
             });
         }
         for delivered in &run.deliveries {
-            let Some(row) = run.handed_out(delivered.it.token) else { continue };
-            report.hold(row.it.owner == delivered.it.node, delivered.t, || {
-                let (attempt, node, owner) = (delivered.it.attempt, delivered.it.node, row.it.owner);
+            let Some(row) = run.row_for_token(delivered.event.token) else { continue };
+            report.check(row.value.owner == delivered.event.node, delivered.t, || {
+                let (attempt, node, owner) = (delivered.event.attempt, delivered.event.node, row.value.owner);
                 format!("attempt {attempt} of run {id} came from node {node} and belongs to node {owner}")
             });
         }
-        overlaps(facts, &transit, run, &mut report);
-        given_up_when_lost(facts, run, &mut report);
-        if let Some(end) = run.in_the_end {
+        check_overlaps(facts, &transit, run, &mut report);
+        check_unknown_outcome(facts, run, &mut report);
+        if let Some(end) = run.final_view {
             // What the reading may have come too early for says nothing.
-            let last = run.rows.iter().rfind(|row| row.t <= end.t && row.it.state.is_finished());
-            report.hold(last.is_none_or(|row| row.it.state == end.it.state), end.t, || {
-                format!("run {id} is {} in the end, and had finished otherwise", end.it.state.as_str())
+            let last = run.rows.iter().rfind(|row| row.t <= end.t && row.value.state.is_finished());
+            report.check(last.is_none_or(|row| row.value.state == end.value.state), end.t, || {
+                format!("run {id} is {} in the end, and had finished otherwise", end.value.state.as_str())
             });
         }
     }
@@ -51,47 +51,49 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// A run fails with outcome unknown only when its node was fenced.
-fn given_up_when_lost(facts: &Facts, run: &RunFacts, report: &mut Report) {
+fn check_unknown_outcome(facts: &Facts, run: &RunFacts, report: &mut Report) {
     let [.., before, last] = &run.rows[..] else { return };
-    let record = run.in_the_end.and_then(|end| end.it.attempts.last());
-    if before.it.state != RunState::Running
+    let record = run.final_view.and_then(|end| end.value.attempts.last());
+    if before.value.state != RunState::Running
         || record.is_none_or(|record| record.result != AttemptResult::OutcomeUnknown)
     {
         return;
     }
-    report.hold(facts.void_at(before.it.owner, before.it.token, last.it.index), last.t, || {
+    report.check(facts.is_fenced_at(before.value.owner, before.value.token, last.value.index), last.t, || {
         format!(
             "entry {} gave up attempt {} of run {}, which node {} still had",
-            last.it.index, before.it.attempt, before.it.run, before.it.owner
+            last.value.index, before.value.attempt, before.value.run, before.value.owner
         )
     });
 }
 
 /// Two attempts at the receiver at one time: the earlier must have ended for the log, as the log says it did, or its node
 /// was lost.
-fn overlaps(facts: &Facts, transit: &Transit, run: &RunFacts, report: &mut Report) {
+fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report: &mut Report) {
     let mut by_attempt: Vec<&Delivered> = run.deliveries.iter().collect();
-    by_attempt.sort_by_key(|delivered| delivered.it.attempt);
+    by_attempt.sort_by_key(|delivered| delivered.event.attempt);
     for pair in by_attempt.windows(2) {
         let (earlier, later) = (pair[0], pair[1]);
-        let over = earlier.answer.map_or(u64::MAX, |(t, _)| t);
-        if earlier.it.attempt == later.it.attempt || later.t >= over {
+        let answered_at = earlier.answer.map_or(u64::MAX, |(t, _)| t);
+        if earlier.event.attempt == later.event.attempt || later.t >= answered_at {
             continue;
         }
         if !run.rows.is_empty() {
-            ended_before(facts, transit, run, (earlier, later), report);
+            check_earlier_ended(facts, transit, run, (earlier, later), report);
             continue;
         }
         // Without the log the final state has to say how it ended.
-        if earlier.it.node == later.it.node {
+        if earlier.event.node == later.event.node {
             continue;
         }
-        let Some(end) = run.in_the_end else { continue };
-        let Some(record) = end.it.attempts.iter().find(|record| record.token == earlier.it.token) else { continue };
-        report.hold(!matches!(record.result, AttemptResult::Succeeded | AttemptResult::Cancelled), later.t, || {
+        let Some(end) = run.final_view else { continue };
+        let Some(record) = end.value.attempts.iter().find(|record| record.token == earlier.event.token) else {
+            continue;
+        };
+        report.check(!matches!(record.result, AttemptResult::Succeeded | AttemptResult::Cancelled), later.t, || {
             format!(
                 "attempts {} and {} of run {} were at the receiver together, and the first is recorded as {:?}",
-                earlier.it.attempt, later.it.attempt, later.it.run, record.result
+                earlier.event.attempt, later.event.attempt, later.event.run, record.result
             )
         });
     }
@@ -99,36 +101,37 @@ fn overlaps(facts: &Facts, transit: &Transit, run: &RunFacts, report: &mut Repor
 
 /// The earlier of two attempts is not answered when the later one arrives. Its sender had waited for the whole time-out,
 /// or lost the connection, if it was not lost itself.
-fn ended_before(
+fn check_earlier_ended(
     facts: &Facts,
-    transit: &Transit,
+    transit: &LatencyBounds,
     run: &RunFacts,
     (earlier, later): (&Delivered, &Delivered),
     report: &mut Report,
 ) {
-    let (node, token) = (earlier.it.node, earlier.it.token);
-    if facts.void_at(node, token, index_of(later.it.token)) {
-        return report.looked();
+    let (node, token) = (earlier.event.node, earlier.event.token);
+    if facts.is_fenced_at(node, token, index_of(later.event.token)) {
+        return report.count_check();
     }
-    let mut records = run.rows.iter().filter_map(|row| row.it.last.as_ref().map(|record| (row.it.version, record)));
+    let mut records =
+        run.rows.iter().filter_map(|row| row.value.last.as_ref().map(|record| (row.value.version, record)));
     let Some((version, record)) = records.find(|(_, record)| record.token == token) else { return };
-    let held = match (record.result, record.status) {
+    let is_explained = match (record.result, record.status) {
         (AttemptResult::TimedOut, _) => {
-            let Some(spec) = facts.spec(earlier.it.task, version) else { return };
-            let Some(row) = run.handed_out(token) else { return };
-            let begun = transit.begun(node, earlier.t);
-            let timeout = facts.times_out(spec, row.it, begun).0 - begun;
-            later.t + transit.stretch(timeout, begun, later.t) >= begun + timeout
+            let Some(spec) = facts.spec(earlier.event.task, version) else { return };
+            let Some(row) = run.row_for_token(token) else { return };
+            let begun = transit.earliest_start(node, earlier.t);
+            let timeout = facts.timeout_range(spec, row.value, begun).0 - begun;
+            later.t + transit.drift_allowance(timeout, begun, later.t) >= begun + timeout
         }
         (_, status) => status.is_none(),
     };
-    report.hold(held, later.t, || {
+    report.check(is_explained, later.t, || {
         format!(
             "attempts {} and {} of run {} were at the receiver together: the first had arrived {} ms before, was not \
              answered, and is recorded as {:?}",
-            earlier.it.attempt,
-            later.it.attempt,
-            later.it.run,
+            earlier.event.attempt,
+            later.event.attempt,
+            later.event.run,
             (later.t as i64 - earlier.t as i64) / 1000,
             record.result
         )
@@ -145,7 +148,7 @@ mod tests {
     const NAME: &str = "attempt_exclusive";
 
     #[test]
-    fn a_repeat_needs_a_fence() {
+    fn repeating_a_running_attempt_needs_a_fence() {
         let run = fired(5, 10);
         let second = changed(&attempt(&run, 2, 7), |row| row.owner = NodeId(2));
         refuses(NAME, Script::new().row(&run).row(&second));
@@ -157,19 +160,19 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_may_end_in_the_entry_in_which_somebody_wants_the_next_one() {
+    fn attempt_may_end_in_the_entry_of_a_retry_now() {
         let run = fired(5, 10);
         let second = attempt(&run, 2, 6);
         let ended_as = |result| changed(&second, |row| row.last = Some(record(&run, result)));
-        let asked = || Script::new().row(&run).invoke(1, Action::RetryNow { run: run.run });
-        accepts(NAME, asked().row(&ended_as(AttemptResult::Failed)));
-        refuses(NAME, asked().row(&ended_as(AttemptResult::OutcomeUnknown)));
-        refuses(NAME, asked().row(&second));
+        let retry_now = || Script::new().row(&run).invoke(1, Action::RetryNow { run: run.run });
+        accepts(NAME, retry_now().row(&ended_as(AttemptResult::Failed)));
+        refuses(NAME, retry_now().row(&ended_as(AttemptResult::OutcomeUnknown)));
+        refuses(NAME, retry_now().row(&second));
         refuses(NAME, Script::new().row(&run).row(&ended_as(AttemptResult::Failed)));
     }
 
     #[test]
-    fn giving_up_needs_a_fence() {
+    fn unknown_outcome_needs_a_fence() {
         let run = fired(5, 10);
         let failed = ended(&run, 7, RunState::Failed);
         let given_up = |script: Script| {
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_run_stays_so() {
+    fn finished_run_never_changes() {
         let run = fired(5, 10);
         let end = ended(&run, 6, RunState::Succeeded);
         refuses(NAME, Script::new().row(&run).row(&end).row(&ended(&run, 7, RunState::Failed)));
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_at_the_receiver_at_one_time() {
+    fn overlap_without_a_log_is_judged_by_the_final_state() {
         let run = fired(5, 10);
         let second = changed(&attempt(&run, 2, 7), |row| row.owner = NodeId(2));
         let end = ended(&second, 8, RunState::Succeeded);
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn by_the_log_the_first_had_timed_out() {
+    fn overlap_needs_a_timeout_or_a_lost_connection() {
         let (run, put) = (fired(5, 10), || put_with(|spec| spec.timeout = Millis(2000)));
         let ended_as = |result, status| {
             changed(&retrying(&run, 6, 20), |row| row.last = Some(AttemptRecord { status, ..record(&run, result) }))

@@ -11,29 +11,29 @@ use crate::history::RunRow;
 use crate::verdict::Finding;
 
 /// The longest that a receiver may ask to wait.
-const ASKED_MAX: u64 = 24 * 3_600_000;
+const MAX_RETRY_AFTER_MS: u64 = 24 * 3_600_000;
 /// Where nothing is wrong, the next attempt is in the log within this of its time.
-const CALM: u64 = 500_000;
+const CALM_LATENESS: u64 = 500_000;
 /// Only draws from a range as wide as this say whether they are drawn, and so many of them.
-const WIDE_MS: u64 = 20;
-const DRAWS: usize = 5;
+const MIN_RANGE_MS: u64 = 20;
+const MIN_DRAWS: usize = 5;
 /// So many draws do not all fall into one half of their ranges, or a little more: it would be once in a billion
 /// histories. A little, because the ends of the halves are off by some milliseconds; which tells of wide ranges only.
-const MANY_DRAWS: usize = 32;
+const BIAS_MIN_DRAWS: usize = 32;
 const HALF_PER_MILLE: u64 = 520;
-const HALVES_WIDE_MS: u64 = 200;
+const BIAS_MIN_RANGE_MS: u64 = 200;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("backoff_exact");
     let mut draws: Vec<Draw> = Vec::new();
     for run in facts.runs.values() {
-        for (nth, row) in run.rows.iter().enumerate().filter(|(_, row)| row.it.state == RunState::Retrying) {
-            draws.extend(waits_as_told(facts, run, row, &mut report));
-            goes_on_in_time(facts, row, run.rows.get(nth + 1), &mut report);
-            goes_on_now(facts, run, row, run.rows.get(nth + 1), &mut report);
+        for (nth, row) in run.rows.iter().enumerate().filter(|(_, row)| row.value.state == RunState::Retrying) {
+            draws.extend(check_wait(facts, run, row, &mut report));
+            check_retries_on_time(facts, row, run.rows.get(nth + 1), &mut report);
+            check_retry_now(facts, run, row, run.rows.get(nth + 1), &mut report);
         }
     }
-    are_drawn(&mut draws, &mut report);
+    check_jitter_spread(&mut draws, &mut report);
     report.finish_if_any("waits for another attempt, and the definitions they are of")
 }
 
@@ -43,49 +43,51 @@ struct Draw {
     t: u64,
     low: u64,
     high: u64,
-    waits: u64,
+    wait_ms: u64,
 }
 
-fn waits_as_told(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) -> Option<Draw> {
-    let RunRow { index, run: id, attempt, version, occurrence, .. } = row.it;
-    let (retry_at, stamp) = (row.it.retry_at?, facts.stamp(*index)?);
+fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) -> Option<Draw> {
+    let RunRow { index, run: id, attempt, version, occurrence, .. } = row.value;
+    let (retry_at, stamp) = (row.value.retry_at?, facts.entry_time(*index)?);
     let spec = facts.spec(occurrence.task, *version)?;
-    let waits = retry_at.since(stamp).0;
+    let wait_ms = retry_at.since(stamp).0;
     let (low, high) = range(&spec.retry, *attempt);
-    let status = row.it.last.as_ref().and_then(|record| record.status);
-    let delivered = run.delivery(row.it.token);
-    let asked = match (status, delivered) {
+    let status = row.value.last.as_ref().and_then(|record| record.status);
+    let delivered = run.delivery(row.value.token);
+    let retry_after = match (status, delivered) {
         (Some(429 | 503), Some(delivered)) => delivered.retry_after.and_then(|text| {
             let (answered, _) = delivered.answer?;
-            Asked::read(text).map(|asked| asked.between(facts, delivered.it.node, answered, row.t))
+            RetryAfter::parse(text)
+                .map(|retry_after| retry_after.wait_range(facts, delivered.event.node, answered, row.t))
         }),
         _ => None,
     };
-    let (least, most) = asked.map_or((low, high), |(least, most)| (low.max(least), high.max(most)));
-    if row.it.last.as_ref().is_some_and(|record| run.was_forgotten(record)) {
-        report.hold(waits == 0, row.t, || format!("run {id} waits {waits} ms to leave a connection that was kept"));
+    let (min, max) = retry_after.map_or((low, high), |(min, max)| (low.max(min), high.max(max)));
+    if row.value.last.as_ref().is_some_and(|record| run.hit_stale_connection(record)) {
+        report
+            .check(wait_ms == 0, row.t, || format!("run {id} waits {wait_ms} ms to leave a connection that was kept"));
         return None;
     }
-    report.hold((least..=most).contains(&waits), row.t, || {
+    report.check((min..=max).contains(&wait_ms), row.t, || {
         format!(
-            "run {id} waits {waits} ms after attempt {attempt} ({status:?}, Retry-After {:?}); it should be {least} to {most}",
+            "run {id} waits {wait_ms} ms after attempt {attempt} ({status:?}, Retry-After {:?}); it should be {min} to {max}",
             delivered.and_then(|delivered| delivered.retry_after)
         )
     });
-    let free = asked.is_none() && high - low >= WIDE_MS;
-    free.then_some(Draw { t: row.t, low, high, waits })
+    let is_sample = retry_after.is_none() && high - low >= MIN_RANGE_MS;
+    is_sample.then_some(Draw { t: row.t, low, high, wait_ms })
 }
 
 /// What `Retry-After` says.
-enum Asked {
+enum RetryAfter {
     Seconds(u64),
     /// Milliseconds since 1970.
     Until(i64),
 }
 
-impl Asked {
+impl RetryAfter {
     /// Digits, or a date of HTTP in its one form that is still made. Anything else asks for nothing.
-    fn read(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Some(Self::Seconds(text.parse::<u32>().unwrap_or(u32::MAX).into()));
@@ -95,42 +97,42 @@ impl Asked {
     }
 
     /// The shortest and longest wait, if the answer was read between two instants by a node's clock, which may be off.
-    fn between(&self, facts: &Facts, node: NodeId, from: u64, to: u64) -> (u64, u64) {
-        let (least, most) = match self {
+    fn wait_range(&self, facts: &Facts, node: NodeId, from: u64, to: u64) -> (u64, u64) {
+        let (min, max) = match self {
             Self::Seconds(seconds) => (seconds * 1000, seconds * 1000),
             Self::Until(at) => {
                 // That of one who does not lead is off as far as it was set.
-                let wrong = facts.wrong_by(node, from, to).cast_signed();
-                let error = facts.history.header.clock_error_ms + 1 + wrong;
-                let left = |t: u64| at.saturating_sub(facts.history.wall_ms(t));
-                let whole = |ms: i64| u64::try_from(ms).unwrap_or(0);
-                (whole(left(to).saturating_sub(error)), whole(left(from).saturating_add(error)))
+                let skew = facts.clock_skew_ms(node, from, to).cast_signed();
+                let error = facts.history.header.clock_error_ms + 1 + skew;
+                let remaining = |t: u64| at.saturating_sub(facts.history.wall_ms(t));
+                let non_negative = |ms: i64| u64::try_from(ms).unwrap_or(0);
+                (non_negative(remaining(to).saturating_sub(error)), non_negative(remaining(from).saturating_add(error)))
             }
         };
-        (least.min(ASKED_MAX), most.min(ASKED_MAX))
+        (min.min(MAX_RETRY_AFTER_MS), max.min(MAX_RETRY_AFTER_MS))
     }
 }
 
 /// The shortest and the longest wait after attempt number `attempt`.
 fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
-    let share = |of: u64, ratio: Ratio| u64::try_from(u128::from(of) * u128::from(ratio.0) / 1000).unwrap_or(u64::MAX);
+    let scale = |of: u64, ratio: Ratio| u64::try_from(u128::from(of) * u128::from(ratio.0) / 1000).unwrap_or(u64::MAX);
     let mut nominal = retry.initial.0.min(retry.max.0);
     // A factor of 1 never gets there, but 100 steps are all there are.
     for _ in 1..attempt {
-        nominal = share(nominal, retry.factor).min(retry.max.0);
+        nominal = scale(nominal, retry.factor).min(retry.max.0);
     }
-    let spread = share(nominal, retry.jitter);
+    let spread = scale(nominal, retry.jitter);
     (nominal - spread.min(nominal), nominal.saturating_add(spread))
 }
 
-fn goes_on_in_time(facts: &Facts, waits: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
-    let Some(retry_at) = waits.it.retry_at else { return };
-    let due = facts.since_start(retry_at).max(waits.t).saturating_add(facts.clock_error());
-    let calm_until = due.saturating_add(CALM);
-    let until = if facts.is_calm(waits.t, calm_until) { calm_until } else { facts.deadline(due) };
+fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
+    let Some(retry_at) = waiting.value.retry_at else { return };
+    let due = facts.since_start(retry_at).max(waiting.t).saturating_add(facts.clock_error());
+    let calm_until = due.saturating_add(CALM_LATENESS);
+    let until = if facts.is_calm(waiting.t, calm_until) { calm_until } else { facts.deadline(due) };
     let seen = next.map_or_else(|| facts.history.end(), |next| next.t);
-    report.hold(seen <= until, seen, || {
-        let RunRow { run, attempt, .. } = waits.it;
+    report.check(seen <= until, seen, || {
+        let RunRow { run, attempt, .. } = waiting.value;
         format!(
             "run {run} was to go on after attempt {attempt} at {retry_at}, and {} ms later had not",
             (seen - due) / 1000
@@ -139,38 +141,49 @@ fn goes_on_in_time(facts: &Facts, waits: &At<&RunRow>, next: Option<&At<&RunRow>
 }
 
 /// When a request to retry a run now is answered, the wait that it found is over.
-fn goes_on_now(facts: &Facts, run: &RunFacts, waits: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
-    let Some(retry_at) = waits.it.retry_at else { return };
-    let is_over = |t: u64| next.is_some_and(|next| next.t <= t);
+fn check_retry_now(
+    facts: &Facts,
+    run: &RunFacts,
+    waiting: &At<&RunRow>,
+    next: Option<&At<&RunRow>>,
+    report: &mut Report,
+) {
+    let Some(retry_at) = waiting.value.retry_at else { return };
+    let wait_ended = |t: u64| next.is_some_and(|next| next.t <= t);
     // What has come to its deadline, by the log, is given up instead.
     let may_begin = |t: u64| {
         let seen = facts.entries.partition_point(|entry| entry.t <= t);
-        let (spec, now) = (facts.spec(waits.it.occurrence.task, waits.it.version), facts.entries[..seen].last());
-        let passed = now.map(|entry| entry.time.since(waits.it.fired_at));
-        spec.zip(passed).is_some_and(|(spec, passed)| spec.deadline.is_none_or(|deadline| passed <= deadline))
+        let (spec, now) =
+            (facts.spec(waiting.value.occurrence.task, waiting.value.version), facts.entries[..seen].last());
+        let elapsed = now.map(|entry| entry.time.since(waiting.value.fired_at));
+        spec.zip(elapsed).is_some_and(|(spec, elapsed)| spec.deadline.is_none_or(|deadline| elapsed <= deadline))
     };
-    for asked in run.hurried.iter().filter(|asked| asked.invoked >= waits.t && !is_over(asked.invoked)) {
-        let Some((t, _)) = asked.acknowledged().filter(|(t, _)| may_begin(*t)) else { continue };
-        report.hold(is_over(t), t, || format!("run {} was to go on now, and waits until {retry_at}", waits.it.run));
+    for request in
+        run.retry_now_requests.iter().filter(|request| request.invoked >= waiting.t && !wait_ended(request.invoked))
+    {
+        let Some((t, _)) = request.acknowledged().filter(|(t, _)| may_begin(*t)) else { continue };
+        report.check(wait_ended(t), t, || {
+            format!("run {} was to go on now, and waits until {retry_at}", waiting.value.run)
+        });
     }
 }
 
 /// Draws fall neither all on one point of their ranges nor all into one half.
-fn are_drawn(draws: &mut [Draw], report: &mut Report) {
+fn check_jitter_spread(draws: &mut [Draw], report: &mut Report) {
     draws.sort_by_key(|draw| draw.t);
     let Some(last) = draws.last().copied() else { return };
     let at = |draw: &Draw, per_mille: u64| draw.low + (draw.high - draw.low) * per_mille / 1000;
-    if draws.len() >= DRAWS {
+    if draws.len() >= MIN_DRAWS {
         for (per_mille, name) in [(0, "shortest"), (500, "middle"), (1000, "longest")] {
-            let same = draws.iter().all(|draw| draw.waits.abs_diff(at(draw, per_mille)) <= 1);
-            report.hold(!same, last.t, || format!("all {} waits are the {name} of their range", draws.len()));
+            let same = draws.iter().all(|draw| draw.wait_ms.abs_diff(at(draw, per_mille)) <= 1);
+            report.check(!same, last.t, || format!("all {} waits are the {name} of their range", draws.len()));
         }
     }
-    let wide: Vec<&Draw> = draws.iter().filter(|draw| draw.high - draw.low >= HALVES_WIDE_MS).collect();
-    if wide.len() >= MANY_DRAWS {
-        let short = wide.iter().filter(|draw| draw.waits < at(draw, 1000 - HALF_PER_MILLE)).count();
-        let long = wide.iter().filter(|draw| draw.waits > at(draw, HALF_PER_MILLE)).count();
-        report.hold(short > 0 && long > 0, last.t, || {
+    let wide: Vec<&Draw> = draws.iter().filter(|draw| draw.high - draw.low >= BIAS_MIN_RANGE_MS).collect();
+    if wide.len() >= BIAS_MIN_DRAWS {
+        let short = wide.iter().filter(|draw| draw.wait_ms < at(draw, 1000 - HALF_PER_MILLE)).count();
+        let long = wide.iter().filter(|draw| draw.wait_ms > at(draw, HALF_PER_MILLE)).count();
+        report.check(short > 0 && long > 0, last.t, || {
             format!("of {} waits {short} are short and {long} long for their range", wide.len())
         });
     }
@@ -187,7 +200,7 @@ mod tests {
 
     const NAME: &str = "backoff_exact";
 
-    fn known(retry: Retry) -> Script {
+    fn with_policy(retry: Retry) -> Script {
         Script::new().invoke(1, put_with(|spec| spec.retry = retry)).wrote(1, Change::Created, 1)
     }
 
@@ -212,85 +225,97 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_is_in_its_range_to_the_millisecond() {
+    fn wait_is_in_range_to_the_millisecond() {
         for (ms, fits) in [(800, true), (1200, true), (799, false), (1201, false), (0, false)] {
-            let told = failed(known(Retry::default()), ms, 500, None);
-            if fits { accepts(NAME, told) } else { refuses(NAME, told) }
+            let script = failed(with_policy(Retry::default()), ms, 500, None);
+            if fits { accepts(NAME, script) } else { refuses(NAME, script) }
         }
     }
 
     #[test]
-    fn what_the_receiver_asks_for_is_kept_to_the_millisecond() {
-        let asked = |ms, status, text| failed(known(Retry::default()), ms, status, Some(text));
+    fn retry_after_is_honoured_to_the_millisecond() {
+        let with_header = |ms, status, text| failed(with_policy(Retry::default()), ms, status, Some(text));
         for status in [429, 503] {
-            accepts(NAME, asked(7000, status, "7"));
-            refuses(NAME, asked(6999, status, "7"));
-            refuses(NAME, asked(7001, status, "7"));
+            accepts(NAME, with_header(7000, status, "7"));
+            refuses(NAME, with_header(6999, status, "7"));
+            refuses(NAME, with_header(7001, status, "7"));
         }
-        refuses(NAME, asked(7000, 500, "7"));
-        accepts(NAME, asked(1000, 500, "7"));
+        refuses(NAME, with_header(7000, 500, "7"));
+        accepts(NAME, with_header(1000, 500, "7"));
         // Less than the back-off changes nothing, and nonsense neither.
-        accepts(NAME, asked(900, 503, "0"));
-        accepts(NAME, asked(900, 503, "soon"));
-        accepts(NAME, asked(86_400_000, 503, "999999"));
-        refuses(NAME, asked(999_999_000, 503, "999999"));
-        accepts(NAME, asked(86_400_000, 503, "99999999999999999999"));
-        refuses(NAME, asked(900, 503, "99999999999999999999"));
+        accepts(NAME, with_header(900, 503, "0"));
+        accepts(NAME, with_header(900, 503, "soon"));
+        accepts(NAME, with_header(86_400_000, 503, "999999"));
+        refuses(NAME, with_header(999_999_000, 503, "999999"));
+        accepts(NAME, with_header(86_400_000, 503, "99999999999999999999"));
+        refuses(NAME, with_header(900, 503, "99999999999999999999"));
         // Second 31 of the epoch.
         let date = "Mon, 05 Jan 2026 00:00:31 GMT";
-        accepts(NAME, asked(20_000, 503, date));
-        accepts(NAME, asked(20_010, 503, date));
-        refuses(NAME, asked(19_000, 503, date));
-        refuses(NAME, asked(21_000, 503, date));
+        accepts(NAME, with_header(20_000, 503, date));
+        accepts(NAME, with_header(20_010, 503, date));
+        refuses(NAME, with_header(19_000, 503, date));
+        refuses(NAME, with_header(21_000, 503, date));
         // By the clock of the node that was answered.
-        let jump = || Fault::ClockJump { node: crate::plan::Who::Node(NodeId(1)), by_ms: 2000 };
-        let ahead = |node| failed(known(Retry::default()).begin_at(node, 0, jump()), 18_000, 503, Some(date));
+        let jump = || Fault::ClockJump { node: crate::plan::NodeSelector::Node(NodeId(1)), by_ms: 2000 };
+        let ahead = |node| failed(with_policy(Retry::default()).begin_at(node, 0, jump()), 18_000, 503, Some(date));
         accepts(NAME, ahead(1));
         refuses(NAME, ahead(2));
-        refuses(NAME, failed(known(Retry::default()).begin_at(1, 0, jump()).at(9000).end(0), 18_000, 503, Some(date)));
+        refuses(
+            NAME,
+            failed(with_policy(Retry::default()).begin_at(1, 0, jump()).at(9000).end(0), 18_000, 503, Some(date)),
+        );
     }
 
     #[test]
-    fn it_goes_on_when_its_time_has_come() {
+    fn retry_starts_when_the_wait_ends() {
         let then = |ms| {
             let (run, waits) = waiting(0, 1000, Some(500));
             let again = attempt(&waits, 2, 7);
-            known(Retry::default()).at(10_000).row(&run).at(11_000).entry(6).row(&waits).at(ms).entry(7).row(&again)
+            with_policy(Retry::default())
+                .at(10_000)
+                .row(&run)
+                .at(11_000)
+                .entry(6)
+                .row(&waits)
+                .at(ms)
+                .entry(7)
+                .row(&again)
         };
         accepts(NAME, then(12_500));
         refuses(NAME, then(12_501));
-        refuses(NAME, failed(known(Retry::default()), 1000, 500, None).at(12_501).converged());
-        let troubled = failed(known(Retry::default()), 1000, 500, None).begin(0, Fault::LeaderInMinority);
-        accepts(NAME, troubled.at(13_000).converged());
+        refuses(NAME, failed(with_policy(Retry::default()), 1000, 500, None).at(12_501).converged());
+        let faulty = failed(with_policy(Retry::default()), 1000, 500, None).begin(0, Fault::LeaderInMinority);
+        accepts(NAME, faulty.at(13_000).converged());
     }
 
     #[test]
-    fn it_goes_on_when_somebody_wants_it_now() {
+    fn retry_now_ends_the_wait() {
         let (run, waits) = waiting(0, 1000, Some(500));
         let again = attempt(&waits, 2, 7);
         let now = Action::RetryNow { run: run.run };
-        let failed = || known(Retry::default()).at(10_000).row(&run).at(11_000).entry(6).row(&waits);
-        let asked = || failed().invoke(2, now.clone());
-        accepts(NAME, asked().at(11_100).entry(7).row(&again).read_run(2, &again));
+        let failed = || with_policy(Retry::default()).at(10_000).row(&run).at(11_000).entry(6).row(&waits);
+        let requested = || failed().invoke(2, now.clone());
+        accepts(NAME, requested().at(11_100).entry(7).row(&again).read_run(2, &again));
         let later = attempt(&waits, 2, 8);
-        let late = |told_at| asked().at(told_at).entry(7).read_run(2, &waits).at(12_050).entry(8).row(&later);
+        let late =
+            |answered_at| requested().at(answered_at).entry(7).read_run(2, &waits).at(12_050).entry(8).row(&later);
         refuses(NAME, late(11_100));
         refuses(NAME, late(12_000));
         let until = |deadline: u64| {
             let put = put_with(|spec| spec.deadline = Some(Millis(deadline)));
-            let asked = Script::new().invoke(1, put).wrote(1, Change::Created, 1).at(10_000).row(&run);
-            let asked = asked.at(11_000).entry(6).row(&waits).invoke(2, now.clone());
-            asked.at(12_000).entry(7).read_run(2, &waits).at(12_050).entry(8).row(&later)
+            let requested = Script::new().invoke(1, put).wrote(1, Change::Created, 1).at(10_000).row(&run);
+            let requested = requested.at(11_000).entry(6).row(&waits).invoke(2, now.clone());
+            requested.at(12_000).entry(7).read_run(2, &waits).at(12_050).entry(8).row(&later)
         };
         refuses(NAME, until(2000));
         accepts(NAME, until(1999));
-        accepts(NAME, asked().at(11_100).refused(2).at(12_050).entry(7).row(&again));
+        accepts(NAME, requested().at(11_100).refused(2).at(12_050).entry(7).row(&again));
     }
 
     #[test]
-    fn jitter_is_drawn() {
+    fn jitter_must_spread_over_its_range() {
         let many = |waits: &dyn Fn(u64) -> i64, count: u64| {
-            (0..count).fold(known(Retry::default()).at(11_000), |script, nth| {
+            (0..count).fold(with_policy(Retry::default()).at(11_000), |script, nth| {
                 let (run, row) = waiting(nth, waits(nth), Some(500));
                 script.row(&run).entry(2 * nth + 6).row(&row)
             })
@@ -305,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges() {
+    fn range_follows_the_policy() {
         let retry = Retry { jitter: Ratio(0), factor: Ratio(1500), ..Retry::default() };
         assert_eq!(range(&retry, 1), (1000, 1000));
         assert_eq!(range(&retry, 4), (3375, 3375));

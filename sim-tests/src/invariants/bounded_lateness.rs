@@ -3,7 +3,7 @@
 //! delay fires. What is still due when the history ends must not be overdue by more.
 //!
 //! That bound has to leave room for elections and catching up. In simulated time a calm cluster needs milliseconds, so
-//! what becomes due while nothing is wrong has a bound of its own ([`CALM`]).
+//! what becomes due while nothing is wrong has a bound of its own ([`CALM_LATENESS`]).
 
 use std::collections::BTreeMap;
 
@@ -16,47 +16,49 @@ use crate::verdict::Finding;
 
 /// What is due while nothing is wrong fires within this: the wheel's beat, and the way through a log that a quorum syncs.
 /// Before the closing round, in which all clocks are right, a leader's clock may be off beside that.
-const CALM: u64 = 30_000;
+const CALM_LATENESS: u64 = 30_000;
 /// Occurrences of a task that jitter held back may all be due when it is updated. They fire one after the other, each by an entry of its
 /// own that takes up to this.
-const NEXT: u64 = 10_000;
+const PER_EXTRA_FIRE: u64 = 10_000;
 
 /// Since when nothing keeps a task from being on time in the closing round. Its occurrences are decided in order, so those
 /// that it had yet to catch up on when the round began hold up the next ones.
-fn caught_up(facts: &Facts, task: TaskId) -> Option<u64> {
-    let closing = facts.closing?;
-    let Some(rows) = facts.tasks.get(&task).map(|task| &task.rows) else { return Some(closing) };
-    let Some(then) = rows.partition_point(|row| row.t <= closing).checked_sub(1) else { return Some(closing) };
-    let mut since = rows[then..].iter().map(|row| (row.t.max(closing), row.it.next));
+fn caught_up_at(facts: &Facts, task: TaskId) -> Option<u64> {
+    let phase_start = facts.final_phase?;
+    let Some(rows) = facts.tasks.get(&task).map(|task| &task.rows) else { return Some(phase_start) };
+    let Some(start) = rows.partition_point(|row| row.t <= phase_start).checked_sub(1) else { return Some(phase_start) };
+    let mut since = rows[start..].iter().map(|row| (row.t.max(phase_start), row.value.next));
     since.find(|(t, next)| next.is_none_or(|next| facts.since_start(next.due_at) >= *t)).map(|(t, _)| t)
 }
 
 /// By when what is due of a task at `due` has been fired.
 fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let usual = facts.deadline(due);
-    let closing = caught_up(facts, task).is_some_and(|since| due >= since);
+    let is_caught_up = caught_up_at(facts, task).is_some_and(|since| due >= since);
     match facts.history.header.source {
-        Source::Simulated if closing => usual.min(due + CALM),
-        Source::Simulated if facts.is_calm(due, due + CALM) => usual.min(due + CALM + facts.clock_error()),
+        Source::Simulated if is_caught_up => usual.min(due + CALM_LATENESS),
+        Source::Simulated if facts.is_calm(due, due + CALM_LATENESS) => {
+            usual.min(due + CALM_LATENESS + facts.clock_error())
+        }
         _ => usual,
     }
 }
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("bounded_lateness");
-    let mut together = BTreeMap::new();
+    let mut same_due = BTreeMap::new();
     for (id, run) in &facts.runs {
-        let (fired, due_at, occurrence) = match (run.rows.first(), run.in_the_end) {
-            (Some(fire), _) => (fire.t, fire.it.due_at, fire.it.occurrence),
-            (None, Some(view)) => (facts.since_start(view.it.fired_at), view.it.due_at, view.it.occurrence_id),
+        let (fired, due_at, occurrence) = match (run.rows.first(), run.final_view) {
+            (Some(fire), _) => (fire.t, fire.value.due_at, fire.value.occurrence),
+            (None, Some(view)) => (facts.since_start(view.value.fired_at), view.value.due_at, view.value.occurrence_id),
             (None, None) => continue,
         };
         // What a client triggers is due when it is written.
         if occurrence.origin == Origin::Schedule {
-            let before = together.entry((occurrence.task, due_at)).or_insert(0);
-            let deadline = deadline(facts, occurrence.task, facts.since_start(due_at)) + *before * NEXT;
+            let before = same_due.entry((occurrence.task, due_at)).or_insert(0);
+            let deadline = deadline(facts, occurrence.task, facts.since_start(due_at)) + *before * PER_EXTRA_FIRE;
             *before += 1;
-            report.hold(fired <= deadline, fired, || {
+            report.check(fired <= deadline, fired, || {
                 format!(
                     "run {id} was due at {due_at} and fired {} ms after the latest allowed",
                     (fired - deadline) / 1000
@@ -66,11 +68,11 @@ pub fn check(facts: &Facts) -> Finding {
     }
     let end = facts.history.end();
     for (id, task) in &facts.tasks {
-        let Some(last) = task.rows.last().map(|row| row.it).filter(|row| row.status == TaskStatus::Active) else {
+        let Some(last) = task.rows.last().map(|row| row.value).filter(|row| row.status == TaskStatus::Active) else {
             continue;
         };
         if let Some(next) = last.next {
-            report.hold(end <= deadline(facts, *id, facts.since_start(next.due_at)), end, || {
+            report.check(end <= deadline(facts, *id, facts.since_start(next.due_at)), end, || {
                 format!("task {id} had an occurrence due at {} that was never decided", next.due_at)
             });
         }
@@ -93,11 +95,11 @@ mod tests {
     }
 
     #[test]
-    fn a_late_fire_in_calm() {
+    fn late_fire_in_a_calm_cluster_is_a_violation() {
         accepts(NAME, Script::new().at(10_030).row(&fired(5, 10)));
         refuses(NAME, Script::new().at(10_031).row(&fired(5, 10)));
         // Whatever was wrong before: in the closing round nothing is.
-        let closing = || Script::new().at(8_000).begin(0, cut()).at(9_500).end(0).event(Event::Closing);
+        let closing = || Script::new().at(8_000).begin(0, cut()).at(9_500).end(0).event(Event::FinalPhase);
         accepts(NAME, closing().at(10_030).row(&fired(5, 10)));
         refuses(NAME, closing().at(10_031).row(&fired(5, 10)));
         let before = |at| Script::new().at(7_900).begin(0, cut()).at(7_950).end(0).at(at).row(&fired(5, 10));
@@ -111,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_is_catching_up_is_held_to_it_when_it_has() {
+    fn tight_bound_applies_once_a_task_has_caught_up() {
         let behind = || Script::new().entry(3).task_due(3, 1, 8).at(7_000).begin(0, cut()).at(9_000).end(0);
-        let closing = || behind().at(9_500).event(Event::Closing);
+        let closing = || behind().at(9_500).event(Event::FinalPhase);
         let fire = |script: Script| script.at(10_200).row(&fired(6, 10)).task_due(6, 1, 11);
         accepts(NAME, fire(closing().at(10_100).task_due(5, 1, 10)));
         refuses(NAME, fire(closing().at(9_900).task_due(5, 1, 10)));
-        refuses(NAME, fire(behind().task_due(5, 1, 10).at(9_500).event(Event::Closing)));
+        refuses(NAME, fire(behind().task_due(5, 1, 10).at(9_500).event(Event::FinalPhase)));
     }
 
     #[test]
-    fn those_that_are_due_together_follow_each_other() {
+    fn occurrences_due_together_may_fire_in_sequence() {
         let next = changed(&fired(6, 10), |row| row.occurrence.scheduled_at = second(9));
         let two = |at| Script::new().at(10_020).row(&fired(5, 10)).at(at).row(&next);
         accepts(NAME, two(10_040));
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_fire_shortly_after_faults() {
+    fn declared_bound_applies_shortly_after_faults() {
         let shortly = || Script::new().at(8_500).begin(0, cut()).at(9_000).end(0);
         accepts(NAME, shortly().at(12_000).row(&fired(5, 10)));
         refuses(NAME, shortly().at(12_001).row(&fired(5, 10)));
@@ -146,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_broken_is_no_excuse_once_a_quorum_is_healed() {
+    fn remaining_faults_are_no_excuse_after_healing() {
         let healed = || Script::new().at(9_000).begin(0, cut()).killed(3).at(15_000).healed();
         accepts(NAME, healed().at(17_000).row(&fired(5, 10)));
         refuses(NAME, healed().at(17_001).row(&fired(5, 10)));
     }
 
     #[test]
-    fn an_occurrence_that_is_forgotten() {
+    fn undecided_occurrence_is_a_violation() {
         let armed = || Script::new().entry(3).task_due(3, 1, 10);
         refuses(NAME, armed().at(10_031).converged());
         accepts(NAME, armed().at(10_030).converged());

@@ -11,35 +11,35 @@ use crate::history::RunRow;
 use crate::verdict::Finding;
 
 /// The longest that a receiver may ask to wait (`Retry-After`).
-const ASKED_MAX: Millis = Millis::from_hours(24);
+const MAX_RETRY_AFTER: Millis = Millis::from_hours(24);
 /// Instants are told in whole milliseconds, and by real clocks a rounding apart.
-const ROUNDED: u64 = 2_000;
+const ROUNDING: u64 = 2_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("bounded_retries");
     for (id, run) in &facts.runs {
         let mut before = 0;
         for row in &run.rows {
-            let attempt = row.it.attempt;
-            report.hold(attempt >= before && attempt <= before + 1, row.t, || {
+            let attempt = row.value.attempt;
+            report.check(attempt >= before && attempt <= before + 1, row.t, || {
                 format!("attempt {attempt} of run {id} follows attempt {before}")
             });
-            within_policy(facts, row.t, row.it, &mut report);
+            check_attempt_count(facts, row.t, row.value, &mut report);
             before = attempt;
         }
         for row in &run.rows {
-            waits_long_enough(facts, run, row, &mut report);
+            check_wait(facts, run, row, &mut report);
         }
-        let mut hurried = run.hurried.clone();
+        let mut retry_now = run.retry_now_requests.clone();
         for pair in run.rows.windows(2) {
-            starts_in_time(facts, pair, &mut hurried, &mut report);
+            check_not_early(facts, pair, &mut retry_now, &mut report);
         }
-        recorded(facts, run, &mut report);
+        check_records(facts, run, &mut report);
     }
     report.finish_if_any("attempts")
 }
 
-fn most(facts: &Facts, task: TaskId, version: u32) -> u32 {
+fn max_attempts(facts: &Facts, task: TaskId, version: u32) -> u32 {
     match facts.spec(task, version) {
         Some(spec) if spec.delivery == Delivery::AtMostOnce => 1,
         Some(spec) => spec.retry.max_attempts,
@@ -47,85 +47,88 @@ fn most(facts: &Facts, task: TaskId, version: u32) -> u32 {
     }
 }
 
-fn within_policy(facts: &Facts, t: u64, row: &RunRow, report: &mut Report) {
-    let most = most(facts, row.occurrence.task, row.version);
-    report.hold(row.attempt <= most, t, || {
-        format!("run {} is in attempt {}, its policy allows {most}", row.run, row.attempt)
+fn check_attempt_count(facts: &Facts, t: u64, row: &RunRow, report: &mut Report) {
+    let allowed = max_attempts(facts, row.occurrence.task, row.version);
+    report.check(row.attempt <= allowed, t, || {
+        format!("run {} is in attempt {}, its policy allows {allowed}", row.run, row.attempt)
     });
 }
 
 /// The wait that entry `row` decided on.
-fn waits_long_enough(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) {
-    let (Some(retry_at), Some(entry)) = (row.it.retry_at, facts.entry(row.it.index)) else { return };
-    let Some(spec) = facts.spec(row.it.occurrence.task, row.it.version) else { return };
-    if row.it.last.as_ref().is_some_and(|record| run.was_forgotten(record)) {
+fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) {
+    let (Some(retry_at), Some(entry)) = (row.value.retry_at, facts.entry(row.value.index)) else { return };
+    let Some(spec) = facts.spec(row.value.occurrence.task, row.value.version) else { return };
+    if row.value.last.as_ref().is_some_and(|record| run.hit_stale_connection(record)) {
         return;
     }
-    let (shortest, mut longest) = delay(&spec.retry, row.it.attempt);
+    let (shortest, mut longest) = delay(&spec.retry, row.value.attempt);
     // Only these answers may ask for more.
-    let answer = run.delivery(row.it.token).and_then(|delivered| delivered.answer);
+    let answer = run.delivery(row.value.token).and_then(|delivered| delivered.answer);
     if matches!(answer, Some((_, 429 | 503))) {
-        longest = longest.max(ASKED_MAX);
+        longest = longest.max(MAX_RETRY_AFTER);
     }
-    let waits = retry_at.since(entry.time);
-    report.hold(waits >= shortest && waits <= longest, row.t, || {
-        let RunRow { run, attempt, .. } = row.it;
-        format!("run {run} waits {waits} after attempt {attempt}; its policy says {shortest} to {longest}")
+    let wait = retry_at.since(entry.time);
+    report.check(wait >= shortest && wait <= longest, row.t, || {
+        let RunRow { run, attempt, .. } = row.value;
+        format!("run {run} waits {wait} after attempt {attempt}; its policy says {shortest} to {longest}")
     });
 }
 
 /// `hurried` are the requests to retry this run now, without those that explain an earlier attempt.
-fn starts_in_time(facts: &Facts, pair: &[At<&RunRow>], hurried: &mut Vec<Operation>, report: &mut Report) {
-    let (before, after) = (pair[0].it, pair[1].it);
+fn check_not_early(facts: &Facts, pair: &[At<&RunRow>], retry_now: &mut Vec<Operation>, report: &mut Report) {
+    let (before, after) = (pair[0].value, pair[1].value);
     let (Some(retry_at), true) = (before.retry_at, after.attempt > before.attempt) else { return };
-    let stamped = facts.entry(after.index).map_or(retry_at, |entry| entry.time);
-    let is_due = stamped >= retry_at && facts.latest_clock(pair[1].t) >= retry_at;
-    report.hold(is_due || take_one(hurried, pair[1].t), pair[1].t, || {
-        format!("attempt {} of run {} was due at {retry_at} and started at {stamped}", after.attempt, after.run)
+    let started_at = facts.entry(after.index).map_or(retry_at, |entry| entry.time);
+    let is_due = started_at >= retry_at && facts.latest_clock(pair[1].t) >= retry_at;
+    report.check(is_due || consume_request(retry_now, pair[1].t), pair[1].t, || {
+        format!("attempt {} of run {} was due at {retry_at} and started at {started_at}", after.attempt, after.run)
     });
 }
 
 /// Takes a request that may have had its effect at this time; each has one at most. Of several it takes the one that
 /// was over first: a request without an answer may have its effect at any time, and is left for later attempts.
-fn take_one(hurried: &mut Vec<Operation>, t: u64) -> bool {
-    let may_be = hurried.iter().enumerate().filter(|(_, asked)| (asked.invoked..=asked.over_at()).contains(&t));
-    let first_over = may_be.min_by_key(|(_, asked)| asked.over_at()).map(|(place, _)| place);
-    first_over.map(|place| hurried.remove(place)).is_some()
+fn consume_request(retry_now: &mut Vec<Operation>, t: u64) -> bool {
+    let candidates =
+        retry_now.iter().enumerate().filter(|(_, request)| (request.invoked..=request.latest_effect()).contains(&t));
+    let earliest = candidates.min_by_key(|(_, request)| request.latest_effect()).map(|(index, _)| index);
+    earliest.map(|index| retry_now.remove(index)).is_some()
 }
 
 /// What the final state says of attempts, and what receivers saw: all there is of real processes.
-fn recorded(facts: &Facts, run: &RunFacts, report: &mut Report) {
-    let Some(At { t, it: view }) = run.in_the_end else { return };
-    let most = most(facts, view.task_id, view.version);
-    report.hold(view.attempt <= most, t, || {
-        format!("run {} took {} attempts, its policy allows {most}", view.id, view.attempt)
+fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
+    let Some(At { t, value: view }) = run.final_view else { return };
+    let allowed = max_attempts(facts, view.task_id, view.version);
+    report.check(view.attempt <= allowed, t, || {
+        format!("run {} took {} attempts, its policy allows {allowed}", view.id, view.attempt)
     });
     // What came later the reading need not have known.
     for delivered in run.deliveries.iter().filter(|delivered| delivered.t <= t) {
-        report.hold((1..=view.attempt).contains(&delivered.it.attempt), delivered.t, || {
-            format!("attempt {} of run {} arrived, which took {}", delivered.it.attempt, view.id, view.attempt)
+        report.check((1..=view.attempt).contains(&delivered.event.attempt), delivered.t, || {
+            format!("attempt {} of run {} arrived, which took {}", delivered.event.attempt, view.id, view.attempt)
         });
     }
     // The oldest records are dropped, so they need not begin with 1.
-    let most = facts.history.header.bound(Bound::AttemptHistory, limits::ATTEMPT_HISTORY as u64);
-    let shortened = view.attempts.len() as u64 >= most;
+    let history_limit = facts.history.header.bound(Bound::AttemptHistory, limits::ATTEMPT_HISTORY as u64);
+    let is_truncated = view.attempts.len() as u64 >= history_limit;
     let first = view.attempts.first().map_or(1, |first| first.number);
-    report.hold(first == 1 || shortened, t, || format!("the records of run {} begin with attempt {first}", view.id));
+    report
+        .check(first == 1 || is_truncated, t, || format!("the records of run {} begin with attempt {first}", view.id));
     let retry = facts.spec(view.task_id, view.version).map(|spec| spec.retry);
     for pair in view.attempts.windows(2) {
-        report.hold(pair[1].number == pair[0].number + 1, t, || {
+        report.check(pair[1].number == pair[0].number + 1, t, || {
             format!("attempt {} of run {} follows attempt {}", pair[1].number, view.id, pair[0].number)
         });
-        let waited = matches!(pair[0].result, AttemptResult::Failed | AttemptResult::TimedOut);
+        let must_wait = matches!(pair[0].result, AttemptResult::Failed | AttemptResult::TimedOut);
         let (from, to) = (facts.earliest(pair[0].ended_at), facts.since_start(pair[1].ended_at));
         // The log's time stands still with a clock that does, or that was set back: the attempt ended when its row came.
-        let row = run.rows.iter().find(|row| row.it.last.as_ref().is_some_and(|last| last.number == pair[1].number));
-        let until = to.saturating_add(facts.clock_error() + ROUNDED).max(row.map_or(0, |row| row.t));
-        let is_hurried = run.hurried.iter().any(|asked| asked.invoked <= until && asked.over_at() >= from);
-        let waited = waited && !run.was_forgotten(&pair[0]) && !is_hurried;
-        if let (true, Some(retry)) = (waited, &retry) {
+        let row = run.rows.iter().find(|row| row.value.last.as_ref().is_some_and(|last| last.number == pair[1].number));
+        let until = to.saturating_add(facts.clock_error() + ROUNDING).max(row.map_or(0, |row| row.t));
+        let retried_now =
+            run.retry_now_requests.iter().any(|request| request.invoked <= until && request.latest_effect() >= from);
+        let must_wait = must_wait && !run.hit_stale_connection(&pair[0]) && !retried_now;
+        if let (true, Some(retry)) = (must_wait, &retry) {
             let earliest: Timestamp = pair[0].ended_at.saturating_add(delay(retry, pair[0].number).0);
-            report.hold(pair[1].ended_at >= earliest, t, || {
+            report.check(pair[1].ended_at >= earliest, t, || {
                 let (number, ended) = (pair[1].number, pair[1].ended_at);
                 format!("attempt {number} of run {} ended at {ended} and was not to start before {earliest}", view.id)
             });
@@ -162,23 +165,23 @@ mod tests {
     const NAME: &str = "bounded_retries";
 
     /// Task 1 by its default policy: 4 attempts, after 1 s, 2 s, 4 s, each ± 20 %.
-    fn known() -> Script {
+    fn with_task() -> Script {
         Script::new().invoke(1, put()).wrote(1, Change::Created, 1)
     }
 
     #[test]
-    fn attempts_have_no_gaps_and_an_end() {
+    fn attempts_are_consecutive_and_limited() {
         let run = fired(5, 10);
         let nth = |n: u32| attempt(&run, n, 5 + u64::from(n));
-        accepts(NAME, known().row(&run).row(&nth(2)).row(&nth(3)).row(&nth(4)));
-        refuses(NAME, known().row(&run).row(&nth(2)).row(&nth(3)).row(&nth(4)).row(&nth(5)));
-        refuses(NAME, known().row(&run).row(&nth(3)));
+        accepts(NAME, with_task().row(&run).row(&nth(2)).row(&nth(3)).row(&nth(4)));
+        refuses(NAME, with_task().row(&run).row(&nth(2)).row(&nth(3)).row(&nth(4)).row(&nth(5)));
+        refuses(NAME, with_task().row(&run).row(&nth(3)));
         refuses(NAME, Script::new().row(&nth(2)));
         let no_records = |view: &mut campanile_model::api::RunView| view.attempts.clear();
-        accepts(NAME, known().real().final_view(&ended(&nth(4), 20, RunState::Failed), no_records));
-        refuses(NAME, known().real().final_view(&ended(&nth(5), 20, RunState::Failed), no_records));
-        refuses(NAME, known().real().final_run(&ended(&nth(4), 20, RunState::Failed)));
-        refuses(NAME, known().real().deliver(1, &nth(2)).final_run(&ended(&run, 20, RunState::Failed)));
+        accepts(NAME, with_task().real().final_view(&ended(&nth(4), 20, RunState::Failed), no_records));
+        refuses(NAME, with_task().real().final_view(&ended(&nth(5), 20, RunState::Failed), no_records));
+        refuses(NAME, with_task().real().final_run(&ended(&nth(4), 20, RunState::Failed)));
+        refuses(NAME, with_task().real().deliver(1, &nth(2)).final_run(&ended(&run, 20, RunState::Failed)));
     }
 
     #[test]
@@ -189,37 +192,37 @@ mod tests {
     }
 
     #[test]
-    fn back_off_keeps_its_bounds() {
+    fn backoff_stays_in_range() {
         let run = fired(5, 10);
         let waits = |until_ms| {
             let row = changed(&retrying(&run, 6, 0), |row| row.retry_at = Some(millis(until_ms)));
-            known().row(&run).at(11_000).entry(6).row(&row)
+            with_task().row(&run).at(11_000).entry(6).row(&row)
         };
         for (until, fits) in [(11_799, true), (12_201, true), (11_790, false), (12_210, false)] {
             if fits { accepts(NAME, waits(until)) } else { refuses(NAME, waits(until)) }
         }
         // A receiver may ask for more.
-        let asked = |status| {
+        let answered_with = |status| {
             let row = retrying(&run, 6, 60);
-            known().at(10_000).row(&run).deliver(1, &run).answer(1, status).at(11_000).entry(6).row(&row)
+            with_task().at(10_000).row(&run).deliver(1, &run).answer(1, status).at(11_000).entry(6).row(&row)
         };
-        accepts(NAME, asked(503));
-        refuses(NAME, asked(500));
+        accepts(NAME, answered_with(503));
+        refuses(NAME, answered_with(500));
     }
 
     #[test]
-    fn a_retry_starts_not_before_its_time() {
+    fn retry_does_not_start_early() {
         let run = fired(5, 10);
-        let retry = || known().at(10_000).row(&run).row(&retrying(&run, 6, 20));
+        let retry = || with_task().at(10_000).row(&run).row(&retrying(&run, 6, 20));
         accepts(NAME, retry().at(20_000).entry(7).row(&attempt(&run, 2, 7)));
         refuses(NAME, retry().at(19_999).entry(7).row(&attempt(&run, 2, 7)));
     }
 
     #[test]
-    fn a_retry_starts_before_its_time_if_somebody_wants_it_now() {
+    fn retry_now_allows_an_early_start() {
         let run = fired(5, 10);
         let now = |of| Action::RetryNow { run: of };
-        let waits = || known().at(10_000).row(&run).row(&retrying(&run, 6, 20)).at(12_000);
+        let waits = || with_task().at(10_000).row(&run).row(&retrying(&run, 6, 20)).at(12_000);
         let starts = |script: Script| script.at(13_000).entry(7).row(&attempt(&run, 2, 7));
         accepts(NAME, starts(waits().invoke(2, now(run.run))));
         refuses(NAME, starts(waits().invoke(2, now(fired(4, 10).run))));
@@ -228,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn who_has_asked_once_has_ended_one_wait() {
+    fn one_retry_now_request_ends_one_wait() {
         let run = fired(5, 10);
         let second = attempt(&run, 2, 7);
-        let waits = || known().at(10_000).row(&run).row(&retrying(&run, 6, 20)).at(12_000);
+        let waits = || with_task().at(10_000).row(&run).row(&retrying(&run, 6, 20)).at(12_000);
         let now = || Action::RetryNow { run: run.run };
         let begins = |script: Script| script.at(13_000).entry(7).row(&second);
         let once_more =
@@ -242,12 +245,12 @@ mod tests {
     }
 
     #[test]
-    fn records_tell_of_gaps_and_haste() {
+    fn final_records_reveal_gaps_and_early_retries() {
         let run = fired(5, 10);
         let again = attempt(&run, 2, 7);
         let end = ended(&again, 8, RunState::Succeeded);
         let with = |ended_at, number| {
-            known().real().final_view(&end, |view| {
+            with_task().real().final_view(&end, |view| {
                 let first = record(&run, AttemptResult::Failed);
                 view.attempts.insert(0, campanile_model::AttemptRecord { number, ended_at, ..first });
                 view.attempts[1].ended_at = second(20);
@@ -257,16 +260,16 @@ mod tests {
         refuses(NAME, with(millis(19_500), 1));
         refuses(NAME, with(second(19), 0));
         // Somebody wanted the second one now, or one that came later.
-        let asked = |at: u64| {
-            let script = known().real().at(at).invoke(2, Action::RetryNow { run: run.run });
+        let retry_now_at = |at: u64| {
+            let script = with_task().real().at(at).invoke(2, Action::RetryNow { run: run.run });
             script.at(at + 100).read_run(2, &again).final_view(&end, |view| {
                 view.attempts.insert(0, record(&run, AttemptResult::Failed));
                 view.attempts[1].ended_at = millis(10_500);
             })
         };
-        accepts(NAME, asked(10_200));
-        refuses(NAME, asked(9_800));
-        refuses(NAME, asked(10_600));
+        accepts(NAME, retry_now_at(10_200));
+        refuses(NAME, retry_now_at(9_800));
+        refuses(NAME, retry_now_at(10_600));
         // The clock stood still, and the second one ended much later than its record says.
         let row = RunRow { last: Some(record(&again, AttemptResult::Succeeded)), ..end.clone() };
         let frozen = |script: Script| {
@@ -274,18 +277,18 @@ mod tests {
                 view.attempts = vec![record(&run, AttemptResult::Failed), record(&again, AttemptResult::Succeeded)];
             })
         };
-        let begun = || known().at(10_000).row(&run).at(14_000);
+        let begun = || with_task().at(10_000).row(&run).at(14_000);
         accepts(NAME, frozen(begun().invoke(2, Action::RetryNow { run: run.run }).at(14_100).read_run(2, &again)));
         refuses(NAME, frozen(begun()));
         let third = ended(&attempt(&run, 3, 8), 9, RunState::Succeeded);
-        let gap = known().real().final_view(&third, |view| {
+        let gap = with_task().real().final_view(&third, |view| {
             view.attempts.insert(0, record(&run, AttemptResult::OutcomeUnknown));
         });
         refuses(NAME, gap);
     }
 
     #[test]
-    fn delays_of_a_policy() {
+    fn delay_range_follows_the_policy() {
         let retry = Retry { jitter: Ratio(0), factor: Ratio(1500), ..Retry::default() };
         assert_eq!(delay(&retry, 1), (Millis(999), Millis(1001)));
         let (low, high) = delay(&retry, 3);

@@ -9,7 +9,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("bounds");
     for timed in &facts.history.events {
         if let Event::Bound { node, name, most, limit } = &timed.event {
-            report.hold(most <= limit, timed.t, || format!("{name} of node {node} held {most}, its limit is {limit}"));
+            report.check(most <= limit, timed.t, || format!("{name} of node {node} held {most}, its limit is {limit}"));
         }
     }
     report.finish_if_any("marks of how full things were")
@@ -20,7 +20,7 @@ mod tests {
     use super::super::testing::*;
 
     #[test]
-    fn a_bound_that_is_broken() {
+    fn exceeded_limit_is_a_violation() {
         accepts("bounds", Script::new().bound("queue", 10, 10));
         refuses("bounds", Script::new().bound("queue", 10, 10).bound("wheel", 11, 10));
     }

@@ -13,30 +13,31 @@ use crate::verdict::Finding;
 
 /// Between the decision to fire and the stamp of its entry: a second, after which it is decided anew, and two at most in
 /// a lane, after which it is withdrawn.
-const DECIDED_BEFORE_MS: i64 = 3_500;
+const MAX_DECISION_AGE_MS: i64 = 3_500;
 /// Nodes are looked at at least so often within the bound on lateness: so late it may be seen that one leads.
-const LOOKS: u64 = 50;
+const SAMPLES_PER_BOUND: u64 = 50;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("catch_up");
-    let reigns = reigns(facts);
+    let leader_since = leadership_starts(facts);
     // The fire before, by task and version.
     let mut earlier: BTreeMap<(TaskId, u32), &RunRow> = BTreeMap::new();
     for (id, run) in &facts.runs {
-        let Some(fire) = run.rows.first().filter(|fire| fire.it.is_scheduled()) else { continue };
-        let (task, version) = (fire.it.occurrence.task, fire.it.version);
+        let Some(fire) = run.rows.first().filter(|fire| fire.value.is_scheduled()) else { continue };
+        let (task, version) = (fire.value.occurrence.task, fire.value.version);
         let Some(spec) = facts.spec(task, version) else { continue };
-        let slack = |fire: &RunRow| decided_before(facts, &reigns, fire.index) + facts.history.header.clock_error_ms;
-        let late = fire.it.fired_at.millis_from(fire.it.due_at);
+        let slack =
+            |fire: &RunRow| max_decision_age(facts, &leader_since, fire.index) + facts.history.header.clock_error_ms;
+        let late = fire.value.fired_at.millis_from(fire.value.due_at);
         let (grace, window) = (spec.catch_up.grace.0 as i64, spec.catch_up.window.0 as i64);
         let allowed = if spec.catch_up.policy == CatchUpPolicy::Skip { grace } else { grace.max(window) };
-        report.hold(late <= allowed + slack(fire.it), fire.t, || {
+        report.check(late <= allowed + slack(fire.value), fire.t, || {
             format!("run {id} was fired {late} ms late, its policy allows {allowed} ms")
         });
-        let before = earlier.insert((task, version), fire.it);
+        let before = earlier.insert((task, version), fire.value);
         if let Some(before) = before.filter(|_| spec.catch_up.policy == CatchUpPolicy::FireOnce) {
-            let overdue = before.fired_at.millis_from(fire.it.due_at);
-            report.hold(overdue <= grace + slack(before), fire.t, || {
+            let overdue = before.fired_at.millis_from(fire.value.due_at);
+            report.check(overdue <= grace + slack(before), fire.t, || {
                 let fired = before.run;
                 format!(
                     "run {fired} was fired when {id}, which came after it, was {overdue} ms overdue: one is to fire"
@@ -48,7 +49,7 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Since when the leader of each term has led, at the latest. One that is elected again may have decided before.
-fn reigns(facts: &Facts) -> BTreeMap<u64, u64> {
+fn leadership_starts(facts: &Facts) -> BTreeMap<u64, u64> {
     let mut last: Option<(u64, NodeId)> = None;
     let of_term = elections(facts).into_iter().map(|(term, (seen, leader))| {
         let began = last.filter(|(_, before)| *before == leader).map_or(seen, |(began, _)| began);
@@ -59,11 +60,11 @@ fn reigns(facts: &Facts) -> BTreeMap<u64, u64> {
 }
 
 /// How many milliseconds before the stamp of an entry its fires were decided, at most: its leader has decided them.
-fn decided_before(facts: &Facts, reigns: &BTreeMap<u64, u64>, index: u64) -> i64 {
-    let Some(entry) = facts.entry(index) else { return DECIDED_BEFORE_MS };
-    let Some(seen) = reigns.get(&entry.term) else { return DECIDED_BEFORE_MS };
-    let began = facts.history.wall_ms(seen.saturating_sub(facts.bound() / LOOKS));
-    (entry.time.as_millis() - began).clamp(0, DECIDED_BEFORE_MS)
+fn max_decision_age(facts: &Facts, leader_since: &BTreeMap<u64, u64>, index: u64) -> i64 {
+    let Some(entry) = facts.entry(index) else { return MAX_DECISION_AGE_MS };
+    let Some(seen) = leader_since.get(&entry.term) else { return MAX_DECISION_AGE_MS };
+    let began = facts.history.wall_ms(seen.saturating_sub(facts.lateness_bound() / SAMPLES_PER_BOUND));
+    (entry.time.as_millis() - began).clamp(0, MAX_DECISION_AGE_MS)
 }
 
 #[cfg(test)]
@@ -79,15 +80,15 @@ mod tests {
     #[test]
     fn nothing_fires_beyond_its_window() {
         let late = |ms: i64| changed(&fired(5, 10), |row| row.fired_at = millis(10_000 + ms));
-        let known = || Script::new().task(3, 1, 0).final_task(1, |_| {});
+        let with_task = || Script::new().task(3, 1, 0).final_task(1, |_| {});
         let window = 3_600_000;
-        accepts(NAME, known().row(&late(0)));
-        accepts(NAME, known().row(&late(window + super::DECIDED_BEFORE_MS)));
-        refuses(NAME, known().row(&late(window + super::DECIDED_BEFORE_MS + 1)));
+        accepts(NAME, with_task().row(&late(0)));
+        accepts(NAME, with_task().row(&late(window + super::MAX_DECISION_AGE_MS)));
+        refuses(NAME, with_task().row(&late(window + super::MAX_DECISION_AGE_MS + 1)));
     }
 
     /// What is due in seconds 10 and 20 fires in one entry of that term, then.
-    fn both(script: Script, policy: CatchUpPolicy, term: u64, at_ms: u64) -> Script {
+    fn fire_both(script: Script, policy: CatchUpPolicy, term: u64, at_ms: u64) -> Script {
         let put = put_with(|spec| {
             spec.catch_up = CatchUp { grace: Millis::from_secs(2), window: Millis::from_secs(60), policy };
         });
@@ -98,22 +99,22 @@ mod tests {
     }
 
     #[test]
-    fn of_those_beyond_grace_one_fires() {
+    fn fire_once_fires_one_occurrence_beyond_grace() {
         use CatchUpPolicy::{FireAll, FireOnce};
-        accepts(NAME, both(Script::new(), FireOnce, 1, 25_500));
-        refuses(NAME, both(Script::new(), FireOnce, 1, 25_501));
-        accepts(NAME, both(Script::new(), FireAll, 1, 25_501));
+        accepts(NAME, fire_both(Script::new(), FireOnce, 1, 25_500));
+        refuses(NAME, fire_both(Script::new(), FireOnce, 1, 25_501));
+        accepts(NAME, fire_both(Script::new(), FireAll, 1, 25_501));
     }
 
     #[test]
-    fn a_leader_has_decided_since_it_leads() {
+    fn decision_does_not_predate_the_election() {
         let leads = |script: Script, node, term, at_ms| script.at(at_ms).raft(node, term, |state| state.leads = true);
         // It is seen up to 40 ms late.
-        let seen = |at_ms| both(leads(Script::new(), 1, 1, at_ms), CatchUpPolicy::FireOnce, 1, 23_000);
+        let seen = |at_ms| fire_both(leads(Script::new(), 1, 1, at_ms), CatchUpPolicy::FireOnce, 1, 23_000);
         accepts(NAME, seen(22_040));
         refuses(NAME, seen(22_041));
         let again = |node| leads(leads(Script::new(), 1, 1, 1000), node, 2, 22_500);
-        accepts(NAME, both(again(1), CatchUpPolicy::FireOnce, 2, 23_000));
-        refuses(NAME, both(again(2), CatchUpPolicy::FireOnce, 2, 23_000));
+        accepts(NAME, fire_both(again(1), CatchUpPolicy::FireOnce, 2, 23_000));
+        refuses(NAME, fire_both(again(2), CatchUpPolicy::FireOnce, 2, 23_000));
     }
 }

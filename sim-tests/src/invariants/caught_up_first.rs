@@ -3,37 +3,37 @@
 
 use campanile_model::NodeId;
 
-use super::index::{At, Facts, FenceFact, Shown};
+use super::index::{At, Facts, FenceFact, ReplicaEvent};
 use super::report::Report;
 use crate::verdict::Finding;
 
 /// The parts of a node run for a moment before it is said to have started.
-const MOMENT: u64 = 1_000_000;
+const STARTUP_SLACK: u64 = 1_000_000;
 /// Old is what a node had missed for ten seconds, by its clock, when it began to start. That may take some more.
-const OLD: u64 = 16_000_000;
+const OLD_ENTRY_AGE: u64 = 16_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("caught_up_first");
     for (node, rows) in &facts.fences {
-        let Some(shown) = facts.replicas.get(node) else { continue };
+        let Some(events) = facts.replicas.get(node) else { continue };
         let mut is_up = false;
-        for (place, row) in rows.iter().enumerate() {
+        for (position, row) in rows.iter().enumerate() {
             // One that starts again while it is up goes on with what it had.
             let was_up = std::mem::replace(&mut is_up, row.up);
             if was_up || !row.up {
                 continue;
             }
-            let (before, after) = shown.split_at(shown.partition_point(|seen| seen.t <= row.t));
-            if is_of_life_before(row, rows.get(place + 1), after) {
+            let (before, after) = events.split_at(events.partition_point(|event| event.t <= row.t));
+            if is_for_previous_process(row, rows.get(position + 1), after) {
                 continue;
             }
-            let Some(last) = last_to_apply(facts, *node, before) else { continue };
-            let mut this_life = after.iter().take_while(|seen| !matches!(seen.it, Shown::Life));
-            let missing = this_life.find_map(|seen| match seen.it {
-                Shown::Apply { index, .. } if index <= last => Some(index),
+            let Some(last) = required_index(facts, *node, before) else { continue };
+            let mut same_process = after.iter().take_while(|event| !matches!(event.value, ReplicaEvent::StartOrStop));
+            let missing = same_process.find_map(|event| match event.value {
+                ReplicaEvent::Apply { index, .. } if index <= last => Some(index),
                 _ => None,
             });
-            report.hold(missing.is_none(), row.t, || {
+            report.check(missing.is_none(), row.t, || {
                 let first = missing.unwrap_or_default();
                 format!("node {node} was given shards, and had yet to apply entries {first} to {last}")
             });
@@ -43,21 +43,25 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Whether the node had started again when the entry came that says that it is up: the next one is about that life.
-fn is_of_life_before(row: &FenceFact, next: Option<&FenceFact>, after: &[At<Shown>]) -> bool {
-    let ends = after.iter().find(|seen| matches!(seen.it, Shown::Life)).map_or(u64::MAX, |seen| seen.t);
+fn is_for_previous_process(row: &FenceFact, next: Option<&FenceFact>, after: &[At<ReplicaEvent>]) -> bool {
+    let ends =
+        after.iter().find(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map_or(u64::MAX, |event| event.t);
     next.is_some_and(|next| next.up && next.incarnation != row.incarnation && next.t < ends)
 }
 
 /// Of what there was when the node's process began, the last entry that it has to have applied before it is up.
-fn last_to_apply(facts: &Facts, node: NodeId, before: &[At<Shown>]) -> Option<u64> {
-    let mut lives = before.iter().filter(|seen| matches!(seen.it, Shown::Life)).map(|seen| seen.t);
-    let (first, latest) = (lives.next()?, lives.next_back());
+fn required_index(facts: &Facts, node: NodeId, before: &[At<ReplicaEvent>]) -> Option<u64> {
+    let mut boundaries =
+        before.iter().filter(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map(|event| event.t);
+    let (first, latest) = (boundaries.next()?, boundaries.next_back());
     let (began, age) = match latest {
-        None => (first, MOMENT),
-        Some(began) => (began, OLD + facts.clock_error() + facts.wrong_by(node, began, began).saturating_mul(1000)),
+        None => (first, STARTUP_SLACK),
+        Some(began) => {
+            (began, OLD_ENTRY_AGE + facts.clock_error() + facts.clock_skew_ms(node, began, began).saturating_mul(1000))
+        }
     };
-    let there = facts.entries.partition_point(|entry| entry.t.saturating_add(age) <= began);
-    Some(facts.entries[..there].last()?.index)
+    let count = facts.entries.partition_point(|entry| entry.t.saturating_add(age) <= began);
+    Some(facts.entries[..count].last()?.index)
 }
 
 #[cfg(test)]
@@ -73,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_has_applied_what_there_was() {
+    fn joining_node_applies_existing_entries_first() {
         accepts(NAME, joined(5).apply(4, 6, 0));
         refuses(NAME, joined(4).apply(4, 5, 0));
         // A snapshot takes the place of entries.
@@ -83,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_has_applied_what_was_old() {
+    fn returning_node_applies_old_entries_first() {
         let back = |was_up, until| {
             let down = joined(5).apply(4, 7, 0).killed(4).at(5_000).entry(8).node_row(8, 4, 9, 8, was_up);
             let up = down.entry(9).at(until).started(4).entry(10).node_row(10, 4, 10, 10, true);
@@ -95,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_about_an_earlier_life_says_nothing_of_this_one() {
+    fn entry_for_a_previous_process_is_ignored() {
         // It starts, is to be up, and starts again before that is committed.
         let late = || {
             let lost = joined(5).apply(4, 7, 0).killed(4).at(5_000).entry(8).node_row(8, 4, 9, 8, false).entry(9);
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_begin_together_have_nothing_to_catch_up_with() {
+    fn founding_nodes_need_no_catch_up() {
         let founded = Script::new().started(1).started(2).at(100).entry(2).node_row(2, 2, 9, 2, true);
         not_applicable(NAME, founded.at(200).apply(2, 2, 0));
     }

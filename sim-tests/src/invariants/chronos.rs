@@ -29,7 +29,7 @@ use campanile_seam::sim::Bound;
 use super::coverage;
 use super::no_lost_fire::healed_at;
 use super::operations::operations;
-use super::story::{Story, What, tell};
+use super::task_timeline::{DecisionKind, TaskTimeline, build_timelines};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::{Finding, Violation};
@@ -48,38 +48,44 @@ struct Window {
 const NEVER_CLOSES: i64 = i64::MAX;
 
 pub fn check(history: &History) -> Finding {
-    let stories = tell(history);
-    if stories.is_empty() {
+    let timelines = build_timelines(history);
+    if timelines.is_empty() {
         return Finding::NotApplicable { needs: "rows of tasks, or final tasks with their ledgers" };
     }
     let arrivals = Arrivals::gather(history);
-    let turn = turn(history, &stories);
-    let mut violations = arrivals.again.clone();
+    let connection_wait_ms = connection_wait(history, &timelines);
+    let mut violations = arrivals.duplicates.clone();
     let mut checked = 0;
-    for story in &stories {
-        let points = arrivals.points.get(&story.id).map_or(&[][..], Vec::as_slice);
+    for timeline in &timelines {
+        let points = arrivals.points.get(&timeline.id).map_or(&[][..], Vec::as_slice);
         checked += points.len() as u64;
         // Of definitions that may have been written, one must fit.
-        let Some(windows) = windows(history, story, &arrivals, turn) else { continue };
+        let Some(windows) = windows(history, timeline, &arrivals, connection_wait_ms) else { continue };
         checked += windows.len() as u64;
-        judge(history, story, &windows, points, &mut violations);
+        check_task(history, timeline, &windows, points, &mut violations);
     }
     finding(checked, violations)
 }
 
-fn judge(history: &History, story: &Story, windows: &[Window], points: &[i64], violations: &mut Vec<Violation>) {
-    let told = |what: String| format!("task {} ({}): {what}", story.id, story.name);
+fn check_task(
+    history: &History,
+    timeline: &TaskTimeline,
+    windows: &[Window],
+    points: &[i64],
+    violations: &mut Vec<Violation>,
+) {
+    let describe = |message: String| format!("task {} ({}): {message}", timeline.id, timeline.name);
     for point in unmatched(windows, points).1 {
         let at = instant(history, points[point]);
-        let what = told(format!("a run arrived at {at} that no occurrence asked for"));
-        violations.push(violation(NAME, points[point].unsigned_abs(), what));
+        let message = describe(format!("a run arrived at {at} that no occurrence asked for"));
+        violations.push(violation(NAME, points[point].unsigned_abs(), message));
     }
     let owed: Vec<Window> = windows.iter().copied().filter(|window| window.owed).collect();
     for window in unmatched(&owed, points).0 {
         let Window { opens, closes, .. } = owed[window];
         let (opens, by) = (instant(history, opens), instant(history, closes));
-        let what = told(format!("no run arrived for what was due at {opens}, until {by}"));
-        violations.push(violation(NAME, closes.unsigned_abs(), what));
+        let message = describe(format!("no run arrived for what was due at {opens}, until {by}"));
+        violations.push(violation(NAME, closes.unsigned_abs(), message));
     }
 }
 
@@ -90,11 +96,11 @@ fn instant(history: &History, t: i64) -> Timestamp {
 /// Windows and points that a largest matching leaves over. Points ascend.
 fn unmatched(windows: &[Window], points: &[i64]) -> (Vec<usize>, Vec<usize>) {
     let mut by_opening: Vec<usize> = (0..windows.len()).collect();
-    by_opening.sort_by_key(|place| windows[*place].opens);
+    by_opening.sort_by_key(|index| windows[*index].opens);
     let mut to_open = by_opening.into_iter().peekable();
     let mut open = BinaryHeap::new();
     let (mut windows_left, mut points_left) = (Vec::new(), Vec::new());
-    for (place, point) in points.iter().enumerate() {
+    for (index, point) in points.iter().enumerate() {
         while let Some(window) = to_open.next_if(|window| windows[*window].opens <= *point) {
             open.push(Reverse((windows[window].closes, window)));
         }
@@ -103,7 +109,7 @@ fn unmatched(windows: &[Window], points: &[i64]) -> (Vec<usize>, Vec<usize>) {
                 Some(Reverse((closes, window))) if closes < *point => windows_left.push(window),
                 Some(_) => break,
                 None => {
-                    points_left.push(place);
+                    points_left.push(index);
                     break;
                 }
             }
@@ -121,7 +127,7 @@ struct Arrivals {
     /// First deliveries of runs, by task, ascending.
     points: BTreeMap<TaskId, Vec<i64>>,
     /// An attempt that arrived twice.
-    again: Vec<Violation>,
+    duplicates: Vec<Violation>,
     /// When a request to trigger a task was sent, by name.
     triggers: BTreeMap<String, Vec<i64>>,
     /// Runs that did not succeed, or have not yet: nothing needs to have arrived.
@@ -130,32 +136,32 @@ struct Arrivals {
 
 impl Arrivals {
     fn gather(history: &History) -> Self {
-        let mut found = Self::default();
+        let mut arrivals = Self::default();
         let mut seen: BTreeSet<(RunId, u32)> = BTreeSet::new();
         let mut runs: BTreeSet<RunId> = BTreeSet::new();
         let mut excuse = |run: RunId, state: RunState| {
             if state == RunState::Succeeded {
-                found.excused.remove(&run)
+                arrivals.excused.remove(&run)
             } else {
-                found.excused.insert(run)
+                arrivals.excused.insert(run)
             };
         };
         for timed in &history.events {
             match &timed.event {
                 Event::Deliver(delivery) => {
                     if runs.insert(delivery.run) {
-                        found.points.entry(delivery.task).or_default().push(timed.t.cast_signed());
+                        arrivals.points.entry(delivery.task).or_default().push(timed.t.cast_signed());
                     }
                     if !seen.insert((delivery.run, delivery.attempt)) {
-                        let told = format!("attempt {} of run {} arrived twice", delivery.attempt, delivery.run);
-                        found.again.push(violation(NAME, timed.t, told));
+                        let message = format!("attempt {} of run {} arrived twice", delivery.attempt, delivery.run);
+                        arrivals.duplicates.push(violation(NAME, timed.t, message));
                     }
                 }
                 Event::Run(row) => excuse(row.run, row.state),
                 Event::FinalRun { run } => excuse(run.id, run.state),
                 Event::FinalLedger { ledger } => {
-                    for line in &ledger.items {
-                        if let (Some(run), Some(state)) = (line.run, line.run_state) {
+                    for entry in &ledger.items {
+                        if let (Some(run), Some(state)) = (entry.run, entry.run_state) {
                             excuse(run, state);
                         }
                     }
@@ -167,27 +173,32 @@ impl Arrivals {
             if let Action::Trigger { name, .. } = operation.action
                 && matches!(operation.outcome, None | Some(Outcome::Triggered { .. }))
             {
-                found.triggers.entry(name.clone()).or_default().push(operation.invoked.cast_signed());
+                arrivals.triggers.entry(name.clone()).or_default().push(operation.invoked.cast_signed());
             }
         }
-        found
+        arrivals
     }
 }
 
 /// How long an attempt may wait for its turn when receivers are well again, in milliseconds: where a node has few
 /// connections, until those that they hold open have timed out.
-fn turn(history: &History, stories: &[Story]) -> i64 {
-    let narrow = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
-    if !narrow.iter().any(|name| history.header.bounds.contains_key(*name)) {
+fn connection_wait(history: &History, timelines: &[TaskTimeline]) -> i64 {
+    let limits = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
+    if !limits.iter().any(|name| history.header.bounds.contains_key(*name)) {
         return 0;
     }
-    let specs = stories.iter().flat_map(|story| &story.versions).flat_map(|version| &version.specs);
+    let specs = timelines.iter().flat_map(|timeline| &timeline.versions).flat_map(|version| &version.specs);
     specs.map(|spec| spec.timeout.0.cast_signed()).max().unwrap_or_default()
 }
 
 /// The windows of a task. `None` if its definitions are not known for sure.
-fn windows(history: &History, story: &Story, arrivals: &Arrivals, turn: i64) -> Option<Vec<Window>> {
-    if story.judged_after > Timestamp::MIN {
+fn windows(
+    history: &History,
+    timeline: &TaskTimeline,
+    arrivals: &Arrivals,
+    connection_wait_ms: i64,
+) -> Option<Vec<Window>> {
+    if timeline.checkable_after > Timestamp::MIN {
         // Runs of before arrived too, and nothing says what they were for.
         return None;
     }
@@ -197,19 +208,19 @@ fn windows(history: &History, story: &Story, arrivals: &Arrivals, turn: i64) -> 
     let end = Timestamp::from_millis(history.wall_ms(history.end()));
     let to_t = |at: Timestamp| at.as_millis().saturating_sub(header.epoch_ms).saturating_mul(1000);
     // What a paused task lets lapse is entered late, in time as `no_lost_fire` has it.
-    let lapses = |at: Timestamp| story.last.status == TaskStatus::Paused && at > story.last.decided_until;
+    let is_paused_at = |at: Timestamp| timeline.last.status == TaskStatus::Paused && at > timeline.last.decided_until;
     let mut windows = Vec::new();
-    for (place, version) in story.versions.iter().enumerate() {
+    for (index, version) in timeline.versions.iter().enumerate() {
         let [spec] = version.specs[..] else { return None };
-        let decisions = story.decisions_of(version.number);
-        let slack = header.lateness_bound_ms + if faults { retries(spec) } else { 0 } + turn;
-        for expected in coverage::expected(story, place, spec, end).ok()? {
+        let decisions = timeline.decisions_of(version.number);
+        let slack = header.lateness_bound_ms + if faults { max_retry_time(spec) } else { 0 } + connection_wait_ms;
+        for expected in coverage::expected(timeline, index, spec, end).ok()? {
             // What is written about this instant, if it can be anything but a fire in time.
             let upto = decisions.partition_point(|decision| decision.first <= expected.at);
-            let line = decisions[..upto].last().filter(|decision| expected.at <= decision.last);
-            let excused = match line.map(|line| line.what) {
-                Some(What::Lapsed(_)) => continue,
-                Some(What::Fired(run)) => arrivals.excused.contains(&run),
+            let entry = decisions[..upto].last().filter(|decision| expected.at <= decision.last);
+            let excused = match entry.map(|entry| entry.kind) {
+                Some(DecisionKind::Skipped(_)) => continue,
+                Some(DecisionKind::Fired(run)) => arrivals.excused.contains(&run),
                 None => false,
             };
             let (due, latest) = (to_t(expected.due.0), to_t(expected.due.1));
@@ -217,15 +228,15 @@ fn windows(history: &History, story: &Story, arrivals: &Arrivals, turn: i64) -> 
             let closes =
                 healed.map_or(NEVER_CLOSES, |healed| latest.max(healed) + (slack + header.clock_error_ms) * 1000);
             let open_ended = spec.overlap != Overlap::Allow || closes > history.end().cast_signed();
-            let is_open = version.ended_at.is_none() && !version.spent && !version.over;
+            let is_open = version.ended_at.is_none() && !version.is_exhausted && !version.starts_finished;
             let certain = expected.required || is_open;
-            let may_fail = excused || lapses(expected.at) || open_ended || faults && at_most_once(spec);
-            let owed = certain && !may_fail;
+            let may_be_absent = excused || is_paused_at(expected.at) || open_ended || faults && at_most_once(spec);
+            let owed = certain && !may_be_absent;
             let opens = due - header.clock_error_ms * 1000;
             windows.push(Window { opens, closes: if owed { closes } else { NEVER_CLOSES }, owed });
         }
     }
-    for sent in arrivals.triggers.get(&story.name).into_iter().flatten() {
+    for sent in arrivals.triggers.get(&timeline.name).into_iter().flatten() {
         windows.push(Window { opens: *sent, closes: NEVER_CLOSES, owed: false });
     }
     Some(windows)
@@ -236,7 +247,7 @@ fn at_most_once(spec: &TaskSpec) -> bool {
 }
 
 /// How long the first attempts may fail unseen, in milliseconds: all the back-offs and time-outs together.
-fn retries(spec: &TaskSpec) -> i64 {
+fn max_retry_time(spec: &TaskSpec) -> i64 {
     let retry = &spec.retry;
     let mut total = 0u64;
     let mut delay = retry.initial.0;
@@ -252,53 +263,53 @@ fn retries(spec: &TaskSpec) -> i64 {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::minutes::*;
+    use super::super::fixtures::*;
     use super::*;
 
     #[test]
-    fn runs_that_fit_are_accepted() {
+    fn matching_runs_are_accepted() {
         let finding = check(&minutely(|_| {}));
         assert!(matches!(finding, Finding::Held { checked } if checked >= 10), "{finding:?}");
     }
 
     #[test]
-    fn a_run_that_never_arrived_is_seen() {
+    fn missing_run_is_a_violation() {
         let finding = check(&minutely(|script| script.undelivered = Some(3)));
-        assert!(told(&finding).contains("no run arrived"), "{finding:?}");
+        assert!(violation_text(&finding).contains("no run arrived"), "{finding:?}");
     }
 
     #[test]
-    fn a_run_too_many_is_seen_whatever_it_says_of_itself() {
+    fn extra_run_is_a_violation() {
         let finding = check(&minutely(|script| script.twice = Some(3)));
-        assert!(told(&finding).contains("no occurrence asked for"), "{finding:?}");
+        assert!(violation_text(&finding).contains("no occurrence asked for"), "{finding:?}");
     }
 
     #[test]
-    fn a_run_that_comes_too_late_is_seen() {
+    fn late_run_is_a_violation() {
         let finding = check(&minutely(|script| script.delivery_late_ms = 50_000));
-        assert!(told(&finding).contains("no run arrived"), "{finding:?}");
+        assert!(violation_text(&finding).contains("no run arrived"), "{finding:?}");
     }
 
     #[test]
-    fn an_early_run_is_seen() {
+    fn early_run_is_a_violation() {
         let finding = check(&minutely(|script| script.delivery_late_ms = -5_000));
-        assert!(told(&finding).contains("no occurrence asked for"), "{finding:?}");
+        assert!(violation_text(&finding).contains("no occurrence asked for"), "{finding:?}");
     }
 
     #[test]
-    fn a_repeat_by_a_higher_attempt_is_no_second_run_and_the_same_attempt_is() {
+    fn retry_is_accepted_but_a_duplicate_attempt_is_not() {
         assert!(matches!(check(&minutely(|script| script.repeat = Some((3, 2)))), Finding::Held { .. }));
-        assert!(told(&check(&minutely(|script| script.repeat = Some((3, 1))))).contains("arrived twice"));
+        assert!(violation_text(&check(&minutely(|script| script.repeat = Some((3, 1))))).contains("arrived twice"));
     }
 
     /// The size of a largest matching, by trying all.
     fn largest(windows: &[Window], points: &[i64]) -> usize {
         let Some((point, rest)) = points.split_first() else { return 0 };
         let mut best = largest(windows, rest);
-        for place in 0..windows.len() {
-            if (windows[place].opens..=windows[place].closes).contains(point) {
+        for index in 0..windows.len() {
+            if (windows[index].opens..=windows[index].closes).contains(point) {
                 let mut others = windows.to_vec();
-                others.remove(place);
+                others.remove(index);
                 best = best.max(1 + largest(&others, rest));
             }
         }

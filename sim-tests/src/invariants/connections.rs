@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use campanile_model::{NodeId, Target, TaskSpec};
 use campanile_seam::sim::Bound;
 
-use super::index::{Delivered, Facts, RunFacts, Shown};
+use super::index::{Delivered, Facts, ReplicaEvent, RunFacts};
 use super::report::Report;
 use crate::history::{CONNECTIONS, CONNECTIONS_PER_HOST, Source};
 use crate::verdict::Finding;
 
 /// A time-out begins so much before the request has arrived, at most.
-const ON_ITS_WAY: u64 = 100_000;
+const MAX_TRANSIT: u64 = 100_000;
 
 /// When a request began to be open, or was so no longer.
 type Changes = Vec<(u64, bool)>;
@@ -24,36 +24,36 @@ pub fn check(facts: &Facts) -> Finding {
     if header.source != Source::Simulated {
         return Finding::NotApplicable { needs: "nodes whose bounds on connections are known" };
     }
-    let to_all = header.bound(Bound::Connections, CONNECTIONS);
-    let to_one = header.bound(Bound::ConnectionsPerHost, CONNECTIONS_PER_HOST);
+    let total_limit = header.bound(Bound::Connections, CONNECTIONS);
+    let host_limit = header.bound(Bound::ConnectionsPerHost, CONNECTIONS_PER_HOST);
     let mut report = Report::new("connections");
-    let lives = Lives::new(facts);
+    let restarts = Restarts::new(facts);
     // By node, and by host or for all of them.
     let mut changes: BTreeMap<(NodeId, Option<&str>), Changes> = BTreeMap::new();
     for run in facts.runs.values() {
         for delivered in &run.deliveries {
-            report.looked();
-            let Some((spec, until)) = open_until(facts, run, delivered, &lives) else { continue };
+            report.count_check();
+            let Some((spec, until)) = open_until(facts, run, delivered, &restarts) else { continue };
             for host in [None, Some(host(spec))] {
-                let of_node = changes.entry((delivered.it.node, host)).or_default();
+                let of_node = changes.entry((delivered.event.node, host)).or_default();
                 of_node.extend([(delivered.t, true), (until, false)]);
             }
         }
     }
     for ((node, host), mut changes) in changes {
-        let most = if host.is_some() { to_one } else { to_all };
+        let limit = if host.is_some() { host_limit } else { total_limit };
         // What ends at an instant has ended when another begins at it.
         changes.sort_unstable();
-        let (mut open, mut worst) = (0u64, (0, 0));
-        for (t, begins) in changes {
-            open = if begins { open + 1 } else { open - 1 };
-            if open > worst.0 {
-                worst = (open, t);
+        let (mut open, mut peak) = (0u64, (0, 0));
+        for (t, opens) in changes {
+            open = if opens { open + 1 } else { open - 1 };
+            if open > peak.0 {
+                peak = (open, t);
             }
         }
-        report.hold(worst.0 <= most, worst.1, || {
+        report.check(peak.0 <= limit, peak.1, || {
             let host = host.map_or_else(String::new, |host| format!(" to {host}"));
-            format!("node {node} had {} requests open{host}; {most} are allowed", worst.0)
+            format!("node {node} had {} requests open{host}; {limit} are allowed", peak.0)
         });
     }
     report.finish_if_any("deliveries")
@@ -70,40 +70,40 @@ fn open_until<'h>(
     facts: &Facts<'h>,
     run: &RunFacts,
     delivered: &Delivered,
-    lives: &Lives,
+    restarts: &Restarts,
 ) -> Option<(&'h TaskSpec, u64)> {
-    let place = run.rows.iter().position(|row| row.it.token == delivered.it.token)?;
-    let began = &run.rows[place];
-    let spec = facts.spec(began.it.occurrence.task, began.it.version)?;
-    let (node, from) = (delivered.it.node, delivered.t);
-    let timed_out = facts.times_out(spec, began.it, from).0.saturating_sub(ON_ITS_WAY);
-    let fenced = facts.fences.get(&node).and_then(|rows| rows.iter().find(|row| row.index > began.it.index));
+    let position = run.rows.iter().position(|row| row.value.token == delivered.event.token)?;
+    let began = &run.rows[position];
+    let spec = facts.spec(began.value.occurrence.task, began.value.version)?;
+    let (node, from) = (delivered.event.node, delivered.t);
+    let timed_out = facts.timeout_range(spec, began.value, from).0.saturating_sub(MAX_TRANSIT);
+    let fenced = facts.fences.get(&node).and_then(|rows| rows.iter().find(|row| row.index > began.value.index));
     let ends = [
         Some(timed_out),
         delivered.answer.map(|(t, _)| t),
         delivered.reset,
-        run.rows.get(place + 1).map(|next| next.t),
+        run.rows.get(position + 1).map(|next| next.t),
         fenced.map(|row| row.t),
-        lives.change_after(node, began.t),
+        restarts.change_after(node, began.t),
     ];
     let until = ends.into_iter().flatten().min()?;
-    (from < until && facts.is_link_sound(from, until)).then_some((spec, until))
+    (from < until && facts.is_link_healthy(from, until)).then_some((spec, until))
 }
 
 /// When processes began and ended.
-struct Lives(BTreeMap<NodeId, Vec<u64>>);
+struct Restarts(BTreeMap<NodeId, Vec<u64>>);
 
-impl Lives {
+impl Restarts {
     fn new(facts: &Facts) -> Self {
-        let lives = facts.replicas.iter().map(|(node, shown)| {
-            (*node, shown.iter().filter(|at| matches!(at.it, Shown::Life)).map(|at| at.t).collect())
+        let restarts = facts.replicas.iter().map(|(node, events)| {
+            (*node, events.iter().filter(|at| matches!(at.value, ReplicaEvent::StartOrStop)).map(|at| at.t).collect())
         });
-        Self(lives.collect())
+        Self(restarts.collect())
     }
 
     fn change_after(&self, node: NodeId, t: u64) -> Option<u64> {
-        let lives = self.0.get(&node)?;
-        lives.get(lives.partition_point(|change| *change <= t)).copied()
+        let restarts = self.0.get(&node)?;
+        restarts.get(restarts.partition_point(|change| *change <= t)).copied()
     }
 }
 
@@ -120,9 +120,9 @@ mod tests {
     const NAME: &str = "connections";
 
     /// Two places to a host; attempts may last five seconds.
-    fn narrow() -> Script {
+    fn limited() -> Script {
         let put = put_with(|spec| spec.timeout = Millis::from_secs(5));
-        Script::new().small(Bound::ConnectionsPerHost, 2).invoke(1, put).wrote(1, Change::Created, 1)
+        Script::new().with_bound(Bound::ConnectionsPerHost, 2).invoke(1, put).wrote(1, Change::Created, 1)
     }
 
     fn arrives(script: Script, nth: u64) -> Script {
@@ -130,36 +130,39 @@ mod tests {
         script.row(&run).deliver(nth, &run)
     }
 
-    fn two() -> Script {
-        arrives(arrives(narrow().at(10_000), 1), 2)
+    fn two_open() -> Script {
+        arrives(arrives(limited().at(10_000), 1), 2)
     }
 
     #[test]
-    fn as_many_as_may_be_open() {
-        accepts(NAME, two());
-        refuses(NAME, arrives(two(), 3));
-        refuses(NAME, arrives(two().at(14_899), 3));
+    fn open_requests_stay_within_the_limits() {
+        accepts(NAME, two_open());
+        refuses(NAME, arrives(two_open(), 3));
+        refuses(NAME, arrives(two_open().at(14_899), 3));
         let of_another = changed(&fired(7, 10), |row| row.owner = NodeId(2));
-        accepts(NAME, two().row(&of_another).deliver(3, &of_another));
-        accepts(NAME, arrives(two(), 3).small(Bound::ConnectionsPerHost, 3));
-        refuses(NAME, arrives(two(), 3).small(Bound::ConnectionsPerHost, 3).small(Bound::Connections, 2));
-        not_applicable(NAME, arrives(two(), 3).real());
+        accepts(NAME, two_open().row(&of_another).deliver(3, &of_another));
+        accepts(NAME, arrives(two_open(), 3).with_bound(Bound::ConnectionsPerHost, 3));
+        refuses(
+            NAME,
+            arrives(two_open(), 3).with_bound(Bound::ConnectionsPerHost, 3).with_bound(Bound::Connections, 2),
+        );
+        not_applicable(NAME, arrives(two_open(), 3).real());
     }
 
     #[test]
-    fn what_has_ended_is_open_no_longer() {
+    fn ended_request_frees_its_connection() {
         let first: RunRow = fired(5, 10);
-        accepts(NAME, arrives(two().answer(1, 200), 3));
-        accepts(NAME, arrives(two().event(Event::Reset { delivery: 1 }), 3));
-        accepts(NAME, arrives(two().at(14_900), 3));
-        accepts(NAME, arrives(two().at(11_000).row(&ended(&first, 9, RunState::Cancelled)), 3));
-        accepts(NAME, arrives(two().at(11_000).node_row(9, 1, 1, 9, false), 3));
-        accepts(NAME, arrives(two().at(11_000).killed(1).at(11_001).started(1), 3));
+        accepts(NAME, arrives(two_open().answer(1, 200), 3));
+        accepts(NAME, arrives(two_open().event(Event::Reset { delivery: 1 }), 3));
+        accepts(NAME, arrives(two_open().at(14_900), 3));
+        accepts(NAME, arrives(two_open().at(11_000).row(&ended(&first, 9, RunState::Cancelled)), 3));
+        accepts(NAME, arrives(two_open().at(11_000).node_row(9, 1, 1, 9, false), 3));
+        accepts(NAME, arrives(two_open().at(11_000).killed(1).at(11_001).started(1), 3));
     }
 
     #[test]
-    fn a_slow_link_tells_nothing() {
-        accepts(NAME, arrives(two().begin(0, Fault::Delay { min: Millis(1), max: Millis(400) }), 3));
-        refuses(NAME, arrives(two().begin(0, Fault::LeaderInMinority), 3));
+    fn requests_over_a_slow_link_are_not_counted() {
+        accepts(NAME, arrives(two_open().begin(0, Fault::Delay { min: Millis(1), max: Millis(400) }), 3));
+        refuses(NAME, arrives(two_open().begin(0, Fault::LeaderInMinority), 3));
     }
 }

@@ -3,8 +3,8 @@
 
 use campanile_model::{Millis, Schedule, TaskSpec, Timestamp};
 
-use super::story::{Decision, Since, Story, Version};
-use crate::expect::{self, Anchors};
+use super::task_timeline::{Decision, Since, TaskTimeline, Version};
+use crate::oracle::{self, Anchors};
 
 /// Where the ledger and the definition differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ impl Gap {
     }
 
     /// One sentence.
-    pub fn told(&self, story: &Story) -> String {
-        let task = format!("task {} ({})", story.id, story.name);
+    pub fn describe(&self, timeline: &TaskTimeline) -> String {
+        let task = format!("task {} ({})", timeline.id, timeline.name);
         match self {
             Self::Missing { version, first, count: 1, .. } => {
                 format!("{task} has an occurrence at {first} under version {version} that is in no ledger line")
@@ -69,141 +69,144 @@ pub struct Expected {
 }
 
 /// When an occurrence is due.
-fn due(story: &Story, version: &Version, spec: &TaskSpec, at: Timestamp) -> (Timestamp, Timestamp) {
-    let anchors = story.anchors(version, spec);
-    if story.is_named() {
-        let due_at = expect::due_at(spec, anchors, at);
+fn due(timeline: &TaskTimeline, version: &Version, spec: &TaskSpec, at: Timestamp) -> (Timestamp, Timestamp) {
+    let anchors = timeline.anchors(version, spec);
+    if timeline.is_named() {
+        let due_at = oracle::due_at(spec, anchors, at);
         return (due_at, due_at);
     }
     let from = at.max(anchors.since);
-    let most = Millis(spec.jitter.0.saturating_sub(1));
-    (from.max(version.at), from.saturating_add(most).max(version.at))
+    let max_jitter = Millis(spec.jitter.0.saturating_sub(1));
+    (from.max(version.at), from.saturating_add(max_jitter).max(version.at))
 }
 
 /// From when on a version has occurrences: its writing, or before, where it left the schedules as they were, and a delay was running or
 /// jitter still held some back.
-pub fn since(story: &Story, place: usize, spec: &TaskSpec) -> Since {
-    let version = &story.versions[place];
+pub fn since(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> Since {
+    let version = &timeline.versions[position];
     let written = Since { at: version.at, certain: true };
-    let Some(place_before) = place.checked_sub(1) else { return written };
-    let before = &story.versions[place_before];
+    let Some(previous) = position.checked_sub(1) else { return written };
+    let before = &timeline.versions[previous];
     let same = |old: &&TaskSpec| old.schedules == spec.schedules && old.start_at == spec.start_at;
-    if before.spent || before.over || !before.specs.iter().any(same) {
+    if before.is_exhausted || before.starts_finished || !before.specs.iter().any(same) {
         return written;
     }
     let Some(old) = before.specs.iter().copied().find(same) else { return written };
-    if spec.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_))) && keeps_times(old, spec) {
-        return delays_since(story, place, old, spec);
+    if spec.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_))) && keeps_schedule(old, spec) {
+        return delays_since(timeline, position, old, spec);
     }
-    let decided = decided_before(story, place);
-    let Ok(all) = expected(story, place_before, old, version.at) else { return written };
+    let decided = decided_before(timeline, position);
+    let Ok(all) = expected(timeline, previous, old, version.at) else { return written };
     match all.iter().find(|expected| expected.at > decided) {
-        Some(held) => {
+        Some(delayed) => {
             let certain = before.specs.len() == 1 && before.since.iter().all(|since| since.certain);
-            Since { at: Timestamp::from_millis(held.at.as_millis() - 1), certain }
+            Since { at: Timestamp::from_millis(delayed.at.as_millis() - 1), certain }
         }
         None => written,
     }
 }
 
 /// A delay does not begin anew because of a label.
-fn delays_since(story: &Story, place: usize, old: &TaskSpec, spec: &TaskSpec) -> Since {
-    let (version, before) = (&story.versions[place], &story.versions[place - 1]);
-    let began = story.anchors(before, old).since;
-    let is_known = before.specs.iter().all(|old| keeps_times(old, spec));
+fn delays_since(timeline: &TaskTimeline, position: usize, old: &TaskSpec, spec: &TaskSpec) -> Since {
+    let (version, before) = (&timeline.versions[position], &timeline.versions[position - 1]);
+    let began = timeline.anchors(before, old).since;
+    let is_known = before.specs.iter().all(|old| keeps_schedule(old, spec));
     // Where it is not known which definition was there before, the log knows.
-    let anchors = Anchors { since: began, ..story.anchors(version, spec) };
-    let comes = |next: Timestamp| {
+    let anchors = Anchors { since: began, ..timeline.anchors(version, spec) };
+    let is_occurrence = |next: Timestamp| {
         let just_before = next.saturating_sub(Millis(1));
-        expect::occurrences(spec, anchors, just_before, next).is_ok_and(|found| !found.is_empty())
+        oracle::occurrences(spec, anchors, just_before, next).is_ok_and(|found| !found.is_empty())
     };
-    let goes_on = is_known || version.next.is_none_or(comes);
+    let continues = is_known || version.next.is_none_or(is_occurrence);
     let certain = is_known && before.since.iter().all(|since| since.certain);
-    Since { at: if goes_on { began } else { version.at }, certain }
+    Since { at: if continues { began } else { version.at }, certain }
 }
 
 /// Whether a new definition leaves it alone when a task is due.
-pub fn keeps_times(old: &TaskSpec, new: &TaskSpec) -> bool {
+pub fn keeps_schedule(old: &TaskSpec, new: &TaskSpec) -> bool {
     old.schedules == new.schedules && old.start_at == new.start_at && old.end_at == new.end_at
 }
 
 /// Whether a new definition leaves it at what the one before had to do once, as soon as that has come.
-pub fn leaves_over(old: &TaskSpec, new: &TaskSpec) -> bool {
-    keeps_times(old, new) && old.comes_once()
+pub fn keeps_one_time_schedule(old: &TaskSpec, new: &TaskSpec) -> bool {
+    keeps_schedule(old, new) && old.has_only_one_time_schedules()
 }
 
 /// The same of a version, of which it is known whether all had come.
-pub fn stays_over(story: &Story, place: usize) -> bool {
-    let Some(place_before) = place.checked_sub(1) else { return false };
-    let (version, before) = (&story.versions[place], &story.versions[place_before]);
-    let has_come = |old: &TaskSpec| {
-        let decided = decided_before(story, place);
-        let left = expect::occurrences(old, story.anchors(before, old), decided, Timestamp::LAST);
-        before.over || left.is_ok_and(|left| left.is_empty())
+pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
+    let Some(previous) = position.checked_sub(1) else { return false };
+    let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);
+    let is_exhausted = |old: &TaskSpec| {
+        let decided = decided_before(timeline, position);
+        let remaining = oracle::occurrences(old, timeline.anchors(before, old), decided, Timestamp::LAST);
+        before.starts_finished || remaining.is_ok_and(|remaining| remaining.is_empty())
     };
-    let follows = |new: &TaskSpec| before.specs.iter().copied().any(|old| leaves_over(old, new) && has_come(old));
+    let inherits =
+        |new: &TaskSpec| before.specs.iter().copied().any(|old| keeps_one_time_schedule(old, new) && is_exhausted(old));
     // Where it is not known which definition was written, the log knows.
     let is_known = version.specs.len() == 1 && before.specs.len() == 1;
-    (is_known || version.next.is_none()) && version.specs.iter().copied().any(follows)
+    (is_known || version.next.is_none()) && version.specs.iter().copied().any(inherits)
 }
 
 /// The occurrences of one version of a task. `open_until`: how far to look in a version that nothing has ended.
 pub fn expected(
-    story: &Story,
-    place: usize,
+    timeline: &TaskTimeline,
+    position: usize,
     spec: &TaskSpec,
     open_until: Timestamp,
-) -> Result<Vec<Expected>, expect::Unreadable> {
-    let version = &story.versions[place];
-    if version.over {
+) -> Result<Vec<Expected>, oracle::ParseError> {
+    let version = &timeline.versions[position];
+    if version.starts_finished {
         return Ok(Vec::new());
     }
-    let after = decided_before(story, place).max(story.judged_after);
+    let after = decided_before(timeline, position).max(timeline.checkable_after);
     let until = match version.ended_at {
-        _ if version.spent => version.decided_until,
+        _ if version.is_exhausted => version.decided_until,
         Some(ended_at) => ended_at,
         None => open_until,
     };
-    let found = expect::occurrences(spec, story.anchors(version, spec), after, until)?;
+    let found = oracle::occurrences(spec, timeline.anchors(version, spec), after, until)?;
     let certain = version.since.iter().all(|since| since.certain);
     let expected = |at: Timestamp| {
-        let mut due = due(story, version, spec, at);
+        let mut due = due(timeline, version, spec, at);
         // A paused one-shot is held: it is due when it is resumed, or passes to the next version.
         let is_held = spec.is_one_shot() && version.is_paused;
         if let Some(resumed_at) = version.resumed_at.filter(|at| spec.is_one_shot() && *at < Timestamp::LAST) {
             due.1 = due.1.max(resumed_at);
         } else if spec.is_one_shot() && version.resumed_at.is_some() {
-            due.1 = due.1.max(story.decisions.iter().filter_map(|decision| decision.due_at).max().unwrap_or(due.1));
+            due.1 = due.1.max(timeline.decisions.iter().filter_map(|decision| decision.due_at).max().unwrap_or(due.1));
         }
         // What is due is decided before a definition changes; what jitter still holds back is the next one's, if that has
         // the same schedules, and gone with the definition otherwise.
-        let over = at <= version.decided_until || (!is_held && version.ended_at.is_some_and(|end| due.1 <= end));
-        Expected { at, due, required: over && (certain || at > version.at) }
+        let is_past = at <= version.decided_until || (!is_held && version.ended_at.is_some_and(|end| due.1 <= end));
+        Expected { at, due, required: is_past && (certain || at > version.at) }
     };
     Ok(found.into_iter().map(expected).collect())
 }
 
 /// Where the version before stopped: nothing at or before it belongs to this one.
-fn decided_before(story: &Story, place: usize) -> Timestamp {
-    let Some(before) = place.checked_sub(1).map(|place| &story.versions[place]) else { return Timestamp::MIN };
-    let lines = story.decisions_of(before.number).iter().map(|decision| decision.last).max();
-    before.decided_until.max(lines.unwrap_or(Timestamp::MIN))
+fn decided_before(timeline: &TaskTimeline, position: usize) -> Timestamp {
+    let Some(before) = position.checked_sub(1).map(|position| &timeline.versions[position]) else {
+        return Timestamp::MIN;
+    };
+    let last_decided = timeline.decisions_of(before.number).iter().map(|decision| decision.last).max();
+    before.decided_until.max(last_decided.unwrap_or(Timestamp::MIN))
 }
 
 /// All gaps of a task, and how many occurrences were compared.
-pub fn gaps(story: &Story) -> (Vec<Gap>, u64) {
+pub fn gaps(timeline: &TaskTimeline) -> (Vec<Gap>, u64) {
     let mut gaps = Vec::new();
     let mut compared = 0;
-    for (place, version) in story.versions.iter().enumerate() {
-        let t = story.last.t;
+    for (position, version) in timeline.versions.iter().enumerate() {
+        let t = timeline.last.t;
         let unknown = |why: String| Gap::Unknown { version: version.number, why, t };
-        let tried = version.specs.iter().map(|spec| expected(story, place, spec, version.decided_until));
-        let tried = tried.map(|expected| match expected {
-            Ok(expected) => (compare(story, version, &expected), expected.len() as u64),
+        let candidates = version.specs.iter().map(|spec| expected(timeline, position, spec, version.decided_until));
+        let candidates = candidates.map(|expected| match expected {
+            Ok(expected) => (compare(timeline, version, &expected), expected.len() as u64),
             Err(error) => (vec![unknown(error.to_string())], 0),
         });
         // Of definitions that may have been written, one must fit.
-        let best = tried.min_by_key(|(gaps, _)| gaps.len());
+        let best = candidates.min_by_key(|(gaps, _)| gaps.len());
         let (found, count) = best.unwrap_or_else(|| (vec![unknown("no request wrote this definition".into())], 0));
         gaps.extend(found);
         compared += count;
@@ -211,7 +214,7 @@ pub fn gaps(story: &Story) -> (Vec<Gap>, u64) {
     (gaps, compared)
 }
 
-fn compare(story: &Story, version: &Version, expected: &[Expected]) -> Vec<Gap> {
+fn compare(timeline: &TaskTimeline, version: &Version, expected: &[Expected]) -> Vec<Gap> {
     let mut gaps = Vec::new();
     let number = version.number;
     let mut rest = expected;
@@ -223,7 +226,7 @@ fn compare(story: &Story, version: &Version, expected: &[Expected]) -> Vec<Gap> 
             gaps.push(Gap::Missing { version: number, first, last, count: more + 1, t });
         }
     };
-    for Decision { first, last, count, due_at, t, .. } in story.decisions_of(number).iter().copied() {
+    for Decision { first, last, count, due_at, t, .. } in timeline.decisions_of(number).iter().copied() {
         if decided.is_some_and(|decided| first <= decided) {
             gaps.push(Gap::Twice { at: first, t });
             continue;
@@ -246,6 +249,6 @@ fn compare(story: &Story, version: &Version, expected: &[Expected]) -> Vec<Gap> 
             gaps.push(Gap::Due { at: *at, due_at, expected: *latest, t });
         }
     }
-    missing(rest, &mut gaps, story.last.t);
+    missing(rest, &mut gaps, timeline.last.t);
     gaps
 }

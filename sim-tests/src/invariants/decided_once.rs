@@ -12,8 +12,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("decided_once");
     for (id, task) in &facts.tasks {
         for pair in task.rows.windows(2) {
-            let (before, after) = (pair[0].it, pair[1].it);
-            report.hold(after.decided_until >= before.decided_until && after.version >= before.version, pair[1].t, || {
+            let (before, after) = (pair[0].value, pair[1].value);
+            report.check(after.decided_until >= before.decided_until && after.version >= before.version, pair[1].t, || {
                 format!(
                     "task {id} went back from version {} decided until {} to version {} decided until {}, in entry {}",
                     before.version, before.decided_until, after.version, after.decided_until, after.index
@@ -21,22 +21,22 @@ pub fn check(facts: &Facts) -> Finding {
             });
         }
     }
-    let mut undecided = |t, index, task, scheduled_at: Timestamp, what: &str| {
+    let mut check_undecided = |t, index, task, scheduled_at: Timestamp, verb: &str| {
         let Some(before) = facts.tasks.get(&task).and_then(|task| task.before(index)) else { return };
-        report.hold(scheduled_at > before.decided_until, t, || {
+        report.check(scheduled_at > before.decided_until, t, || {
             let until = before.decided_until;
-            format!("entry {index} {what} {scheduled_at} of task {task}, which was decided until {until}")
+            format!("entry {index} {verb} {scheduled_at} of task {task}, which was decided until {until}")
         });
     };
     for run in facts.runs.values() {
-        if let Some(fire) = run.rows.first().filter(|fire| fire.it.is_scheduled()) {
-            let occurrence = fire.it.occurrence;
-            undecided(fire.t, fire.it.index, occurrence.task, occurrence.scheduled_at, "fired");
+        if let Some(fire) = run.rows.first().filter(|fire| fire.value.is_scheduled()) {
+            let occurrence = fire.value.occurrence;
+            check_undecided(fire.t, fire.value.index, occurrence.task, occurrence.scheduled_at, "fired");
         }
     }
     for timed in &facts.history.events {
-        if let Event::Lapse { index, task, first, .. } = &timed.event {
-            undecided(timed.t, *index, *task, *first, "entered as not fired");
+        if let Event::Skipped { index, task, first, .. } = &timed.event {
+            check_undecided(timed.t, *index, *task, *first, "entered as not fired");
         }
     }
     report.finish_if_any("rows of the log")
@@ -50,16 +50,16 @@ mod tests {
     const NAME: &str = "decided_once";
 
     #[test]
-    fn what_was_decided_is_decided_again() {
+    fn deciding_an_occurrence_again_is_a_violation() {
         let decided = |script: Script| script.entry(3).task(3, 1, 20);
         accepts(NAME, decided(Script::new()).row(&fired(5, 30)).task(5, 1, 30));
         refuses(NAME, decided(Script::new()).row(&fired(5, 20)));
-        refuses(NAME, decided(Script::new()).lapse(5, 10, 30, Reason::Coalesced));
-        accepts(NAME, decided(Script::new()).lapse(5, 21, 30, Reason::Coalesced));
+        refuses(NAME, decided(Script::new()).skip(5, 10, 30, Reason::Coalesced));
+        accepts(NAME, decided(Script::new()).skip(5, 21, 30, Reason::Coalesced));
     }
 
     #[test]
-    fn going_back() {
+    fn version_and_watermark_never_decrease() {
         refuses(NAME, Script::new().task(3, 1, 20).task(4, 1, 19));
         refuses(NAME, Script::new().task(3, 2, 20).task(4, 1, 20));
         accepts(NAME, Script::new().task(3, 1, 20).task(4, 2, 20));

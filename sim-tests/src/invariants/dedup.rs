@@ -11,7 +11,7 @@ use campanile_model::api::Change;
 use campanile_model::{Origin, RunId, TaskId, limits};
 use campanile_seam::sim::Bound;
 
-use super::operations::{Operation, operations, same_answer};
+use super::operations::{Operation, operations, same_response};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::{Finding, Violation};
@@ -19,7 +19,7 @@ use crate::verdict::{Finding, Violation};
 pub const NAME: &str = "dedup";
 
 /// Refusals that depend on the state: a key that is remembered is answered before it is looked at.
-const OF_STATE: [&str; 4] = ["task_exists", "task_not_found", "version_mismatch", "task_finished"];
+const STATE_ERRORS: [&str; 4] = ["task_exists", "task_not_found", "version_mismatch", "task_finished"];
 const MISMATCH: &str = "idempotency_mismatch";
 
 pub fn check(history: &History) -> Finding {
@@ -38,15 +38,15 @@ pub fn check(history: &History) -> Finding {
     let mut checked = 0;
     for (key, uses) in &by_key {
         checked += uses.len() as u64;
-        judge(key, uses, &window, &mut violations);
+        check_key(key, uses, &window, &mut violations);
     }
-    one_effect(history, &operations, &window, &mut violations);
+    check_effect_counts(history, &operations, &window, &mut violations);
     finding(checked, violations)
 }
 
 /// How long a key is remembered, in microseconds, for sure and at most.
 struct Window {
-    surely: u64,
+    at_least: u64,
     at_most: u64,
 }
 
@@ -55,83 +55,87 @@ impl Window {
         let ttl = history.header.time(Bound::IdempotencyTtl, limits::IDEMPOTENCY_TTL).0 * 1000;
         // Two leaders' clocks may be off to different sides.
         let error = history.header.clock_error_ms.unsigned_abs() * 2000;
-        Self { surely: ttl.saturating_sub(error), at_most: ttl + error }
+        Self { at_least: ttl.saturating_sub(error), at_most: ttl + error }
     }
 
     /// Whether `later` came, for sure, when the key of `first`, which was accepted, was remembered no longer.
-    fn is_over(&self, first: &Operation, later: &Operation) -> bool {
+    fn has_expired(&self, first: &Operation, later: &Operation) -> bool {
         first.returned.is_some_and(|returned| later.invoked > returned.saturating_add(self.at_most))
     }
 
     /// Whether one window held both for sure. Where the two overlap either may have been accepted first, and for the
     /// same request it is all the same.
-    fn holds(&self, uses: &[Operation], first: &Operation, later: &Operation) -> bool {
-        let begun = self.begun(uses, first).min(self.begun(uses, later));
-        let came = |operation: &Operation| operation.returned.is_some_and(|returned| returned < begun + self.surely);
-        came(first) && came(later)
+    fn contains_both(&self, uses: &[Operation], first: &Operation, later: &Operation) -> bool {
+        let start = self.earliest_start(uses, first).min(self.earliest_start(uses, later));
+        let is_inside =
+            |operation: &Operation| operation.returned.is_some_and(|returned| returned < start + self.at_least);
+        is_inside(first) && is_inside(later)
     }
 
     /// When the window that held a request may have begun: with it, or with the same one sent before, which was
     /// answered alike or whose answer was lost.
-    fn begun(&self, uses: &[Operation], operation: &Operation) -> u64 {
+    fn earliest_start(&self, uses: &[Operation], operation: &Operation) -> u64 {
         let may_begin = |other: &&Operation| {
             let answers = other.outcome.zip(operation.outcome);
-            other.refused().is_none()
+            other.refusal_code().is_none()
                 && same_request(other, operation)
-                && !self.is_over(other, operation)
-                && answers.is_none_or(|(before, again)| same_answer(before, again))
+                && !self.has_expired(other, operation)
+                && answers.is_none_or(|(before, again)| same_response(before, again))
         };
         // They are in the order in which they were sent.
         uses.iter().find(may_begin).map_or(operation.invoked, |first| first.invoked.min(operation.invoked))
     }
 }
 
-fn judge(key: &str, uses: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
+fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
     // The acceptance that is remembered: after it has surely gone, the next one takes its place.
     let mut accepted: Option<Operation> = None;
     for operation in uses {
         let t = operation.returned.unwrap_or(operation.invoked);
-        let told = |what: String| format!("operation {} with idempotency key {key:?} {what}", operation.id);
+        let describe = |message: String| format!("operation {} with idempotency key {key:?} {message}", operation.id);
         match operation.outcome {
             None => {}
             Some(Outcome::Refused { code, .. }) if code == MISMATCH => {
                 let by_another = uses.iter().any(|other| {
                     other.invoked <= t
                         && !same_request(other, operation)
-                        && other.refused().is_none()
+                        && other.refusal_code().is_none()
                         && operation.invoked <= other.returned.unwrap_or(u64::MAX).saturating_add(window.at_most)
                 });
                 if !by_another {
-                    let what = told("was refused as a mismatch, and no other request used the key".into());
-                    violations.push(violation(NAME, t, what));
+                    let message = describe("was refused as a mismatch, and no other request used the key".into());
+                    violations.push(violation(NAME, t, message));
                 }
             }
             Some(Outcome::Refused { code, .. }) => {
-                let first = accepted.as_ref().filter(|first| window.holds(uses, first, operation));
+                let first = accepted.as_ref().filter(|first| window.contains_both(uses, first, operation));
                 // What was sent before the first was answered may have been refused before it.
                 let first = first.filter(|first| first.returned.is_some_and(|at| at <= operation.invoked));
-                if let Some(first) = first.filter(|_| OF_STATE.contains(&code.as_str())) {
-                    let what = told(format!("was refused as {code}, and operation {} had used the key", first.id));
-                    violations.push(violation(NAME, t, what));
+                if let Some(first) = first.filter(|_| STATE_ERRORS.contains(&code.as_str())) {
+                    let message =
+                        describe(format!("was refused as {code}, and operation {} had used the key", first.id));
+                    violations.push(violation(NAME, t, message));
                 }
             }
-            Some(outcome) => match accepted.as_ref().filter(|first| window.holds(uses, first, operation)) {
+            Some(outcome) => match accepted.as_ref().filter(|first| window.contains_both(uses, first, operation)) {
                 None => {
-                    let over = accepted.as_ref().filter(|first| window.is_over(first, operation));
-                    if let Some(first) = over.filter(|first| repeats(first.outcome, outcome)) {
-                        let what = told(format!("was answered as operation {}, whose time was over", first.id));
-                        violations.push(violation(NAME, t, what));
+                    let expired = accepted.as_ref().filter(|first| window.has_expired(first, operation));
+                    if let Some(first) = expired.filter(|first| is_replay(first.outcome, outcome)) {
+                        let message = describe(format!("was answered as operation {}, whose time was over", first.id));
+                        violations.push(violation(NAME, t, message));
                     }
                     accepted = Some(*operation);
                 }
                 Some(first) if !same_request(first, operation) => {
-                    let what = told(format!("was accepted, and operation {} had used the key for another", first.id));
-                    violations.push(violation(NAME, t, what));
+                    let message =
+                        describe(format!("was accepted, and operation {} had used the key for another", first.id));
+                    violations.push(violation(NAME, t, message));
                 }
                 Some(first) => {
-                    if let Some(answer) = first.outcome.filter(|answer| !same_answer(answer, outcome)) {
-                        let what = told(format!("was answered {outcome:?}, and operation {} {answer:?}", first.id));
-                        violations.push(violation(NAME, t, what));
+                    if let Some(answer) = first.outcome.filter(|answer| !same_response(answer, outcome)) {
+                        let message =
+                            describe(format!("was answered {outcome:?}, and operation {} {answer:?}", first.id));
+                        violations.push(violation(NAME, t, message));
                     }
                 }
             },
@@ -140,7 +144,7 @@ fn judge(key: &str, uses: &[Operation], window: &Window, violations: &mut Vec<Vi
 }
 
 /// Whether an answer is an earlier one given again: it tells of what can only have been made once.
-fn repeats(first: Option<&Outcome>, again: &Outcome) -> bool {
+fn is_replay(first: Option<&Outcome>, again: &Outcome) -> bool {
     match (first, again) {
         (Some(Outcome::Triggered { triggered: a }), Outcome::Triggered { triggered: b }) => a.run == b.run,
         (Some(Outcome::Written { task: a }), Outcome::Written { task: b }) => {
@@ -160,11 +164,11 @@ fn same_request(a: &Operation, b: &Operation) -> bool {
 
 /// No name has more runs by hand, and no more tasks created, than requests that can have made them, a key counting once
 /// in each of its windows.
-fn one_effect(history: &History, operations: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
+fn check_effect_counts(history: &History, operations: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
     let end = history.end();
-    let mut asked: BTreeMap<&str, Asked> = BTreeMap::new();
+    let mut requests: BTreeMap<&str, RequestCounts> = BTreeMap::new();
     let mut key_until: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-    for operation in operations.iter().filter(|operation| operation.refused().is_none()) {
+    for operation in operations.iter().filter(|operation| operation.refusal_code().is_none()) {
         // Those without a name count together: whose answer was lost created one too.
         let created_unnamed = operation.action.task_name() == Some("");
         let Some(name) = operation.name().or(created_unnamed.then_some("")) else { continue };
@@ -176,15 +180,15 @@ fn one_effect(history: &History, operations: &[Operation], window: &Window, viol
                 continue;
             }
             // One that took longer may have been accepted when those after it were forgotten.
-            let lasts = operation.invoked + window.surely;
-            if returned < lasts {
-                *until = lasts;
+            let window_end = operation.invoked + window.at_least;
+            if returned < window_end {
+                *until = window_end;
             }
         }
-        let asked = asked.entry(if created_unnamed { "" } else { name }).or_default();
+        let counts = requests.entry(if created_unnamed { "" } else { name }).or_default();
         match operation.action {
-            Action::Trigger { .. } => asked.triggers += 1,
-            Action::Put { .. } => asked.puts += 1,
+            Action::Trigger { .. } => counts.triggers += 1,
+            Action::Put { .. } => counts.puts += 1,
             _ => {}
         }
     }
@@ -206,30 +210,31 @@ fn one_effect(history: &History, operations: &[Operation], window: &Window, viol
         }
     }
     for (name, runs) in runs {
-        let asked = asked.get(name).map_or(0, |asked| asked.triggers);
-        if runs.len() as u64 > asked {
-            let told = format!("task {name:?} has {} runs by hand, and {asked} requests asked for one", runs.len());
-            violations.push(violation(NAME, end, told));
+        let requested = requests.get(name).map_or(0, |requested| requested.triggers);
+        if runs.len() as u64 > requested {
+            let message =
+                format!("task {name:?} has {} runs by hand, and {requested} requests asked for one", runs.len());
+            violations.push(violation(NAME, end, message));
         }
     }
     for (name, created) in created {
-        let asked = asked.get(name).map_or(0, |asked| asked.puts);
-        if created > asked {
-            let told = format!("task {name:?} was created {created} times, and {asked} requests asked for it");
-            violations.push(violation(NAME, end, told));
+        let requested = requests.get(name).map_or(0, |requested| requested.puts);
+        if created > requested {
+            let message = format!("task {name:?} was created {created} times, and {requested} requests asked for it");
+            violations.push(violation(NAME, end, message));
         }
     }
 }
 
 #[derive(Default)]
-struct Asked {
+struct RequestCounts {
     triggers: u64,
     puts: u64,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::minutes::*;
+    use super::super::fixtures::*;
     use super::*;
 
     const MINUTE: u64 = 60_000_000;
@@ -241,7 +246,7 @@ mod tests {
             if_version: None,
             create_only: false,
             idempotency_key: Some(key.into()),
-            begins: None,
+            initial_state: None,
         }
     }
 
@@ -252,7 +257,7 @@ mod tests {
     #[test]
     fn the_same_answer_is_accepted() {
         let first = written(1, 1, Change::Created);
-        let history = asked(&[
+        let history = history_of(&[
             (1, 2, put("k", "1m"), first.clone()),
             (3, 4, put("k", "1m"), unknown()),
             (5, 6, put("k", "1m"), first),
@@ -263,16 +268,16 @@ mod tests {
     }
 
     #[test]
-    fn two_effects_of_one_key_are_seen() {
-        let twice = asked(&[(1, 2, trigger("k"), triggered(1, 1)), (3, 4, trigger("k"), triggered(1, 2))]);
-        assert!(told(&check(&twice)).contains("was answered"));
+    fn two_effects_of_one_key_are_a_violation() {
+        let twice = history_of(&[(1, 2, trigger("k"), triggered(1, 1)), (3, 4, trigger("k"), triggered(1, 2))]);
+        assert!(violation_text(&check(&twice)).contains("was answered"));
         let later = 11 * MINUTE;
         let expired =
-            asked(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 2))]);
+            history_of(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 2))]);
         assert!(matches!(check(&expired), Finding::Held { .. }), "the key was free again");
-        let recalled =
-            asked(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 1))]);
-        assert!(told(&check(&recalled)).contains("time was over"));
+        let replayed =
+            history_of(&[(1, 2, trigger("k"), triggered(1, 1)), (later, later + 1, trigger("k"), triggered(1, 1))]);
+        assert!(violation_text(&check(&replayed)).contains("time was over"));
     }
 
     #[test]
@@ -288,40 +293,41 @@ mod tests {
             vec![(1, at(11), run(2)), (3, 4, run(1))],
         ];
         for operations in cases {
-            let sent = operations.into_iter().map(|(asked, told, outcome)| (asked, told, trigger("k"), outcome));
-            let history = with_manual_runs(asked(&sent.collect::<Vec<_>>()), 2);
+            let sent =
+                operations.into_iter().map(|(invoked, returned, outcome)| (invoked, returned, trigger("k"), outcome));
+            let history = with_manual_runs(history_of(&sent.collect::<Vec<_>>()), 2);
             assert!(matches!(check(&history), Finding::Held { .. }), "{:?}", check(&history));
         }
     }
 
     #[test]
-    fn runs_that_nobody_asked_for_are_seen() {
+    fn more_runs_than_requests_is_a_violation() {
         // The second request got no answer, but both made a run.
         let operations = [(1, 2, trigger("k"), triggered(1, 1)), (3, 4, trigger("k"), unknown())];
-        let one = with_manual_runs(asked(&operations), 1);
+        let one = with_manual_runs(history_of(&operations), 1);
         assert!(matches!(check(&one), Finding::Held { .. }), "{:?}", check(&one));
-        let two = with_manual_runs(asked(&operations), 2);
-        assert!(told(&check(&two)).contains("2 runs by hand"));
+        let two = with_manual_runs(history_of(&operations), 2);
+        assert!(violation_text(&check(&two)).contains("2 runs by hand"));
     }
 
     #[test]
-    fn another_request_under_the_key_is_seen() {
-        let accepted = asked(&[
+    fn different_request_with_the_same_key_must_be_refused() {
+        let accepted = history_of(&[
             (1, 2, put("k", "1m"), written(1, 1, Change::Created)),
             (3, 4, put("k", "2m"), written(1, 2, Change::Updated)),
         ]);
-        assert!(told(&check(&accepted)).contains("for another"));
-        let looked_at = asked(&[
+        assert!(violation_text(&check(&accepted)).contains("for another"));
+        let not_replayed = history_of(&[
             (1, 2, put("k", "1m"), written(1, 1, Change::Created)),
             (3, 4, put("k", "1m"), refused(409, "task_exists")),
         ]);
-        assert!(told(&check(&looked_at)).contains("refused as task_exists"));
-        let unasked = asked(&[(1, 2, put("k", "1m"), refused(422, MISMATCH))]);
-        assert!(told(&check(&unasked)).contains("no other request"));
+        assert!(violation_text(&check(&not_replayed)).contains("refused as task_exists"));
+        let false_mismatch = history_of(&[(1, 2, put("k", "1m"), refused(422, MISMATCH))]);
+        assert!(violation_text(&check(&false_mismatch)).contains("no other request"));
     }
 
     #[test]
-    fn a_history_without_keys_is_not_judged() {
+    fn not_applicable_without_keys() {
         assert!(matches!(check(&empty()), Finding::NotApplicable { .. }));
     }
 }

@@ -16,60 +16,65 @@ use crate::verdict::Finding;
 const NAME: &str = "delivers_in_calm";
 /// No attempt takes longer than this to arrive, and no answer to be written, even if many tasks fire at one instant and
 /// few fit in a queue or an entry.
-const EACH: u64 = 500_000;
+const MAX_LATENCY: u64 = 500_000;
 /// In the span an attempt may take this part of the bound on lateness: a second and a half at the product's own pace.
-const PART: u64 = 10;
+const BOUND_DIVISOR: u64 = 10;
 /// The middle one has arrived by now: the log tells its node, which connects.
-const ARRIVED: u64 = 15_000;
+const MEDIAN_ARRIVAL: u64 = 15_000;
 /// The middle one is written by now: it waits for the batch before it, and a quorum syncs.
-const WRITTEN: u64 = 30_000;
+const MEDIAN_COMMIT: u64 = 30_000;
 /// Of fewer there is no middle to speak of.
-const ENOUGH: usize = 20;
+const MIN_SAMPLES: usize = 20;
 
 pub fn check(facts: &Facts) -> Finding {
-    let closing = facts.closing.unwrap_or(u64::MAX);
+    let final_phase = facts.final_phase.unwrap_or(u64::MAX);
     let mut report = Report::new(NAME);
-    let (mut arrivals, mut reports) = (Vec::new(), Vec::new());
-    let has_connections = facts.turn() == 0;
-    let answers_always = !facts.history.events.iter().any(|timed| is_moody(&timed.event));
+    let (mut arrivals, mut commits) = (Vec::new(), Vec::new());
+    let has_connections = facts.connection_wait() == 0;
+    let answers_always = !facts.history.events.iter().any(|timed| is_flaky_receiver(&timed.event));
     for (id, run) in &facts.runs {
-        for (place, row) in run.rows.iter().enumerate() {
-            if row.it.state != RunState::Running || row.it.is_nobodys() {
+        for (position, row) in run.rows.iter().enumerate() {
+            if row.value.state != RunState::Running || row.value.is_unowned() {
                 continue;
             }
-            let is_closing = row.t >= closing;
-            let is_judged = has_connections && (is_closing || answers_always && is_quiet(facts, row.t));
+            let in_final_phase = row.t >= final_phase;
+            let is_checked = has_connections && (in_final_phase || answers_always && is_quiet(facts, row.t));
             // One that never arrives may have nobody to arrive at, and is for other checkers.
-            if let Some(first) = run.delivery(row.it.token).filter(|_| is_judged) {
+            if let Some(first) = run.delivery(row.value.token).filter(|_| is_checked) {
                 let took = first.t.saturating_sub(row.t);
-                let most = if is_closing { EACH } else { facts.bound() / PART };
-                report.hold(took <= most, row.t, || {
-                    format!("attempt {} of run {id} was on its way for {} ms", row.it.attempt, took / 1000)
+                let limit = if in_final_phase { MAX_LATENCY } else { facts.lateness_bound() / BOUND_DIVISOR };
+                report.check(took <= limit, row.t, || {
+                    format!("attempt {} of run {id} was on its way for {} ms", row.value.attempt, took / 1000)
                 });
-                arrivals.extend(is_closing.then_some(took));
+                arrivals.extend(in_final_phase.then_some(took));
             }
-            if !is_closing {
+            if !in_final_phase {
                 continue;
             }
             // What is redirected arrives again.
-            let last = run.deliveries.iter().rev().find(|delivered| delivered.it.token == row.it.token);
+            let last = run.deliveries.iter().rev().find(|delivered| delivered.event.token == row.value.token);
             if let Some((answered, _)) = last.and_then(|last| last.answer) {
-                let next = run.rows.get(place + 1).map_or(facts.history.end(), |next| next.t);
+                let next = run.rows.get(position + 1).map_or(facts.history.end(), |next| next.t);
                 let took = next.saturating_sub(answered);
-                report.hold(took <= EACH, answered, || {
-                    format!("the answer to attempt {} of run {id} was written after {} ms", row.it.attempt, took / 1000)
+                report.check(took <= MAX_LATENCY, answered, || {
+                    format!(
+                        "the answer to attempt {} of run {id} was written after {} ms",
+                        row.value.attempt,
+                        took / 1000
+                    )
                 });
-                reports.push(took);
+                commits.push(took);
             }
         }
     }
-    for (mut took, most, what) in [(arrivals, ARRIVED, "attempts arrived"), (reports, WRITTEN, "answers were written")]
+    for (mut took, limit, what) in
+        [(arrivals, MEDIAN_ARRIVAL, "attempts arrived"), (commits, MEDIAN_COMMIT, "answers were written")]
     {
-        if took.len() >= ENOUGH {
+        if took.len() >= MIN_SAMPLES {
             took.sort_unstable();
-            let middle = took[took.len() / 2];
-            report.hold(middle <= most, closing, || {
-                format!("half of the {what} after {} ms or more; {} are usual at most", middle / 1000, most / 1000)
+            let median = took[took.len() / 2];
+            report.check(median <= limit, final_phase, || {
+                format!("half of the {what} after {} ms or more; {} are usual at most", median / 1000, limit / 1000)
             });
         }
     }
@@ -77,15 +82,18 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// A receiver that answers late or never now and then has connections for as long, and no span is free of that.
-fn is_moody(event: &Event) -> bool {
+fn is_flaky_receiver(event: &Event) -> bool {
     matches!(event, Event::FaultBegins { planned, .. } if matches!(planned.fault, Fault::ReceiverMoody { .. }))
 }
 
 /// Whether nothing is wrong, nor has been for long: receivers that did not answer may have had all connections until the
 /// last time-out.
 fn is_quiet(facts: &Facts, t: u64) -> bool {
-    let (since, until) = (t.saturating_sub(facts.bound() + facts.longest_timeout()), t + facts.bound() / PART);
-    facts.is_calm(t, until) && !facts.receiver_troubles.touch(since, until)
+    let (since, until) = (
+        t.saturating_sub(facts.lateness_bound() + facts.longest_timeout()),
+        t + facts.lateness_bound() / BOUND_DIVISOR,
+    );
+    facts.is_calm(t, until) && !facts.receiver_faults.overlaps(since, until)
 }
 
 #[cfg(test)]
@@ -97,8 +105,8 @@ mod tests {
 
     /// So many runs, one a second, whose attempts arrive and whose answers are written after so many milliseconds.
     fn runs(count: u64, arrives: u64, written: u64) -> Script {
-        let closing = Script::new().at(5_000).event(Event::Closing);
-        (0..count).fold(closing, |script, nth| {
+        let final_phase = Script::new().at(5_000).event(Event::FinalPhase);
+        (0..count).fold(final_phase, |script, nth| {
             let (run, at) = (fired(10 + 2 * nth, 10 + nth as i64), (10 + nth) * 1000);
             let script = script.at(at).row(&run).at(at + arrives).deliver(nth, &run).answer(nth, 200);
             script.at(at + arrives + written).row(&ended(&run, 11 + 2 * nth, RunState::Succeeded))
@@ -106,17 +114,18 @@ mod tests {
     }
 
     #[test]
-    fn each_arrives_and_is_written_soon() {
+    fn each_attempt_arrives_and_commits_quickly() {
         accepts(NAME, runs(1, 500, 500));
         refuses(NAME, runs(1, 501, 0));
         refuses(NAME, runs(1, 0, 501));
         // Its end is never written.
-        let answered = Script::new().event(Event::Closing).row(&fired(5, 10)).deliver(1, &fired(5, 10)).answer(1, 200);
+        let answered =
+            Script::new().event(Event::FinalPhase).row(&fired(5, 10)).deliver(1, &fired(5, 10)).answer(1, 200);
         refuses(NAME, answered.at(501).converged());
     }
 
     #[test]
-    fn most_of_them_at_once() {
+    fn median_latency_is_limited() {
         accepts(NAME, runs(20, 15, 30));
         refuses(NAME, runs(20, 16, 0));
         refuses(NAME, runs(20, 0, 31));
@@ -124,33 +133,33 @@ mod tests {
     }
 
     #[test]
-    fn where_connections_are_few_attempts_wait_for_them() {
-        let few = |script: Script| script.small(Bound::ConnectionsPerHost, 2).invoke(90, put());
-        let known = |script: Script| few(script).task(3, 1, 0).wrote(90, campanile_model::api::Change::Created, 1);
-        accepts(NAME, known(runs(1, 900, 0)));
-        refuses(NAME, known(runs(1, 900, 501)));
+    fn attempts_may_wait_when_connections_are_few() {
+        let few = |script: Script| script.with_bound(Bound::ConnectionsPerHost, 2).invoke(90, put());
+        let with_task = |script: Script| few(script).task(3, 1, 0).wrote(90, campanile_model::api::Change::Created, 1);
+        accepts(NAME, with_task(runs(1, 900, 0)));
+        refuses(NAME, with_task(runs(1, 900, 501)));
     }
 
     #[test]
-    fn without_a_closing_round_they_have_more_time() {
+    fn limit_is_looser_outside_the_final_phase() {
         let run = fired(5, 60);
         let arrives = |script: Script, ms: u64| script.at(60_000).row(&run).at(60_000 + ms).deliver(1, &run).at(90_000);
         accepts(NAME, arrives(Script::new(), 200).converged());
         refuses(NAME, arrives(Script::new(), 201).converged());
-        refuses(NAME, arrives(Script::new(), 201).event(Event::Closing));
-        let struck =
+        refuses(NAME, arrives(Script::new(), 201).event(Event::FinalPhase));
+        let with_fault =
             |at, fault| Script::new().invoke(90, put()).task(3, 1, 0).at(at).begin(0, fault).at(at + 500).end(0);
-        let known = |script: Script| script.wrote(90, campanile_model::api::Change::Created, 1);
+        let with_task = |script: Script| script.wrote(90, campanile_model::api::Change::Created, 1);
         for (at, fault) in [(58_000, Fault::PowerCutAll), (30_000, Fault::ReceiverHangs)] {
-            not_applicable(NAME, known(arrives(struck(at, fault), 900)));
+            not_applicable(NAME, with_task(arrives(with_fault(at, fault), 900)));
         }
-        refuses(NAME, known(arrives(struck(50_000, Fault::PowerCutAll), 900)));
-        not_applicable(NAME, arrives(struck(100, Fault::ReceiverMoody { per_mille: 9 }), 900));
+        refuses(NAME, with_task(arrives(with_fault(50_000, Fault::PowerCutAll), 900)));
+        not_applicable(NAME, arrives(with_fault(100, Fault::ReceiverMoody { per_mille: 9 }), 900));
     }
 
     #[test]
-    fn nobody_promises_so_before_it_is_calm() {
+    fn not_applicable_without_a_delivery() {
         not_applicable(NAME, Script::new().row(&fired(5, 10)).at(9_000).converged());
-        not_applicable(NAME, Script::new().row(&fired(5, 10)).at(9_000).event(Event::Closing));
+        not_applicable(NAME, Script::new().row(&fired(5, 10)).at(9_000).event(Event::FinalPhase));
     }
 }

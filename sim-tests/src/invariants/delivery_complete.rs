@@ -14,28 +14,27 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("delivery_complete");
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            was_committed(facts, *id, run, delivered, &mut report);
+            check_committed(facts, *id, run, delivered, &mut report);
         }
-        if let Some(last) = Last::of(run).filter(|last| last.state == RunState::Succeeded) {
+        if let Some(last) = LastState::of(run).filter(|last| last.state == RunState::Succeeded) {
             // What only the final state tells may have come about while that was read: its time is when the reading began.
             let by = if run.rows.is_empty() { u64::MAX } else { last.t };
-            let arrived = run
-                .deliveries
-                .iter()
-                .any(|delivered| delivered.it.token == last.token && delivered.t <= by && delivered.answered_success());
-            report.hold(arrived, last.t, || {
+            let arrived = run.deliveries.iter().any(|delivered| {
+                delivered.event.token == last.token && delivered.t <= by && delivered.answered_success()
+            });
+            report.check(arrived, last.t, || {
                 format!("run {id} has succeeded under token {}, which no receiver has answered so", last.token)
             });
         }
     }
     if facts.converged.is_some() {
-        nothing_is_forgotten(facts, &mut report);
+        check_no_stuck_runs(facts, &mut report);
     }
     report.finish_if_any("deliveries, or runs")
 }
 
 /// A run as it was last seen.
-struct Last {
+struct LastState {
     t: u64,
     task: TaskId,
     version: u32,
@@ -46,9 +45,9 @@ struct Last {
     since: u64,
 }
 
-impl Last {
+impl LastState {
     fn of(run: &RunFacts) -> Option<Self> {
-        let by_the_log = run.rows.last().map(|At { t, it: row }| Self {
+        let by_the_log = run.rows.last().map(|At { t, value: row }| Self {
             t: *t,
             task: row.occurrence.task,
             version: row.version,
@@ -59,7 +58,7 @@ impl Last {
         });
         // Without a log the time of a step is not known; then only what arrived last is.
         by_the_log.or_else(|| {
-            run.in_the_end.map(|At { t, it: view }| Self {
+            run.final_view.map(|At { t, value: view }| Self {
                 t,
                 task: view.task_id,
                 version: view.version,
@@ -72,79 +71,90 @@ impl Last {
     }
 }
 
-fn was_committed(facts: &Facts, id: RunId, run: &RunFacts, delivered: &Delivered, report: &mut Report) {
-    let it = delivered.it;
+fn check_committed(facts: &Facts, id: RunId, run: &RunFacts, delivered: &Delivered, report: &mut Report) {
+    let delivery = delivered.event;
     if facts.has_log() {
-        let row = run.handed_out(it.token);
-        let held = row.is_some_and(|row| {
-            row.t <= delivered.t && (row.it.attempt, row.it.occurrence) == (it.attempt, it.occurrence) && it.attempt > 0
+        let row = run.row_for_token(delivery.token);
+        let is_committed = row.is_some_and(|row| {
+            row.t <= delivered.t
+                && (row.value.attempt, row.value.occurrence) == (delivery.attempt, delivery.occurrence)
+                && delivery.attempt > 0
         });
-        report.hold(held, delivered.t, || {
-            format!("attempt {} of run {id} under token {} arrived and was not committed before", it.attempt, it.token)
+        report.check(is_committed, delivered.t, || {
+            format!(
+                "attempt {} of run {id} under token {} arrived and was not committed before",
+                delivery.attempt, delivery.token
+            )
         });
-    } else if let Some(end) = run.in_the_end {
-        report.hold(end.it.occurrence_id == it.occurrence, delivered.t, || {
-            format!("run {id} arrived as of occurrence {} and is of {}", it.occurrence, end.it.occurrence_id)
+    } else if let Some(end) = run.final_view {
+        report.check(end.value.occurrence_id == delivery.occurrence, delivered.t, || {
+            format!("run {id} arrived as of occurrence {} and is of {}", delivery.occurrence, end.value.occurrence_id)
         });
     }
-    let fits = (it.occurrence.task, it.occurrence.scheduled_at) == (it.task, it.scheduled_at);
-    report.hold(fits && it.signed != Some(false), delivered.t, || {
-        format!("delivery {} of run {id} contradicts itself or is wrongly signed", it.delivery)
+    let fits = (delivery.occurrence.task, delivery.occurrence.scheduled_at) == (delivery.task, delivery.scheduled_at);
+    report.check(fits && delivery.signed != Some(false), delivered.t, || {
+        format!("delivery {} of run {id} contradicts itself or is wrongly signed", delivery.delivery)
     });
 }
 
-fn nothing_is_forgotten(facts: &Facts, report: &mut Report) {
+fn check_no_stuck_runs(facts: &Facts, report: &mut Report) {
     let end = facts.history.end();
-    for seen in runs_in_the_end(facts) {
-        let (run, state) = (seen.run, seen.state.as_str());
-        report.hold(!seen.is_forgotten, end, || format!("run {run} is {state} in the end and was forgotten"));
+    for last in runs_at_end(facts) {
+        let (run, state) = (last.run, last.state.as_str());
+        report.check(!last.is_stuck, end, || format!("run {run} is {state} in the end and was forgotten"));
     }
 }
 
 /// A run as it was last seen.
-pub struct InTheEnd {
+pub struct RunAtEnd {
     pub run: RunId,
     pub t: u64,
     pub state: RunState,
     /// It has not ended, and its time is over.
-    pub is_forgotten: bool,
+    pub is_stuck: bool,
 }
 
-pub fn runs_in_the_end(facts: &Facts) -> Vec<InTheEnd> {
+pub fn runs_at_end(facts: &Facts) -> Vec<RunAtEnd> {
     let end = facts.history.end();
-    let lasts = || facts.runs.iter().filter_map(|(id, run)| Some((id, Last::of(run)?)));
-    let at_work: BTreeSet<TaskId> = lasts()
+    let lasts = || facts.runs.iter().filter_map(|(id, run)| Some((id, LastState::of(run)?)));
+    let busy_tasks: BTreeSet<TaskId> = lasts()
         .filter(|(_, last)| matches!(last.state, RunState::Running | RunState::Retrying))
         .map(|(_, last)| last.task)
         .collect();
-    let seen = lasts().map(|(id, last)| {
+    let runs = lasts().map(|(id, last)| {
         let deadline = match last.state {
-            RunState::Running => within(facts, last.since, timeout(facts, &last)),
-            RunState::Retrying => {
-                within(facts, last.retry_at.map_or(last.since, |retry_at| facts.since_start(retry_at)), Millis(0))
-            }
-            RunState::Pending if at_work.contains(&last.task) => u64::MAX,
-            RunState::Pending => within(facts, last.since, Millis(0)),
+            RunState::Running => step_deadline(facts, last.since, timeout(facts, &last)),
+            RunState::Retrying => step_deadline(
+                facts,
+                last.retry_at.map_or(last.since, |retry_at| facts.since_start(retry_at)),
+                Millis(0),
+            ),
+            RunState::Pending if busy_tasks.contains(&last.task) => u64::MAX,
+            RunState::Pending => step_deadline(facts, last.since, Millis(0)),
             _ => u64::MAX,
         };
-        InTheEnd { run: *id, t: last.t, state: last.state, is_forgotten: end > deadline }
+        RunAtEnd { run: *id, t: last.t, state: last.state, is_stuck: end > deadline }
     });
-    seen.collect()
+    runs.collect()
 }
 
 /// By when something is over that began at `from` and takes so long: sooner or later than that by the bound on
 /// lateness, and by as long again as receivers were in trouble. With few connections its turn comes first, and that is
 /// sure only of well receivers.
-fn within(facts: &Facts, from: u64, takes: Millis) -> u64 {
-    let turn = facts.turn();
-    let from = if turn > 0 { from.max(facts.healed.unwrap_or_default()).saturating_add(turn) } else { from };
+fn step_deadline(facts: &Facts, from: u64, takes: Millis) -> u64 {
+    let connection_wait = facts.connection_wait();
+    let from = if connection_wait > 0 {
+        from.max(facts.healed.unwrap_or_default()).saturating_add(connection_wait)
+    } else {
+        from
+    };
     let takes = takes.0.saturating_mul(1000);
     let over = facts.deadline(from).saturating_add(takes);
-    let quiet = facts.receiver_troubles.first_quiet(from, takes + facts.bound());
-    over.max(quiet.saturating_add(takes).saturating_add(facts.bound()))
+    let quiet = facts.receiver_faults.first_quiet(from, takes + facts.lateness_bound());
+    over.max(quiet.saturating_add(takes).saturating_add(facts.lateness_bound()))
 }
 
-fn timeout(facts: &Facts, last: &Last) -> Millis {
+fn timeout(facts: &Facts, last: &LastState) -> Millis {
     facts.spec(last.task, last.version).map_or(Millis::from_secs(30), |spec| spec.timeout)
 }
 
@@ -163,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_that_never_arrived() {
+    fn success_needs_a_successful_delivery() {
         let run = fired(5, 10);
         let end = ended(&run, 6, RunState::Succeeded);
         accepts(NAME, running().deliver(1, &run).answer(1, 204).row(&end));
@@ -179,21 +189,21 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_that_was_not_committed() {
+    fn delivery_needs_a_committed_attempt() {
         let run = fired(5, 10);
         accepts(NAME, running().deliver(1, &run));
         refuses(NAME, Script::new().entry(5).deliver(1, &run));
         refuses(NAME, Script::new().entry(5).deliver(1, &run).at(1).row(&run));
         refuses(NAME, running().deliver(1, &attempt(&run, 2, 6)));
         refuses(NAME, running().deliver(1, &changed(&run, |row| row.attempt = 2)));
-        refuses(NAME, running().delivery(1, &run, |it| it.scheduled_at = second(11)));
-        refuses(NAME, running().delivery(1, &run, |it| it.signed = Some(false)));
+        refuses(NAME, running().delivery(1, &run, |delivery| delivery.scheduled_at = second(11)));
+        refuses(NAME, running().delivery(1, &run, |delivery| delivery.signed = Some(false)));
         let other = changed(&run, |row| row.occurrence = fired(6, 20).occurrence);
         refuses(NAME, Script::new().real().deliver(1, &other).final_run(&run));
     }
 
     #[test]
-    fn a_run_that_is_forgotten() {
+    fn stuck_running_run_is_a_violation() {
         // Timeout 30 s, bound 2 s.
         accepts(NAME, running().at(42_000).converged());
         refuses(NAME, running().at(42_001).converged());
@@ -204,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_that_is_forgotten() {
+    fn stuck_retry_is_a_violation() {
         let retry = || running().row(&retrying(&fired(5, 10), 6, 20));
         accepts(NAME, retry().at(22_000).converged());
         refuses(NAME, retry().at(22_001).converged());
     }
 
     #[test]
-    fn a_run_that_waits_for_nothing() {
+    fn pending_run_needs_a_live_run_of_its_task() {
         let waits = || Script::new().at(10_000).row(&pending(&fired(5, 10))).at(20_000);
         refuses(NAME, waits().converged());
         accepts(NAME, waits().row(&fired(6, 20)).converged());

@@ -14,9 +14,9 @@ use sha2::Sha256;
 use super::index::{Delivered, Facts};
 use super::report::Report;
 use super::spans::{Span, Spans};
-use crate::drive::receiver::{AWAY, MOVED};
 use crate::history::{Action, Event, Outcome, Request, RunRow, Source};
 use crate::verdict::Finding;
+use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
 /// What reads show in place of a secret.
 const REDACTED: &str = "whsec_***";
@@ -24,7 +24,7 @@ const REDACTED: &str = "whsec_***";
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("delivery_content");
     let secrets = Secrets::gather(facts);
-    let clocks = wrong_clocks(facts);
+    let clocks = clock_fault_spans(facts);
     for timed in &facts.history.events {
         if let Event::Stray { node, request } = &timed.event {
             let (method, path) = (&request.method, &request.path);
@@ -33,90 +33,90 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for run in facts.runs.values() {
         for delivered in &run.deliveries {
-            let row = run.handed_out(delivered.it.token);
+            let row = run.row_for_token(delivered.event.token);
             if let Some(row) = row {
-                is_of_its_row(delivered, row.it, &mut report);
+                check_matches_row(delivered, row.value, &mut report);
             } else if facts.has_log() {
                 report.violated(
                     delivered.t,
                     format!(
                         "attempt {} of run {} arrived with token {}, which no entry gave out",
-                        delivered.it.attempt, delivered.it.run, delivered.it.token
+                        delivered.event.attempt, delivered.event.run, delivered.event.token
                     ),
                 );
             }
-            let Some(request) = delivered.it.request.as_deref() else { continue };
-            let version = row.map(|row| row.it.version).or(run.in_the_end.map(|view| view.it.version));
+            let Some(request) = delivered.event.request.as_deref() else { continue };
+            let version = row.map(|row| row.value.version).or(run.final_view.map(|view| view.value.version));
             let Some(version) = version else { continue };
-            headers_agree(delivered, request, &mut report);
+            check_identity_headers(delivered, request, &mut report);
             // An attempt that is not in the log was sent at some time before.
             let from = row.map_or(0, |row| row.t);
-            let is_wrong = clocks.get(&delivered.it.node).is_some_and(|wrong| wrong.touch(from, delivered.t));
-            if !is_wrong {
-                sent_when_it_says(facts, delivered, from, request, &mut report);
+            let is_skewed = clocks.get(&delivered.event.node).is_some_and(|skewed| skewed.overlaps(from, delivered.t));
+            if !is_skewed {
+                check_timestamp(facts, delivered, from, request, &mut report);
             }
-            let Some(spec) = facts.spec(delivered.it.task, version) else { continue };
-            let secret = match (secrets.of(delivered.it.task, version), &facts.history.header.webhook_secret) {
+            let Some(spec) = facts.spec(delivered.event.task, version) else { continue };
+            let secret = match (secrets.of(delivered.event.task, version), &facts.history.header.webhook_secret) {
                 // What nodes sign with by themselves.
                 (Secret::None, Some(secret)) => Secret::Known(secret),
                 // Of real ones it is not known.
                 (Secret::None, None) if facts.history.header.source == Source::RealProcesses => Secret::Unknown,
                 (secret, _) => secret,
             };
-            let name = name_of(facts, delivered.it.task);
+            let name = name_of(facts, delivered.event.task);
             let named = name.as_deref();
-            is_as_defined(delivered, request, spec, secret, named, &mut report);
+            check_matches_spec(delivered, request, spec, secret, named, &mut report);
         }
     }
     report.finish_if_any("requests as they came")
 }
 
-fn is_of_its_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
-    let it = delivered.it;
-    let same = (it.attempt, it.occurrence, it.task, it.scheduled_at)
+fn check_matches_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
+    let delivery = delivered.event;
+    let same = (delivery.attempt, delivery.occurrence, delivery.task, delivery.scheduled_at)
         == (row.attempt, row.occurrence, row.occurrence.task, row.occurrence.scheduled_at);
-    report.hold(same, delivered.t, || {
+    report.check(same, delivered.t, || {
         format!(
             "run {} came as attempt {} of {}; the entry that gave token {} out says attempt {} of {}",
-            it.run, it.attempt, it.occurrence, it.token, row.attempt, row.occurrence
+            delivery.run, delivery.attempt, delivery.occurrence, delivery.token, row.attempt, row.occurrence
         )
     });
 }
 
 /// What the headers repeat they repeat alike.
-fn headers_agree(delivered: &Delivered, request: &Request, report: &mut Report) {
-    let it = delivered.it;
+fn check_identity_headers(delivered: &Delivered, request: &Request, report: &mut Report) {
+    let delivery = delivered.event;
     // Clusters that were formed at an older level send no tag.
     let is_tagged = request.headers.get("webhook-id").is_some_and(|id| id.contains('_'));
     let tag = request.headers.get("campanile-cluster-id").and_then(|id| id.get(..8)).filter(|_| is_tagged);
-    let told = [
-        ("webhook-id", tag.map_or(it.occurrence.to_string(), |tag| format!("{}_{tag}", it.occurrence))),
-        ("campanile-occurrence-id", it.occurrence.to_string()),
-        ("campanile-run-id", it.run.to_string()),
-        ("campanile-task-id", it.occurrence.task.to_string()),
-        ("campanile-attempt", it.attempt.to_string()),
-        ("campanile-fencing-token", it.token.to_string()),
-        ("campanile-scheduled-at", it.occurrence.scheduled_at.to_string()),
+    let expected = [
+        ("webhook-id", tag.map_or(delivery.occurrence.to_string(), |tag| format!("{}_{tag}", delivery.occurrence))),
+        ("campanile-occurrence-id", delivery.occurrence.to_string()),
+        ("campanile-run-id", delivery.run.to_string()),
+        ("campanile-task-id", delivery.occurrence.task.to_string()),
+        ("campanile-attempt", delivery.attempt.to_string()),
+        ("campanile-fencing-token", delivery.token.to_string()),
+        ("campanile-scheduled-at", delivery.occurrence.scheduled_at.to_string()),
     ];
     let agent = request.headers.get("user-agent");
-    report.hold(agent.is_some_and(|agent| agent.starts_with("campanile/")), delivered.t, || {
-        format!("attempt {} of run {} came from {agent:?}", it.attempt, it.run)
+    report.check(agent.is_some_and(|agent| agent.starts_with("campanile/")), delivered.t, || {
+        format!("attempt {} of run {} came from {agent:?}", delivery.attempt, delivery.run)
     });
-    for (name, value) in told {
-        let given = request.headers.get(name);
-        report.hold(given == Some(&value), delivered.t, || {
-            format!("attempt {} of run {} says {name} {given:?} instead of {value:?}", it.attempt, it.run)
+    for (name, value) in expected {
+        let actual = request.headers.get(name);
+        report.check(actual == Some(&value), delivered.t, || {
+            format!("attempt {} of run {} says {name} {actual:?} instead of {value:?}", delivery.attempt, delivery.run)
         });
     }
 }
 
 /// When nodes' clocks were wrong: the history's bound is for those that lead, which others need not keep.
-fn wrong_clocks(facts: &Facts) -> BTreeMap<NodeId, Spans> {
+fn clock_fault_spans(facts: &Facts) -> BTreeMap<NodeId, Spans> {
     let mut begun: BTreeMap<usize, (u64, &[NodeId])> = BTreeMap::new();
-    let mut wrong: BTreeMap<NodeId, Spans> = BTreeMap::new();
+    let mut skewed: BTreeMap<NodeId, Spans> = BTreeMap::new();
     let mut add = |(from, nodes): (u64, &[NodeId]), to| {
         for node in nodes {
-            wrong.entry(*node).or_default().add(Span { from, to });
+            skewed.entry(*node).or_default().add(Span { from, to });
         }
     };
     for timed in &facts.history.events {
@@ -135,23 +135,23 @@ fn wrong_clocks(facts: &Facts) -> BTreeMap<NodeId, Spans> {
     for fault in begun.into_values() {
         add(fault, u64::MAX);
     }
-    wrong.values_mut().for_each(Spans::settle);
-    wrong
+    skewed.values_mut().for_each(Spans::normalize);
+    skewed
 }
 
-fn sent_when_it_says(facts: &Facts, delivered: &Delivered, from: u64, request: &Request, report: &mut Report) {
+fn check_timestamp(facts: &Facts, delivered: &Delivered, from: u64, request: &Request, report: &mut Report) {
     let text = request.headers.get("webhook-timestamp");
-    let said: Option<i64> = text.and_then(|text| text.parse().ok());
+    let timestamp: Option<i64> = text.and_then(|text| text.parse().ok());
     let error = facts.history.header.clock_error_ms + 1;
     let earliest = (facts.history.wall_ms(from) - error).div_euclid(1000);
     let latest = facts.latest_clock(delivered.t).as_millis().saturating_add(1).div_euclid(1000);
-    report.hold(said.is_some_and(|said| (earliest..=latest).contains(&said)), delivered.t, || {
-        let (attempt, run) = (delivered.it.attempt, delivered.it.run);
+    report.check(timestamp.is_some_and(|said| (earliest..=latest).contains(&said)), delivered.t, || {
+        let (attempt, run) = (delivered.event.attempt, delivered.event.run);
         format!("attempt {attempt} of run {run} says that it was sent at {text:?}, which was in {earliest}..={latest}")
     });
 }
 
-fn is_as_defined(
+fn check_matches_spec(
     delivered: &Delivered,
     request: &Request,
     spec: &TaskSpec,
@@ -161,43 +161,45 @@ fn is_as_defined(
 ) {
     let Target::Http(target) = &spec.target else {
         return report
-            .hold(false, delivered.t, || format!("run {} was delivered and is for workers", delivered.it.run));
+            .check(false, delivered.t, || format!("run {} was delivered and is for workers", delivered.event.run));
     };
     let body = spec.payload.as_ref().map_or("", |payload| payload.as_str());
-    let (attempt, run) = (delivered.it.attempt, delivered.it.run);
+    let (attempt, run) = (delivered.event.attempt, delivered.event.run);
     let defined = path(&target.url);
     let moved = |to: &str| defined.strip_prefix(to).filter(|_| target.follow_redirects);
-    let away = moved(AWAY);
-    let asked = (target.method.as_str(), away.or_else(|| moved(MOVED)).unwrap_or(defined), body);
-    let came = (request.method.as_str(), request.path.as_str(), request.body.as_str());
-    report.hold(asked == came, delivered.t, || {
-        format!("attempt {attempt} of run {run} came as {came:?} and is defined as {asked:?}")
+    let away = moved(OTHER_HOST_REDIRECT);
+    let expected = (target.method.as_str(), away.or_else(|| moved(SAME_HOST_REDIRECT)).unwrap_or(defined), body);
+    let received = (request.method.as_str(), request.path.as_str(), request.body.as_str());
+    report.check(expected == received, delivered.t, || {
+        format!("attempt {attempt} of run {run} came as {received:?} and is defined as {expected:?}")
     });
-    let own = target.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
-    let own: BTreeMap<String, &String> = own.filter(|(name, _)| away.is_none() || name == "content-type").collect();
-    for (name, value) in &own {
-        let given = request.headers.get(name);
+    let custom = target.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
+    let custom: BTreeMap<String, &String> =
+        custom.filter(|(name, _)| away.is_none() || name == "content-type").collect();
+    for (name, value) in &custom {
+        let actual = request.headers.get(name);
         // What is hidden is sent as it was written, and nobody here knows how.
         let fits =
-            if *value == REDACTED { given.is_some_and(|given| given != REDACTED) } else { given == Some(*value) };
-        report.hold(fits, delivered.t, || {
-            format!("attempt {attempt} of run {run} has header {name} {given:?} and is defined with {value:?}")
+            if *value == REDACTED { actual.is_some_and(|actual| actual != REDACTED) } else { actual == Some(*value) };
+        report.check(fits, delivered.t, || {
+            format!("attempt {attempt} of run {run} has header {name} {actual:?} and is defined with {value:?}")
         });
     }
-    if !own.contains_key("content-type") {
-        let given = request.headers.get("content-type").map(String::as_str);
-        let wanted = spec.payload.as_ref().map(|_| "application/json");
-        report.hold(given == wanted, delivered.t, || {
-            format!("attempt {attempt} of run {run} has the content type {given:?} instead of {wanted:?}")
+    if !custom.contains_key("content-type") {
+        let actual = request.headers.get("content-type").map(String::as_str);
+        let expected = spec.payload.as_ref().map(|_| "application/json");
+        report.check(actual == expected, delivered.t, || {
+            format!("attempt {attempt} of run {run} has the content type {actual:?} instead of {expected:?}")
         });
     }
-    let given = request.headers.get("campanile-task").map(String::as_str);
-    report.hold(name.is_none() || given == name, delivered.t, || {
-        format!("attempt {attempt} of run {run} is of task {given:?} and should be of {name:?}")
+    let actual = request.headers.get("campanile-task").map(String::as_str);
+    report.check(name.is_none() || actual == name, delivered.t, || {
+        format!("attempt {attempt} of run {run} is of task {actual:?} and should be of {name:?}")
     });
-    let foreign = request.headers.keys().find(|name| !own.contains_key(*name) && !OURS.contains(&name.as_str()));
-    report.hold(foreign.is_none(), delivered.t, || {
-        format!("attempt {attempt} of run {run} has a header {foreign:?} that nobody asked for")
+    let unexpected =
+        request.headers.keys().find(|name| !custom.contains_key(*name) && !DOCUMENTED_HEADERS.contains(&name.as_str()));
+    report.check(unexpected.is_none(), delivered.t, || {
+        format!("attempt {attempt} of run {run} has a header {unexpected:?} that nobody asked for")
     });
     let signature = request.headers.get("webhook-signature").map(String::as_str);
     let fits = match secret {
@@ -207,12 +209,12 @@ fn is_as_defined(
         Secret::Unknown => true,
         Secret::Known(secret) => signature.is_some() && signature == sign(secret, request).as_deref(),
     };
-    report.hold(fits, delivered.t, || {
+    report.check(fits, delivered.t, || {
         format!("attempt {attempt} of run {run} is signed {signature:?}, which is not by its secret")
     });
 }
 
-const OURS: [&str; 13] = [
+const DOCUMENTED_HEADERS: [&str; 13] = [
     "campanile-cluster-id",
     "user-agent",
     "content-type",
@@ -247,11 +249,11 @@ fn sign(secret: &str, request: &Request) -> Option<String> {
 
 /// An unnamed task has its id for a name.
 fn name_of(facts: &Facts, task: TaskId) -> Option<String> {
-    let known = facts.tasks.get(&task)?;
-    if let Some(row) = known.rows.first() {
-        return Some(if row.it.name.is_empty() { task.to_string() } else { row.it.name.clone() });
+    let task_facts = facts.tasks.get(&task)?;
+    if let Some(row) = task_facts.rows.first() {
+        return Some(if row.value.name.is_empty() { task.to_string() } else { row.value.name.clone() });
     }
-    known.in_the_end.map(|view| view.name.clone())
+    task_facts.final_view.map(|view| view.name.clone())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -267,25 +269,25 @@ struct Secrets<'h>(BTreeMap<(TaskId, u32), Secret<'h>>);
 
 impl<'h> Secrets<'h> {
     fn gather(facts: &Facts<'h>) -> Self {
-        let mut given: BTreeMap<(TaskId, u32), Secret> = BTreeMap::new();
+        let mut secrets: BTreeMap<(TaskId, u32), Secret> = BTreeMap::new();
         for operation in &facts.operations {
             match (operation.action, operation.acknowledged()) {
                 (Action::Put { spec, .. }, Some((_, Outcome::Written { task }))) => {
-                    let known = given.entry((task.id, task.version)).or_insert(Secret::Unknown);
+                    let known = secrets.entry((task.id, task.version)).or_insert(Secret::Unknown);
                     *known = if *known == Secret::Unknown { Secret::of(spec) } else { *known };
                 }
                 (_, Some((_, Outcome::Read { task }))) => {
-                    given.entry((task.id, task.version)).or_insert(Secret::of(&task.spec));
+                    secrets.entry((task.id, task.version)).or_insert(Secret::of(&task.spec));
                 }
                 _ => {}
             }
         }
         for (id, task) in &facts.tasks {
-            if let Some(view) = task.in_the_end {
-                given.entry((*id, view.version)).or_insert(Secret::of(&view.spec));
+            if let Some(view) = task.final_view {
+                secrets.entry((*id, view.version)).or_insert(Secret::of(&view.spec));
             }
         }
-        Self(given)
+        Self(secrets)
     }
 
     fn of(&self, task: TaskId, version: u32) -> Secret<'h> {
@@ -313,7 +315,7 @@ mod tests {
 
     use super::super::testing::*;
     use super::*;
-    use crate::plan::{Fault, PlannedFault, Who};
+    use crate::plan::{Fault, NodeSelector, PlannedFault};
 
     const NAME: &str = "delivery_content";
     const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
@@ -334,8 +336,8 @@ mod tests {
             define(spec);
         });
         let run = fired(5, 10);
-        let known = Script::new().invoke(1, put).wrote(1, Change::Created, 1).task(3, 1, 0);
-        known.at(10_000).entry(5).row(&run).at(10_500).delivery(1, &run, |delivery| {
+        let script = Script::new().invoke(1, put).wrote(1, Change::Created, 1).task(3, 1, 0);
+        script.at(10_000).entry(5).row(&run).at(10_500).delivery(1, &run, |delivery| {
             let mut request = request(&run, 10);
             request.method = "PUT".into();
             request.path = "/hook?a=1".into();
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_as_its_version_says() {
+    fn request_matches_its_task_version() {
         accepts(NAME, delivered(|_| {}));
         refuses(NAME, changed_to(|request| request.method = "POST".into()));
         refuses(NAME, changed_to(|request| request.path = "/hook".into()));
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn another_host_gets_no_headers_of_the_target() {
+    fn redirect_to_another_host_drops_custom_headers() {
         let moved = |to: &'static str| {
             move |spec: &mut TaskSpec| {
                 let target = webhook(spec);
@@ -389,22 +391,22 @@ mod tests {
                 names.iter().for_each(|name| drop(headers.remove(*name)));
             }
         };
-        accepts(NAME, delivered_of(moved(MOVED), |_| {}));
-        refuses(NAME, delivered_of(moved(MOVED), without(&["x-team"])));
-        accepts(NAME, delivered_of(moved(AWAY), without(&["x-team", "webhook-signature"])));
-        refuses(NAME, delivered_of(moved(AWAY), without(&["x-team"])));
-        refuses(NAME, delivered_of(moved(AWAY), without(&["webhook-signature"])));
+        accepts(NAME, delivered_of(moved(SAME_HOST_REDIRECT), |_| {}));
+        refuses(NAME, delivered_of(moved(SAME_HOST_REDIRECT), without(&["x-team"])));
+        accepts(NAME, delivered_of(moved(OTHER_HOST_REDIRECT), without(&["x-team", "webhook-signature"])));
+        refuses(NAME, delivered_of(moved(OTHER_HOST_REDIRECT), without(&["x-team"])));
+        refuses(NAME, delivered_of(moved(OTHER_HOST_REDIRECT), without(&["webhook-signature"])));
     }
 
     #[test]
-    fn a_request_says_what_it_is_about() {
+    fn unidentified_request_is_a_violation() {
         let stray = Event::Stray { node: NodeId(1), request: Box::new(request(&fired(5, 10), 10)) };
         refuses(NAME, delivered(|_| {}).event(stray));
     }
 
     #[test]
     fn the_timestamp_is_when_it_was_sent() {
-        let said = |seconds: i64| {
+        let stamped = |seconds: i64| {
             changed_to(move |request| {
                 let at = (EPOCH / 1000 + seconds).to_string();
                 request.headers.insert("webhook-timestamp".into(), at);
@@ -412,18 +414,25 @@ mod tests {
                 request.headers.insert("webhook-signature".into(), signature);
             })
         };
-        accepts(NAME, said(10));
-        refuses(NAME, said(8));
-        refuses(NAME, said(11));
-        accepts(NAME, said(11).clock_error(1000));
+        accepts(NAME, stamped(10));
+        refuses(NAME, stamped(8));
+        refuses(NAME, stamped(11));
+        accepts(NAME, stamped(11).clock_error(1000));
         let frozen = |node| {
-            let planned =
-                PlannedFault { at: Millis(0), lasts: None, fault: Fault::ClockFreeze { node: Who::Node(node) } };
+            let planned = PlannedFault {
+                at: Millis(0),
+                duration: None,
+                fault: Fault::ClockFreeze { node: NodeSelector::Node(node) },
+            };
             let nodes = vec![node];
             Script::new().event(Event::FaultBegins { id: 0, planned, nodes })
         };
         let under = |script: Script| {
-            said(8).done().events.into_iter().fold(script, |script, timed| script.at(timed.t / 1000).event(timed.event))
+            stamped(8)
+                .done()
+                .events
+                .into_iter()
+                .fold(script, |script, timed| script.at(timed.t / 1000).event(timed.event))
         };
         accepts(NAME, under(frozen(NodeId(1))));
         refuses(NAME, under(frozen(NodeId(2))));
@@ -447,16 +456,16 @@ mod tests {
             by_nodes
                 .events
                 .into_iter()
-                .fold(Script::headed(header), |script, timed| script.at(timed.t / 1000).event(timed.event)),
+                .fold(Script::with_header(header), |script, timed| script.at(timed.t / 1000).event(timed.event)),
         );
-        let kept = |spec: &mut TaskSpec| {
+        let redacted = |spec: &mut TaskSpec| {
             webhook(spec).signing_secret = Some(REDACTED.into());
         };
-        accepts(NAME, delivered_of(kept, |_| {}));
+        accepts(NAME, delivered_of(redacted, |_| {}));
     }
 
     #[test]
-    fn what_is_hidden_is_sent_all_the_same() {
+    fn redacted_header_is_sent_with_its_real_value() {
         let hidden = |spec: &mut TaskSpec| drop(webhook(spec).headers.insert("X-Team".into(), REDACTED.into()));
         accepts(NAME, delivered_of(hidden, |_| {}));
         let as_read = |delivery: &mut crate::history::Delivery| {
@@ -467,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_the_one_that_was_handed_out() {
+    fn delivery_matches_the_row_of_its_token() {
         refuses(NAME, delivered(|delivery| delivery.attempt = 2));
         refuses(NAME, delivered(|delivery| delivery.token.0 += 1));
         refuses(NAME, delivered(|delivery| delivery.occurrence.scheduled_at = second(11)));
@@ -475,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
+    fn path_keeps_the_query_and_drops_the_fragment() {
         for (url, expected) in
             [("http://a", "/"), ("http://a/", "/"), ("http://a:1/b/c?d=/e", "/b/c?d=/e"), ("http://a/b#c", "/b")]
         {

@@ -8,7 +8,7 @@ use campanile_model::{FINISHED_KEPT, RunId, RunState, TaskId, TaskStatus};
 use campanile_seam::sim::Bound;
 
 use super::index::{Facts, Operation, TaskFacts};
-use super::operations::same_answer;
+use super::operations::same_response;
 use super::report::Report;
 use crate::history::{Action, Outcome};
 use crate::verdict::Finding;
@@ -20,41 +20,41 @@ pub fn check(facts: &Facts) -> Finding {
         let Some((t, outcome)) = operation.acknowledged() else { continue };
         match outcome {
             Outcome::Written { task } => {
-                let seen = Seen { task: task.id, name: &task.name, version: task.version };
+                let acked = AckedVersion { task: task.id, name: &task.name, version: task.version };
                 if task.change == Change::Deleted {
-                    deleted(facts, t, task.id, &mut report);
+                    check_deleted(facts, t, task.id, &mut report);
                 } else {
-                    seen.is_there(facts, t, operation, &deletes, &mut report);
+                    acked.check_present(facts, t, operation, &deletes, &mut report);
                 }
                 if task.change != Change::Unchanged {
-                    was_written(facts, t, operation, task.id, &mut report);
+                    check_written(facts, t, operation, task.id, &mut report);
                 }
             }
             Outcome::Read { task } => {
-                let seen = Seen { task: task.id, name: &task.name, version: task.version };
-                seen.is_there(facts, t, operation, &deletes, &mut report);
+                let acked = AckedVersion { task: task.id, name: &task.name, version: task.version };
+                acked.check_present(facts, t, operation, &deletes, &mut report);
             }
             Outcome::Triggered { triggered } => {
-                run_is_there(facts, t, triggered.run, triggered.occurrence_id.task, &mut report);
+                check_run_present(facts, t, triggered.run, triggered.occurrence_id.task, &mut report);
             }
             Outcome::Run { run } => {
-                run_is_there(facts, t, run.id, run.task_id, &mut report);
+                check_run_present(facts, t, run.id, run.task_id, &mut report);
                 if run.state.is_finished() {
-                    stays(facts, t, run.id, run.state, &mut report);
+                    check_state_kept(facts, t, run.id, run.state, &mut report);
                 }
             }
             // What is stale may show what has been deleted.
             Outcome::Tasks { items, .. } if !operation.is_stale() => {
                 for task in items {
-                    let seen = Seen { task: task.id, name: &task.name, version: task.version };
-                    seen.is_there(facts, t, operation, &deletes, &mut report);
+                    let acked = AckedVersion { task: task.id, name: &task.name, version: task.version };
+                    acked.check_present(facts, t, operation, &deletes, &mut report);
                 }
             }
             Outcome::Runs { items, .. } => {
                 for run in items {
-                    run_is_there(facts, t, run.id, run.task_id, &mut report);
+                    check_run_present(facts, t, run.id, run.task_id, &mut report);
                     if run.state.is_finished() {
-                        stays(facts, t, run.id, run.state, &mut report);
+                        check_state_kept(facts, t, run.id, run.state, &mut report);
                     }
                 }
             }
@@ -71,31 +71,31 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// A task at a version, as a client was told.
-struct Seen<'s> {
+struct AckedVersion<'s> {
     task: TaskId,
     name: &'s str,
     version: u32,
 }
 
-impl Seen<'_> {
-    fn is_there(&self, facts: &Facts, t: u64, operation: &Operation, deletes: &Deletes, report: &mut Report) {
-        let Seen { task: id, version, .. } = *self;
+impl AckedVersion<'_> {
+    fn check_present(&self, facts: &Facts, t: u64, operation: &Operation, deletes: &Deletes, report: &mut Report) {
+        let AckedVersion { task: id, version, .. } = *self;
         let task = facts.tasks.get(&id);
         if facts.has_log() {
             // Versions rise along the log, so the first row from this version on is the earliest that has it.
-            let row = task.and_then(|task| task.rows.get(task.rows.partition_point(|row| row.it.version < version)));
-            report.hold(row.is_some_and(|row| row.t <= t), t, || {
+            let row = task.and_then(|task| task.rows.get(task.rows.partition_point(|row| row.value.version < version)));
+            report.check(row.is_some_and(|row| row.t <= t), t, || {
                 format!("version {version} of task {id} was acknowledged and is not in the log")
             });
         }
-        if !facts.has_final || deletes.may_have_removed(self, first_asked(facts, operation)) {
+        if !facts.has_final || deletes.may_have_removed(self, first_invoked(facts, operation)) {
             return;
         }
-        match task.and_then(|task| task.in_the_end) {
-            Some(view) => report.hold(view.version >= version, t, || {
+        match task.and_then(|task| task.final_view) {
+            Some(view) => report.check(view.version >= version, t, || {
                 format!("version {version} of task {id} was acknowledged, in the end it is at version {}", view.version)
             }),
-            None => report.hold(may_be_gone(facts, task), t, || {
+            None => report.check(may_be_gone(facts, task), t, || {
                 format!("version {version} of task {id} was acknowledged, in the end there is no such task")
             }),
         }
@@ -104,7 +104,7 @@ impl Seen<'_> {
 
 /// Since when what an operation was answered may have been so: a put that repeats one under its idempotency key gets
 /// the answer of before, also when the task has been deleted since.
-fn first_asked(facts: &Facts, operation: &Operation) -> u64 {
+fn first_invoked(facts: &Facts, operation: &Operation) -> u64 {
     if !matches!(operation.action, Action::Put { idempotency_key: Some(_), .. }) {
         return operation.invoked;
     }
@@ -112,73 +112,74 @@ fn first_asked(facts: &Facts, operation: &Operation) -> u64 {
         let answers = other.acknowledged().zip(operation.acknowledged());
         other.action == operation.action
             && other.may_have_happened()
-            && answers.is_none_or(|((_, before), (_, again))| same_answer(before, again))
+            && answers.is_none_or(|((_, before), (_, again))| same_response(before, again))
     };
-    let asked = facts.operations.iter().filter(may_be_the_first).map(|other| other.invoked);
-    asked.fold(operation.invoked, u64::min)
+    let invoked = facts.operations.iter().filter(may_be_the_first).map(|other| other.invoked);
+    invoked.fold(operation.invoked, u64::min)
 }
 
 /// Finished tasks of some kinds go by themselves after a day.
 fn may_be_gone(facts: &Facts, task: Option<&TaskFacts>) -> bool {
     // It is written again while it goes in parts: when it finished is told by the first row from which on it was so.
-    let finished_rows = task.map(|task| task.rows.iter().rev().take_while(|row| row.it.status == TaskStatus::Finished));
+    let finished_rows =
+        task.map(|task| task.rows.iter().rev().take_while(|row| row.value.status == TaskStatus::Finished));
     let finished = if facts.has_log() { finished_rows.and_then(|rows| rows.last()).map(|row| row.t) } else { Some(0) };
     // The clock that made it finished may have been ahead of the one that removed it, or the other way round.
-    let kept = facts.history.header.time(Bound::FinishedKept, FINISHED_KEPT).0 * 1000;
-    let surely = kept.saturating_sub(2 * facts.clock_error());
-    finished.is_some_and(|t| facts.history.end() - t >= surely)
+    let retention = facts.history.header.time(Bound::FinishedKept, FINISHED_KEPT).0 * 1000;
+    let min_retention = retention.saturating_sub(2 * facts.clock_error());
+    finished.is_some_and(|t| facts.history.end() - t >= min_retention)
 }
 
 /// A change that was acknowledged was made between question and answer; one with a key may be the answer of before.
-fn was_written(facts: &Facts, t: u64, operation: &Operation, id: TaskId, report: &mut Report) {
+fn check_written(facts: &Facts, t: u64, operation: &Operation, id: TaskId, report: &mut Report) {
     if !facts.has_log() || matches!(operation.action, Action::Put { idempotency_key: Some(_), .. }) {
         return;
     }
     let written = facts.tasks.get(&id).is_some_and(|task| {
-        let asked = task.rows.partition_point(|row| row.t < operation.invoked);
-        task.rows.get(asked).is_some_and(|row| row.t <= t)
+        let first_later = task.rows.partition_point(|row| row.t < operation.invoked);
+        task.rows.get(first_later).is_some_and(|row| row.t <= t)
     });
-    report.hold(written, t, || {
+    report.check(written, t, || {
         format!("a change of task {id} was acknowledged, but no entry wrote the task since it was asked for")
     });
 }
 
-fn deleted(facts: &Facts, t: u64, id: TaskId, report: &mut Report) {
+fn check_deleted(facts: &Facts, t: u64, id: TaskId, report: &mut Report) {
     let task = facts.tasks.get(&id);
     if facts.has_log() {
-        let row = task.and_then(|task| task.rows.iter().find(|row| row.it.status == TaskStatus::Deleted));
-        report.hold(row.is_some_and(|row| row.t <= t), t, || {
+        let row = task.and_then(|task| task.rows.iter().find(|row| row.value.status == TaskStatus::Deleted));
+        report.check(row.is_some_and(|row| row.t <= t), t, || {
             format!("the delete of task {id} was acknowledged and is not in the log")
         });
     }
-    report.hold(task.is_none_or(|task| task.in_the_end.is_none()), t, || {
+    report.check(task.is_none_or(|task| task.final_view.is_none()), t, || {
         format!("the delete of task {id} was acknowledged, in the end it is there")
     });
 }
 
-fn run_is_there(facts: &Facts, t: u64, id: RunId, task: TaskId, report: &mut Report) {
+fn check_run_present(facts: &Facts, t: u64, id: RunId, task: TaskId, report: &mut Report) {
     let run = facts.runs.get(&id);
     if facts.has_log() {
-        report.hold(run.and_then(|run| run.rows.first()).is_some_and(|row| row.t <= t), t, || {
+        report.check(run.and_then(|run| run.rows.first()).is_some_and(|row| row.t <= t), t, || {
             format!("run {id} was acknowledged and is not in the log")
         });
     }
     // Runs go with their task, and when retention folds their ledger lines.
-    let kept = facts.tasks.get(&task).is_some_and(|task| task.in_the_end.is_some() && !task.has_folded());
+    let kept = facts.tasks.get(&task).is_some_and(|task| task.final_view.is_some() && !task.is_compacted());
     if facts.has_final && kept {
-        report.hold(run.is_some_and(|run| run.in_the_end.is_some()), t, || {
+        report.check(run.is_some_and(|run| run.final_view.is_some()), t, || {
             format!("run {id} was acknowledged, in the end there is no such run")
         });
     }
 }
 
 /// How a run has finished, as a client was told.
-fn stays(facts: &Facts, t: u64, id: RunId, told: RunState, report: &mut Report) {
+fn check_state_kept(facts: &Facts, t: u64, id: RunId, reported: RunState, report: &mut Report) {
     let Some(run) = facts.runs.get(&id) else { return };
-    let in_the_end = run.in_the_end.map(|end| end.it.state).or(run.rows.last().map(|row| row.it.state));
-    report.hold(in_the_end.is_none_or(|state| state == told), t, || {
-        let state = in_the_end.unwrap_or(told).as_str();
-        format!("run {id} was acknowledged as {}, in the end it is {state}", told.as_str())
+    let final_state = run.final_view.map(|end| end.value.state).or(run.rows.last().map(|row| row.value.state));
+    report.check(final_state.is_none_or(|state| state == reported), t, || {
+        let state = final_state.unwrap_or(reported).as_str();
+        format!("run {id} was acknowledged as {}, in the end it is {state}", reported.as_str())
     });
 }
 
@@ -191,16 +192,16 @@ impl<'f> Deletes<'f> {
         for operation in facts.operations.iter().filter(|operation| operation.may_have_happened()) {
             if let Action::Delete { name, .. } = operation.action {
                 let until = deletes.entry(name.as_str()).or_insert(0);
-                *until = operation.over_at().max(*until);
+                *until = operation.latest_effect().max(*until);
             }
         }
         Self(deletes)
     }
 
     /// Whether one may have come after a write that was asked for at `invoked`.
-    fn may_have_removed(&self, seen: &Seen, invoked: u64) -> bool {
-        let by_id = seen.task.to_string();
-        [seen.name, &by_id].into_iter().any(|name| self.0.get(name).is_some_and(|until| *until >= invoked))
+    fn may_have_removed(&self, acked: &AckedVersion, invoked: u64) -> bool {
+        let by_id = acked.task.to_string();
+        [acked.name, &by_id].into_iter().any(|name| self.0.get(name).is_some_and(|until| *until >= invoked))
     }
 }
 
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_that_is_not_in_the_log() {
+    fn acknowledged_write_must_be_in_the_log() {
         accepts(NAME, written());
         refuses(NAME, Script::new().entry(3).invoke(1, put()).wrote(1, Change::Created, 1).at(1).task(3, 1, 0));
         refuses(NAME, written().invoke(2, put()).wrote(2, Change::Updated, 2));
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_that_is_gone_in_the_end() {
+    fn acknowledged_write_must_be_in_the_final_state() {
         accepts(NAME, written().final_task(1, |_| {}));
         refuses(NAME, written().final_task(2, |_| {}));
         let updated = || written().entry(4).invoke(2, put()).task(4, 2, 0).wrote(2, Change::Updated, 2);
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_after_a_delete_is_given_the_answer_of_before() {
+    fn repeat_after_a_delete_gets_the_original_response() {
         let keyed = |key: &str| {
             let mut action = put();
             if let Action::Put { idempotency_key, .. } = &mut action {
@@ -260,47 +261,47 @@ mod tests {
             action
         };
         let repeated = |key: &str, first: fn(Script) -> Script| {
-            let asked = Script::new().at(100).invoke(1, keyed("k")).entry(3).task(3, 1, 0).at(200);
-            let deleted = first(asked).at(300).invoke(2, delete()).entry(4).task_is(4, 1, TaskStatus::Deleted);
+            let script = Script::new().at(100).invoke(1, keyed("k")).entry(3).task(3, 1, 0).at(200);
+            let deleted = first(script).at(300).invoke(2, delete()).entry(4).task_is(4, 1, TaskStatus::Deleted);
             let again = deleted.at(400).wrote(2, Change::Deleted, 1).at(500).invoke(3, keyed(key));
             again.at(600).wrote(3, Change::Created, 1).final_task(2, |_| {})
         };
-        accepts(NAME, repeated("k", |asked| asked.wrote(1, Change::Created, 1)));
-        accepts(NAME, repeated("k", |asked| asked.returned(1, Outcome::Unknown { reason: "lost".into() })));
-        refuses(NAME, repeated("k", |asked| asked.refused(1)));
-        refuses(NAME, repeated("another", |asked| asked.wrote(1, Change::Created, 1)));
+        accepts(NAME, repeated("k", |script| script.wrote(1, Change::Created, 1)));
+        accepts(NAME, repeated("k", |script| script.returned(1, Outcome::Unknown { reason: "lost".into() })));
+        refuses(NAME, repeated("k", |script| script.refused(1)));
+        refuses(NAME, repeated("another", |script| script.wrote(1, Change::Created, 1)));
     }
 
     #[test]
-    fn a_deleted_task_that_is_there_in_the_end() {
+    fn deleted_task_must_not_be_in_the_final_state() {
         let deleted = || Script::new().real().invoke(2, delete()).wrote(2, Change::Deleted, 1);
         refuses(NAME, deleted().final_task(1, |_| {}));
         accepts(NAME, deleted().final_task(2, |_| {}));
     }
 
     #[test]
-    fn a_finished_task_goes_after_a_day() {
+    fn finished_task_may_be_removed_after_a_day() {
         let finished = |after| written().task_is(4, 1, TaskStatus::Finished).at(after).final_task(2, |_| {});
         refuses(NAME, finished(3_600_000));
         accepts(NAME, finished(90_000_000));
     }
 
     #[test]
-    fn an_acknowledged_run_that_is_not_there() {
+    fn acknowledged_run_must_exist() {
         let run = triggered(5);
-        let told = || Script::new().real().invoke(1, Action::Trigger { name: "a".into(), idempotency_key: None });
-        accepts(NAME, told().triggered(1, &run).final_task(1, |_| {}).final_run(&run));
-        refuses(NAME, told().triggered(1, &run).final_task(1, |_| {}));
-        permits(NAME, told().triggered(1, &run).final_task(1, |_| {}).folded(1));
-        refuses(NAME, told().entry(5).triggered(1, &run));
+        let script = || Script::new().real().invoke(1, Action::Trigger { name: "a".into(), idempotency_key: None });
+        accepts(NAME, script().triggered(1, &run).final_task(1, |_| {}).final_run(&run));
+        refuses(NAME, script().triggered(1, &run).final_task(1, |_| {}));
+        permits(NAME, script().triggered(1, &run).final_task(1, |_| {}).compacted_ledger(1));
+        refuses(NAME, script().entry(5).triggered(1, &run));
     }
 
     #[test]
     fn a_cancelled_run_stays_cancelled() {
         let run = fired(5, 10);
         let cancelled = ended(&run, 6, RunState::Cancelled);
-        let told = || Script::new().real().invoke(1, Action::CancelRun { run: run.run }).read_run(1, &cancelled);
-        accepts(NAME, told().final_run(&cancelled));
-        refuses(NAME, told().final_run(&ended(&run, 6, RunState::Succeeded)));
+        let script = || Script::new().real().invoke(1, Action::CancelRun { run: run.run }).read_run(1, &cancelled);
+        accepts(NAME, script().final_run(&cancelled));
+        refuses(NAME, script().final_run(&ended(&run, 6, RunState::Succeeded)));
     }
 }

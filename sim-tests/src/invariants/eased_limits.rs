@@ -3,24 +3,35 @@
 
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, Work};
+use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
 /// So long after a gate was opened, in microseconds, all are through in calm.
-const SOON: u64 = 500_000;
+const RELEASED_WITHIN: u64 = 500_000;
 /// Clocks that are wrong by so much, in microseconds, may let the next one through a gate that has a rate of one in an hour.
 const HALF_AN_HOUR: u64 = 1_800_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("eased_limits");
     for timed in &facts.history.events {
-        let Event::Work(Work::Counted { gate, runs, through, open_since, asked }) = &timed.event else { continue };
+        let Event::Work(WorkEvent::AdmittedCount {
+            task: gate,
+            runs,
+            admitted: through,
+            raised_at: open_since,
+            sent_at: counted_at,
+        }) = &timed.event
+        else {
+            continue;
+        };
         match open_since {
             None if facts.clock_error() < HALF_AN_HOUR => {
-                report.hold(*through <= 1, timed.t, || format!("{through} runs are through {gate}, which lets one"));
+                report.check(*through <= 1, timed.t, || format!("{through} runs are through {gate}, which lets one"));
             }
-            Some(since) if since + SOON <= *asked && facts.is_calm(asked - SOON, timed.t) => {
-                report.hold(through >= runs, timed.t, || {
+            Some(since)
+                if since + RELEASED_WITHIN <= *counted_at && facts.is_calm(counted_at - RELEASED_WITHIN, timed.t) =>
+            {
+                report.check(through >= runs, timed.t, || {
                     format!("{through} of {runs} runs are through {gate}, which has been open since {since} µs")
                 });
             }
@@ -40,18 +51,24 @@ mod tests {
 
     /// At second 10, of three runs.
     fn counted(script: Script, through: u64, open_since: Option<u64>) -> Script {
-        script.at(10_000).work(Work::Counted { gate: "gate".into(), runs: 3, through, open_since, asked: 10_000_000 })
+        script.at(10_000).work(WorkEvent::AdmittedCount {
+            task: "gate".into(),
+            runs: 3,
+            admitted: through,
+            raised_at: open_since,
+            sent_at: 10_000_000,
+        })
     }
 
     #[test]
-    fn a_gate_that_is_shut_lets_one_through() {
+    fn unchanged_limit_admits_one_run() {
         accepts(NAME, counted(Script::new(), 1, None));
         refuses(NAME, counted(Script::new(), 2, None));
         permits(NAME, counted(Script::new().clock_error(1_800_000), 2, None));
     }
 
     #[test]
-    fn in_calm_all_are_through_an_open_one() {
+    fn lifted_limit_admits_all_runs_in_a_calm_cluster() {
         accepts(NAME, counted(Script::new(), 3, Some(9_500_000)));
         refuses(NAME, counted(Script::new(), 2, Some(9_500_000)));
         permits(NAME, counted(Script::new(), 2, Some(9_500_001)));

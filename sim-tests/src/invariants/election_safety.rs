@@ -17,7 +17,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => continue,
         };
         let first = *leaders.entry(term).or_insert(node);
-        report.hold(first == node, timed.t, || format!("nodes {first} and {node} both lead term {term}"));
+        report.check(first == node, timed.t, || format!("nodes {first} and {node} both lead term {term}"));
     }
     report.finish_if_any("leaders")
 }
@@ -30,10 +30,10 @@ mod tests {
     const NAME: &str = "election_safety";
 
     #[test]
-    fn two_leaders_of_one_term() {
+    fn two_leaders_of_one_term_are_a_violation() {
         accepts(NAME, Script::new().raft(1, 3, |state| state.leads = true).raft(2, 4, |state| state.leads = true));
         refuses(NAME, Script::new().raft(1, 3, |state| state.leads = true).raft(2, 3, |state| state.leads = true));
-        let conducts = NodeEvent::Leads { term: 3 };
-        refuses(NAME, Script::new().raft(1, 3, |state| state.leads = true).node(2, conducts));
+        let leads = NodeEvent::Leads { term: 3 };
+        refuses(NAME, Script::new().raft(1, 3, |state| state.leads = true).node(2, leads));
     }
 }

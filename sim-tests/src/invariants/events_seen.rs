@@ -8,9 +8,9 @@ use campanile_model::{RunId, RunState};
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
-use crate::history::{Event, Work};
+use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -18,44 +18,44 @@ pub fn check(facts: &Facts) -> Finding {
     let mut last: Option<(u64, u32)> = None;
     let mut states: BTreeMap<RunId, RunState> = BTreeMap::new();
     // Since when somebody has watched, and missed nothing; and the first entry of which it saw something.
-    let mut whole_since = None;
+    let mut gapless_since = None;
     let mut first = None;
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Work(Work::Seen { index, number, run, state }) => {
+            Event::Work(WorkEvent::EventReceived { index, number, run, state }) => {
                 let id = (*index, *number);
-                report.hold(last.is_none_or(|last| last < id), timed.t, || {
+                report.check(last.is_none_or(|last| last < id), timed.t, || {
                     format!("event {index}-{number} of run {run} comes after {last:?}")
                 });
                 last = Some(id);
                 let before = states.insert(*run, *state);
                 let begun = run.place().index();
                 let is_new = before.is_none() && begun > *first.get_or_insert(*index);
-                report.hold(!is_new || begun == *index, timed.t, || {
+                report.check(!is_new || begun == *index, timed.t, || {
                     format!("run {run} began in entry {begun}, and is first seen in event {index}-{number}")
                 });
-                report.hold(before.is_none_or(|before| !before.is_finished()), timed.t, || {
+                report.check(before.is_none_or(|before| !before.is_finished()), timed.t, || {
                     format!("run {run} has ended, and is {} after that", state.as_str())
                 });
             }
-            Event::Work(Work::Watches) => whole_since = Some(timed.t),
-            Event::Work(Work::Unseen) => (last, whole_since, first) = (None, None, None),
-            Event::Work(Work::Outrun) => {
-                report.hold(false, timed.t, || "a node had not come as far as the one before");
-                (last, whole_since, first) = (None, None, None);
+            Event::Work(WorkEvent::Subscribed) => gapless_since = Some(timed.t),
+            Event::Work(WorkEvent::EventsMissed) => (last, gapless_since, first) = (None, None, None),
+            Event::Work(WorkEvent::PositionAhead) => {
+                report.check(false, timed.t, || "a node had not come as far as the one before");
+                (last, gapless_since, first) = (None, None, None);
             }
             _ => {}
         }
     }
-    let tenures = Tenures::new(facts);
+    let work_log = WorkerRuns::new(facts);
     // Where few ledger lines are kept, tasks may go before their last event has been asked for.
-    let are_kept = !facts.history.header.bounds.contains_key(Bound::LedgerLines.name());
-    if let (Some(closed), Some(since)) = (tenures.closed.filter(|_| are_kept), whole_since) {
+    let runs_are_kept = !facts.history.header.bounds.contains_key(Bound::LedgerEntries.name());
+    if let (Some(closed), Some(since)) = (work_log.closed.filter(|_| runs_are_kept), gapless_since) {
         // The node that was asked first may have begun after a run had ended.
         let since = since.saturating_add(facts.clock_error());
-        let is_over = |run: &RunId| tenures.ended.get(run).is_some_and(|at| facts.since_start(*at) < since);
-        for (run, state) in tenures.left.iter().filter(|(run, _)| !is_over(run)) {
-            report.hold(states.get(run) == Some(state), closed, || {
+        let ended_earlier = |run: &RunId| work_log.ended.get(run).is_some_and(|at| facts.since_start(*at) < since);
+        for (run, state) in work_log.final_states.iter().filter(|(run, _)| !ended_earlier(run)) {
+            report.check(states.get(run) == Some(state), closed, || {
                 format!("run {run} is {}, and was last seen {:?}", state.as_str(), states.get(run))
             });
         }
@@ -68,61 +68,61 @@ mod tests {
     use campanile_model::RunState::{self, Running, Succeeded};
 
     use super::super::testing::*;
-    use crate::history::Work;
+    use crate::history::WorkEvent;
 
     const NAME: &str = "events_seen";
 
-    fn seen(index: u64, number: u32, state: RunState) -> Work {
-        Work::Seen { index, number, run: run(3), state }
+    fn seen(index: u64, number: u32, state: RunState) -> WorkEvent {
+        WorkEvent::EventReceived { index, number, run: run(3), state }
     }
 
-    fn told(works: &[Work]) -> Script {
-        works.iter().cloned().fold(Script::new(), Script::work)
+    fn script_of(events: &[WorkEvent]) -> Script {
+        events.iter().cloned().fold(Script::new(), Script::work)
     }
 
     #[test]
     fn events_come_once_and_in_order() {
-        accepts(NAME, told(&[seen(5, 0, Running), seen(5, 1, Running), seen(7, 0, Succeeded)]));
-        refuses(NAME, told(&[seen(5, 0, Running), seen(5, 0, Running)]));
-        refuses(NAME, told(&[seen(5, 1, Running), seen(5, 0, Running)]));
-        refuses(NAME, told(&[seen(5, 1, Succeeded), seen(6, 0, Running)]));
-        accepts(NAME, told(&[seen(5, 1, Running), Work::Unseen, seen(5, 0, Running)]));
+        accepts(NAME, script_of(&[seen(5, 0, Running), seen(5, 1, Running), seen(7, 0, Succeeded)]));
+        refuses(NAME, script_of(&[seen(5, 0, Running), seen(5, 0, Running)]));
+        refuses(NAME, script_of(&[seen(5, 1, Running), seen(5, 0, Running)]));
+        refuses(NAME, script_of(&[seen(5, 1, Succeeded), seen(6, 0, Running)]));
+        accepts(NAME, script_of(&[seen(5, 1, Running), WorkEvent::EventsMissed, seen(5, 0, Running)]));
         not_applicable(NAME, Script::new());
     }
 
     #[test]
-    fn a_run_is_seen_from_its_beginning() {
-        let of = |index, begun, state| Work::Seen { index, number: 0, run: run(begun), state };
-        accepts(NAME, told(&[of(5, 3, Succeeded), of(7, 7, Running), of(9, 7, Succeeded)]));
-        refuses(NAME, told(&[of(5, 3, Succeeded), of(9, 7, Succeeded)]));
+    fn first_event_of_a_run_is_its_start() {
+        let of = |index, begun, state| WorkEvent::EventReceived { index, number: 0, run: run(begun), state };
+        accepts(NAME, script_of(&[of(5, 3, Succeeded), of(7, 7, Running), of(9, 7, Succeeded)]));
+        refuses(NAME, script_of(&[of(5, 3, Succeeded), of(9, 7, Succeeded)]));
         // It began before anybody watched, or while some were missed.
-        accepts(NAME, told(&[of(5, 3, Succeeded), of(6, 4, Succeeded)]));
-        accepts(NAME, told(&[of(5, 3, Succeeded), Work::Unseen, of(9, 7, Succeeded)]));
+        accepts(NAME, script_of(&[of(5, 3, Succeeded), of(6, 4, Succeeded)]));
+        accepts(NAME, script_of(&[of(5, 3, Succeeded), WorkEvent::EventsMissed, of(9, 7, Succeeded)]));
     }
 
     #[test]
     fn no_node_answers_before_it_has_caught_up() {
-        refuses(NAME, told(&[seen(5, 0, Running), Work::Outrun]));
+        refuses(NAME, script_of(&[seen(5, 0, Running), WorkEvent::PositionAhead]));
     }
 
     #[test]
-    fn the_last_word_is_seen() {
+    fn last_event_matches_the_final_state() {
         let left = |ended| {
             let (is_followed, caused_by, ended) = (false, None, Some(second(ended)));
-            Work::Left { run: run(3), state: Succeeded, is_followed, caused_by, ended }
+            WorkEvent::FinalRun { run: run(3), state: Succeeded, expects_successor: is_followed, caused_by, ended }
         };
-        let watches = || Script::new().at(5000).work(Work::Watches);
-        let end = |works: &[Work]| {
-            let seen = works.iter().cloned().fold(watches(), Script::work);
-            seen.work(left(6)).work(Work::Closed)
+        let watches = || Script::new().at(5000).work(WorkEvent::Subscribed);
+        let end = |events: &[WorkEvent]| {
+            let seen = events.iter().cloned().fold(watches(), Script::work);
+            seen.work(left(6)).work(WorkEvent::Finished)
         };
         accepts(NAME, end(&[seen(5, 0, Running), seen(7, 0, Succeeded)]));
         refuses(NAME, end(&[seen(5, 0, Running)]));
         refuses(NAME, end(&[]));
-        accepts(NAME, end(&[seen(5, 0, Running), Work::Unseen]));
-        refuses(NAME, end(&[Work::Unseen, Work::Watches, seen(5, 0, Running)]));
-        let other = Work::Seen { index: 5, number: 0, run: run(2), state: Running };
-        let seen_of_other = |ended| watches().work(other.clone()).work(left(ended)).work(Work::Closed);
+        accepts(NAME, end(&[seen(5, 0, Running), WorkEvent::EventsMissed]));
+        refuses(NAME, end(&[WorkEvent::EventsMissed, WorkEvent::Subscribed, seen(5, 0, Running)]));
+        let other = WorkEvent::EventReceived { index: 5, number: 0, run: run(2), state: Running };
+        let seen_of_other = |ended| watches().work(other.clone()).work(left(ended)).work(WorkEvent::Finished);
         accepts(NAME, seen_of_other(4));
         refuses(NAME, seen_of_other(6));
     }

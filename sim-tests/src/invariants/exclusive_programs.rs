@@ -6,47 +6,51 @@ use std::collections::BTreeMap;
 use campanile_model::{NodeId, RunState};
 
 use super::index::Facts;
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
 use crate::history::{Event, Source};
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("exclusive_programs");
-    let tenures = Tenures::new(facts);
-    for (run, by_token) in &tenures.ran {
-        for ((one, before), (other, after)) in by_token.iter().zip(by_token.iter().skip(1)) {
+    let work_log = WorkerRuns::new(facts);
+    for (run, by_token) in &work_log.node_executions {
+        for ((first_token, before), (next_token, after)) in by_token.iter().zip(by_token.iter().skip(1)) {
             // However wrong wall clocks are: nodes go by how much time has passed.
-            report.hold(before.to <= after.from, after.from, || {
-                format!("run {run} began with token {other} while it still ran with {one}, until {} µs", before.to)
+            report.check(before.to <= after.from, after.from, || {
+                format!(
+                    "run {run} began with token {next_token} while it still ran with {first_token}, until {} µs",
+                    before.to
+                )
             });
         }
     }
-    for (t, run) in &tenures.collided {
-        report.hold(false, *t, || format!("two programs did run {run} at one time"));
+    for (t, run) in &work_log.collided {
+        report.check(false, *t, || format!("two programs did run {run} at one time"));
     }
     // Somebody has webhooks sent to the first node. It is let alone only while it is one of them.
     let has_left = facts.history.events.iter().any(|timed| match &timed.event {
         Event::FaultBegins { planned, nodes, .. } => planned.fault.changes_members() && nodes.contains(&NodeId(1)),
         _ => false,
     });
-    for (run, (state, takes_ms)) in &tenures.made {
-        let closed = tenures.closed.unwrap_or_default();
-        report.hold(state.is_finished(), closed, || format!("run {run} is {} in the end", state.as_str()));
-        let went_on = tenures.went_on.contains(run);
-        report.hold(!went_on, closed, || format!("run {run} was refused for good, and tried again"));
-        let was_done = tenures.ran.contains_key(run) || tenures.served.contains_key(run);
-        let is_right = was_done || *state != RunState::Succeeded || has_left;
-        report.hold(is_right, closed, || format!("run {run} has succeeded, and nobody has done it"));
-        let spans = tenures.ran.get(run).into_iter().flat_map(BTreeMap::values);
+    for (run, (state, takes_ms)) in &work_log.node_runs {
+        let closed = work_log.closed.unwrap_or_default();
+        report.check(state.is_finished(), closed, || format!("run {run} is {} in the end", state.as_str()));
+        let was_retried = work_log.retried_after_permanent_failure.contains(run);
+        report.check(!was_retried, closed, || format!("run {run} was refused for good, and tried again"));
+        let was_executed = work_log.node_executions.contains_key(run) || work_log.process_executions.contains_key(run);
+        let is_expected = was_executed || *state != RunState::Succeeded || has_left;
+        report.check(is_expected, closed, || format!("run {run} has succeeded, and nobody has done it"));
+        let spans = work_log.node_executions.get(run).into_iter().flat_map(BTreeMap::values);
         let longest = spans.map(|span| span.to.saturating_sub(span.from)).max();
         // By a node's clock, which may be a little fast.
-        let is_whole = *state != RunState::Succeeded || longest.is_none_or(|longest| longest >= takes_ms * 900);
-        report.hold(is_whole, closed, || format!("run {run} has succeeded, and was always ended before it was done"));
+        let is_complete = *state != RunState::Succeeded || longest.is_none_or(|longest| longest >= takes_ms * 900);
+        report
+            .check(is_complete, closed, || format!("run {run} has succeeded, and was always ended before it was done"));
     }
     // Where nodes are processes, commands are ordered all the time: if none ran, nothing was tried.
-    if facts.history.header.source == Source::RealProcesses && !tenures.ordered.is_empty() {
-        report.hold(!tenures.ran.is_empty(), facts.history.end(), || "no node has run a command");
+    if facts.history.header.source == Source::RealProcesses && !work_log.triggered.is_empty() {
+        report.check(!work_log.node_executions.is_empty(), facts.history.end(), || "no node has run a command");
     }
     report.finish_if_any("runs that nodes do themselves")
 }
@@ -56,16 +60,20 @@ mod tests {
     use campanile_model::{RunState, Token};
 
     use super::super::testing::*;
-    use crate::history::Work;
+    use crate::history::WorkEvent;
 
     const NAME: &str = "exclusive_programs";
 
     fn ran(script: Script, token: u64, ended_s: Option<u64>) -> Script {
-        script.work(Work::Ran { run: run(3), token: Token(token), ended: ended_s.map(|at| at * 1_000_000) })
+        script.work(WorkEvent::NodeExecuted {
+            run: run(3),
+            token: Token(token),
+            ended: ended_s.map(|at| at * 1_000_000),
+        })
     }
 
     #[test]
-    fn one_goes_after_the_other() {
+    fn executions_of_a_run_do_not_overlap() {
         let first = || ran(Script::new().at(1000), 4, None);
         accepts(NAME, ran(ran(first().at(5000), 4, Some(3)), 5, None));
         refuses(NAME, ran(ran(first().at(5000), 5, None).at(8000), 4, Some(7)));
@@ -75,23 +83,29 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_found_another_one_is_believed() {
-        refuses(NAME, Script::new().work(Work::Collided { run: run(3) }));
+    fn collision_reported_by_a_program_is_a_violation() {
+        refuses(NAME, Script::new().work(WorkEvent::Collided { run: run(3) }));
     }
 
     #[test]
-    fn real_nodes_have_run_something() {
-        let ordered = || Script::new().work(Work::Ordered { run: run(3) });
+    fn real_nodes_must_run_some_command() {
+        let ordered = || Script::new().work(WorkEvent::Triggered { run: run(3) });
         not_applicable(NAME, ordered());
         refuses(NAME, ordered().real());
         accepts(NAME, ran(ordered().real(), 4, None));
     }
 
     #[test]
-    fn what_has_succeeded_was_done() {
+    fn succeeded_run_was_executed_to_completion() {
         let made = |script: Script, state| {
             let (run, unable) = (run(3), Vec::new());
-            script.work(Work::Made { run, state, takes_ms: 5000, unable, went_on: false })
+            script.work(WorkEvent::ExternalRun {
+                run,
+                state,
+                takes_ms: 5000,
+                unrunnable_at: unable,
+                retried_after_fatal: false,
+            })
         };
         accepts(NAME, made(ran(Script::new(), 4, None), RunState::Succeeded));
         refuses(NAME, made(Script::new(), RunState::Succeeded));
@@ -105,10 +119,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_for_good_is_not_tried_again() {
-        let refused = |went_on| {
+    fn permanent_failure_is_not_retried() {
+        let refused = |was_retried| {
             let (run, state) = (run(3), RunState::Failed);
-            Script::new().work(Work::Made { run, state, takes_ms: 2000, unable: Vec::new(), went_on })
+            Script::new().work(WorkEvent::ExternalRun {
+                run,
+                state,
+                takes_ms: 2000,
+                unrunnable_at: Vec::new(),
+                retried_after_fatal: was_retried,
+            })
         };
         accepts(NAME, refused(false));
         refuses(NAME, refused(true));

@@ -8,24 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::NodeId;
 
-use super::index::{Facts, Shown};
+use super::index::{Facts, ReplicaEvent};
 use super::report::Report;
 use crate::history::{Event, Members, NodeEvent};
 use crate::plan::Fault;
 use crate::verdict::Finding;
 
 /// It ends within so long.
-const WITHIN: u64 = 10_000_000;
+const STOPS_WITHIN: u64 = 10_000_000;
 /// What was applied so soon may have been written before.
 const WRITTEN_BEFORE: u64 = 100_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("failed_disk_stops");
-    let mut hidden = Hidden::default();
+    let mut outages = Outages::default();
     let mut failing = Vec::new();
     let mut members: Vec<(u64, &Members)> = Vec::new();
     for timed in &facts.history.events {
-        hidden.take(timed.t, &timed.event);
+        outages.update(timed.t, &timed.event);
         // Nodes know of nobody until they have formed a cluster: that has members from its very first entry.
         if let Event::Members(seen) = &timed.event
             && !seen.voters.is_empty()
@@ -36,7 +36,7 @@ pub fn check(facts: &Facts) -> Finding {
         if let Event::FaultBegins { planned, nodes, .. } = &timed.event
             && matches!(planned.fault, Fault::DiskErrors { .. } | Fault::FailSync { .. })
         {
-            let lasts = planned.lasts.map_or(u64::MAX, |lasts| lasts.0.saturating_mul(1000));
+            let lasts = planned.duration.map_or(u64::MAX, |lasts| lasts.0.saturating_mul(1000));
             failing.extend(nodes.iter().map(|node| (*node, timed.t, timed.t.saturating_add(lasts))));
         }
     }
@@ -47,20 +47,20 @@ pub fn check(facts: &Facts) -> Finding {
         seen.into_iter().all(|(_, seen)| seen.voters.contains(&node) || seen.learners.contains(&node))
     };
     for (node, began, ended) in failing {
-        let until = began + WITHIN;
+        let until = began + STOPS_WITHIN;
         let missed = facts.entries.iter().find(|entry| entry.t > began + WRITTEN_BEFORE && entry.t < ended);
         let Some(missed) =
-            missed.filter(|_| until <= end && !hidden.touches(node, began, until) && is_member(node, began, until))
+            missed.filter(|_| until <= end && !outages.overlaps(node, began, until) && is_member(node, began, until))
         else {
             continue;
         };
-        let shown = facts.replicas.get(&node).into_iter().flatten().filter(|seen| seen.t > began && seen.t <= until);
-        let goes_on = !shown.into_iter().any(|seen| match seen.it {
-            Shown::Life => true,
-            Shown::Apply { index, .. } => index >= missed.index,
-            Shown::Digest { .. } | Shown::Raft(_) => false,
+        let events = facts.replicas.get(&node).into_iter().flatten().filter(|seen| seen.t > began && seen.t <= until);
+        let keeps_running = !events.into_iter().any(|seen| match seen.value {
+            ReplicaEvent::StartOrStop => true,
+            ReplicaEvent::Apply { index, .. } => index >= missed.index,
+            ReplicaEvent::Digest { .. } | ReplicaEvent::Raft(_) => false,
         });
-        report.hold(!goes_on, until, || {
+        report.check(!keeps_running, until, || {
             format!("the disk of node {node} failed; it lacks entry {} and has not ended", missed.index)
         });
     }
@@ -69,34 +69,34 @@ pub fn check(facts: &Facts) -> Finding {
 
 /// When nodes could not be reached, or stood still.
 #[derive(Default)]
-struct Hidden {
+struct Outages {
     cut_off: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
     /// Since when those that are hidden now are.
     since: BTreeMap<NodeId, u64>,
     /// The others' times, from and to.
-    over: Vec<(NodeId, u64, u64)>,
+    past: Vec<(NodeId, u64, u64)>,
 }
 
-impl Hidden {
-    fn take(&mut self, t: u64, event: &Event) {
+impl Outages {
+    fn update(&mut self, t: u64, event: &Event) {
         match event {
             Event::Links { silent } => self.cut_off = silent.iter().flat_map(|(from, to)| [*from, *to]).collect(),
             Event::Node { node, what: NodeEvent::Paused } => drop(self.paused.insert(*node)),
             Event::Node { node, what: NodeEvent::Resumed } => drop(self.paused.remove(node)),
             _ => return,
         }
-        let hidden: BTreeSet<NodeId> = self.cut_off.union(&self.paused).copied().collect();
-        let over = self.since.extract_if(.., |node, _| !hidden.contains(node));
-        self.over.extend(over.map(|(node, since)| (node, since, t)));
-        for node in hidden {
+        let absent: BTreeSet<NodeId> = self.cut_off.union(&self.paused).copied().collect();
+        let ended = self.since.extract_if(.., |node, _| !absent.contains(node));
+        self.past.extend(ended.map(|(node, since)| (node, since, t)));
+        for node in absent {
             self.since.entry(node).or_insert(t);
         }
     }
 
-    fn touches(&self, node: NodeId, from: u64, to: u64) -> bool {
-        let is_now = self.since.get(&node).is_some_and(|since| *since <= to);
-        is_now || self.over.iter().any(|(of, since, until)| *of == node && *since <= to && *until >= from)
+    fn overlaps(&self, node: NodeId, from: u64, to: u64) -> bool {
+        let is_ongoing = self.since.get(&node).is_some_and(|since| *since <= to);
+        is_ongoing || self.past.iter().any(|(other, since, until)| *other == node && *since <= to && *until >= from)
     }
 }
 
@@ -106,13 +106,13 @@ mod tests {
 
     use super::super::testing::*;
     use crate::history::{Event, Members, NodeEvent};
-    use crate::plan::{Fault, RoleOf, Who};
+    use crate::plan::{Fault, NodeRole, NodeSelector};
 
     const NAME: &str = "failed_disk_stops";
 
     /// The disk of node 2 fails at second one, and others go on.
     fn failing() -> Script {
-        let fault = Fault::DiskErrors { node: Who::Role(RoleOf::Any) };
+        let fault = Fault::DiskErrors { node: NodeSelector::Role(NodeRole::Any) };
         Script::new().apply(2, 3, 3).at(1000).begin_at(2, 0, fault).at(1500).entry(7).apply(1, 7, 7).at(2000)
     }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_disk_fails_ends() {
+    fn node_with_a_failed_disk_must_stop() {
         refuses(NAME, later(failing()));
         refuses(NAME, later(failing().apply(2, 6, 7)));
         accepts(NAME, later(failing().apply(2, 7, 7)));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_reaches_one_that_is_no_member() {
+    fn non_member_is_not_checked() {
         refuses(NAME, later(failing().members(1, 7, &[1, 2, 3])));
         not_applicable(NAME, later(failing().members(1, 7, &[1, 3])));
         // Before there was a cluster nobody was one.
@@ -144,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_cannot_be_told() {
+    fn partitioned_node_is_not_checked() {
         let cut = |silent| Event::Links { silent };
         let script = failing().event(cut(vec![(NodeId(1), NodeId(2))])).at(2100).event(cut(Vec::new()));
         not_applicable(NAME, later(script));
         let before = Script::new().event(cut(vec![(NodeId(1), NodeId(2))])).at(10).event(cut(Vec::new()));
-        let fault = Fault::FailSync { node: Who::Role(RoleOf::Any) };
+        let fault = Fault::FailSync { node: NodeSelector::Role(NodeRole::Any) };
         refuses(NAME, later(before.at(1000).begin_at(2, 0, fault).at(1500).entry(7)));
     }
 }

@@ -8,33 +8,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::TaskId;
 
 use super::index::{Facts, index_of};
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
-use crate::drive::workshop::TURNING;
 use crate::verdict::Finding;
+use crate::workload::workers::LABELED_TASK;
 
 /// Places in the log at which runs were claimed, and which.
 type Claims = Vec<(u64, u64)>;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("fair_turns");
-    let tenures = Tenures::new(facts);
+    let work_log = WorkerRuns::new(facts);
     // By queue and task.
     let mut claims: BTreeMap<&str, BTreeMap<&str, Claims>> = BTreeMap::new();
     // Turns are taken among runs of one priority.
-    for (run, token, tenure) in tenures.all().filter(|(run, ..)| !tenures.prioritized.contains(run)) {
-        let it = tenure.first().it;
-        claims.entry(&it.queue).or_default().entry(&it.task).or_default().push((token.0, run.0));
+    for (run, token, lease) in work_log.all().filter(|(run, ..)| !work_log.prioritized.contains(run)) {
+        let claim = lease.first().value;
+        claims.entry(&claim.queue).or_default().entry(&claim.task).or_default().push((token.0, run.0));
     }
-    claims.values_mut().flat_map(BTreeMap::values_mut).for_each(|places| places.sort_unstable());
-    for (run, by_token) in &tenures.runs {
-        let Some((token, tenure)) = by_token.first_key_value() else { continue };
-        let claimed = tenure.first();
+    claims.values_mut().flat_map(BTreeMap::values_mut).for_each(|task_claims| task_claims.sort_unstable());
+    for (run, by_token) in &work_log.runs {
+        let Some((token, lease)) = by_token.first_key_value() else { continue };
+        let claimed = lease.first();
         // Not every worker can do those, and they have no key of their own; nor have the parts of a run, which have no names.
-        if claimed.it.task == TURNING || claimed.it.part_of.is_some() || claimed.it.task.parse::<TaskId>().is_ok() {
+        if claimed.value.task == LABELED_TASK
+            || claimed.value.part_of.is_some()
+            || claimed.value.task.parse::<TaskId>().is_ok()
+        {
             continue;
         }
-        if tenures.lined.contains(claimed.it.queue.as_str()) || tenures.prioritized.contains(run) {
+        if work_log.limited_queues.contains(claimed.value.queue.as_str()) || work_log.prioritized.contains(run) {
             continue;
         }
         let (Some(fired), Some(taken)) =
@@ -44,26 +47,26 @@ pub fn check(facts: &Facts) -> Finding {
         };
         // Of a run that is cancelled while it is claimed no worker is told.
         let span = fired.t..=taken.t.max(claimed.t);
-        if !facts.is_calm(*span.start(), *span.end()) || tenures.revoked.values().any(|t| span.contains(t)) {
+        if !facts.is_calm(*span.start(), *span.end()) || work_log.cancel_requested.values().any(|t| span.contains(t)) {
             continue;
         }
-        let of_queue = &claims[claimed.it.queue.as_str()];
-        let own = &of_queue[claimed.it.task.as_str()];
+        let of_queue = &claims[claimed.value.queue.as_str()];
+        let own = &of_queue[claimed.value.task.as_str()];
         let before = own.partition_point(|claim| claim.0 < token.0).checked_sub(1).map_or(0, |last| own[last].0);
         // Since then it was the first of its task in the queue.
         let since = before.max(run.0);
-        for (other, places) in of_queue.iter().filter(|(task, _)| {
-            ![claimed.it.task.as_str(), TURNING, crate::drive::workshop::STOCKTAKING].contains(task)
+        for (other, task_claims) in of_queue.iter().filter(|(task, _)| {
+            ![claimed.value.task.as_str(), LABELED_TASK, crate::workload::workers::WORKER_BROADCAST_TASK].contains(task)
         }) {
-            let passed =
-                places.partition_point(|claim| claim.0 <= since)..places.partition_point(|claim| claim.0 < token.0);
+            let overtaking = task_claims.partition_point(|claim| claim.0 <= since)
+                ..task_claims.partition_point(|claim| claim.0 < token.0);
             // One that is given back keeps its place, and may go again.
-            let passed: BTreeSet<u64> = places[passed].iter().map(|(_, run)| *run).collect();
-            report.hold(passed.len() <= 1, claimed.t, || {
+            let overtaking: BTreeSet<u64> = task_claims[overtaking].iter().map(|(_, run)| *run).collect();
+            report.check(overtaking.len() <= 1, claimed.t, || {
                 format!(
                     "{} runs of task {other} went before run {run} of task {}, whose turn it was",
-                    passed.len(),
-                    claimed.it.task
+                    overtaking.len(),
+                    claimed.value.task
                 )
             });
         }
@@ -87,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_each_goes() {
+    fn tasks_take_turns() {
         accepts(NAME, claimed(Script::new(), [3, 6, 4, 5]));
         accepts(NAME, claimed(Script::new(), [6, 3, 4, 5]));
         refuses(NAME, claimed(Script::new(), [3, 4, 6, 5]));

@@ -19,10 +19,10 @@ pub fn check(facts: &Facts) -> Finding {
             if row.fence <= before.fence || row.incarnation != before.incarnation {
                 continue;
             }
-            let of_it = leases.given_to(*node, row.t).filter(|lease| lease.incarnation == row.incarnation);
-            let last = of_it.map(|lease| (leases.until(lease, 0), lease.by)).max();
+            let granted = leases.granted_to(*node, row.t).filter(|lease| lease.incarnation == row.incarnation);
+            let last = granted.map(|lease| (leases.until(lease, 0), lease.by)).max();
             let (until, by) = last.unwrap_or((0, *node));
-            report.hold(until <= row.t, row.t, || {
+            report.check(until <= row.t, row.t, || {
                 format!(
                     "entry {} fenced node {node}, which has a lease by node {by} for {} us more",
                     row.index,
@@ -37,7 +37,7 @@ pub fn check(facts: &Facts) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use crate::plan::{Fault, RoleOf, Who};
+    use crate::plan::{Fault, NodeRole, NodeSelector};
 
     const NAME: &str = "fence_after_lease";
 
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_lasts_until_it_ends() {
+    fn fencing_waits_for_the_lease_to_end() {
         accepts(NAME, fenced_at(10_000, Script::new()));
         refuses(NAME, fenced_at(9_999, Script::new()));
         // It was never given one, or it is a later process.
@@ -57,8 +57,8 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_clock_makes_it_longer_and_death_ends_it() {
-        let drift = Fault::ClockDrift { node: Who::Role(RoleOf::Any), ppm: -20_000 };
+    fn slow_clock_extends_a_lease_and_a_crash_ends_it() {
+        let drift = Fault::ClockDrift { node: NodeSelector::Role(NodeRole::Any), ppm: -20_000 };
         refuses(NAME, fenced_at(10_000, Script::new().begin(0, drift.clone())));
         accepts(NAME, fenced_at(10_031, Script::new().begin(0, drift)));
         let killed = Script::new().node_row(4, 2, 7, 4, true).at(8500).lease(2, 7, 1, 1500).at(8600).killed(2);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_of_the_leader_before_ends_when_its_holder_leads() {
+    fn lease_ends_when_its_holder_leads_a_later_term() {
         let leads = |term| {
             let script = Script::new().node_row(4, 2, 7, 4, true).at(8500).lease(2, 7, 1, 1500);
             script.at(8600).lease_of_term(2, 7, 2, term, 400).at(9500).node_row(9, 2, 7, 9, false)

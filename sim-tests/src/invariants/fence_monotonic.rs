@@ -13,37 +13,37 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("fence_monotonic");
-    let mut given = BTreeSet::new();
+    let mut issued = BTreeSet::new();
     for (id, run) in &facts.runs {
-        let (mut attempt, mut token, mut is_nobodys) = (0, Token::default(), false);
+        let (mut attempt, mut token, mut is_unowned) = (0, Token::default(), false);
         for row in &run.rows {
             // What nobody had begins anew under its number.
-            let new = row.it.attempt > attempt || (is_nobodys && row.it.token != token);
-            let fits = if new { row.it.token > token } else { row.it.token == token };
-            report.hold(fits, row.t, || {
+            let new = row.value.attempt > attempt || (is_unowned && row.value.token != token);
+            let fits = if new { row.value.token > token } else { row.value.token == token };
+            report.check(fits, row.t, || {
                 format!(
                     "entry {} has run {id} in attempt {} under token {}, after attempt {attempt} under {token}",
-                    row.it.index, row.it.attempt, row.it.token
+                    row.value.index, row.value.attempt, row.value.token
                 )
             });
             if new {
-                let from_here = index_of(row.it.token) == row.it.index && given.insert(row.it.token);
-                report.hold(from_here, row.t, || {
-                    format!("entry {} gave out token {} of another place, or again", row.it.index, row.it.token)
+                let is_fresh = index_of(row.value.token) == row.value.index && issued.insert(row.value.token);
+                report.check(is_fresh, row.t, || {
+                    format!("entry {} gave out token {} of another place, or again", row.value.index, row.value.token)
                 });
             }
-            (attempt, token, is_nobodys) = (row.it.attempt, row.it.token, row.it.is_nobodys());
+            (attempt, token, is_unowned) = (row.value.attempt, row.value.token, row.value.is_unowned());
         }
-        delivered_in_order(run, &mut report);
-        recorded_in_order(run, &mut report);
+        check_deliveries(run, &mut report);
+        check_records(run, &mut report);
     }
     for (node, rows) in &facts.fences {
         for pair in rows.windows(2) {
-            report.hold(pair[1].fence >= pair[0].fence, pair[1].t, || {
+            report.check(pair[1].fence >= pair[0].fence, pair[1].t, || {
                 format!("the fence of node {node} fell from {} to {}", pair[0].fence, pair[1].fence)
             });
             let renewed = pair[1].incarnation != pair[0].incarnation || (pair[0].up && !pair[1].up);
-            report.hold(!renewed || index_of(pair[1].fence) == pair[1].index, pair[1].t, || {
+            report.check(!renewed || index_of(pair[1].fence) == pair[1].index, pair[1].t, || {
                 format!("node {node} was lost or restarted in entry {} and not fenced there", pair[1].index)
             });
         }
@@ -52,36 +52,37 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// The bigger the attempt's number, the bigger its token, in whatever order they arrive.
-fn delivered_in_order(run: &RunFacts, report: &mut Report) {
+fn check_deliveries(run: &RunFacts, report: &mut Report) {
     let mut by_attempt: Vec<_> = run.deliveries.iter().collect();
-    by_attempt.sort_by_key(|delivered| delivered.it.attempt);
+    by_attempt.sort_by_key(|delivered| delivered.event.attempt);
     for pair in by_attempt.windows(2) {
-        let (one, two) = (pair[0].it, pair[1].it);
-        let fits = if one.attempt == two.attempt { one.token == two.token } else { one.token < two.token };
-        report.hold(fits, pair[1].t, || {
+        let (earlier, later) = (pair[0].event, pair[1].event);
+        let fits =
+            if earlier.attempt == later.attempt { earlier.token == later.token } else { earlier.token < later.token };
+        report.check(fits, pair[1].t, || {
             format!(
                 "run {} arrived as attempt {} under token {} and as attempt {} under token {}",
-                two.run, one.attempt, one.token, two.attempt, two.token
+                later.run, earlier.attempt, earlier.token, later.attempt, later.token
             )
         });
     }
 }
 
-fn recorded_in_order(run: &RunFacts, report: &mut Report) {
-    let Some(At { t, it: view }) = run.in_the_end else { return };
+fn check_records(run: &RunFacts, report: &mut Report) {
+    let Some(At { t, value: view }) = run.final_view else { return };
     // What came later the reading need not have known.
     for delivered in run.deliveries.iter().filter(|delivered| delivered.t <= t) {
-        report.hold(delivered.it.token <= view.fencing_token, delivered.t, || {
-            format!("run {} ended under token {}, but {} arrived", view.id, view.fencing_token, delivered.it.token)
+        report.check(delivered.event.token <= view.fencing_token, delivered.t, || {
+            format!("run {} ended under token {}, but {} arrived", view.id, view.fencing_token, delivered.event.token)
         });
     }
     for pair in view.attempts.windows(2) {
-        report.hold(pair[0].token < pair[1].token && pair[0].number < pair[1].number, t, || {
+        report.check(pair[0].token < pair[1].token && pair[0].number < pair[1].number, t, || {
             format!("attempts {} and {} of run {} are out of order", pair[0].number, pair[1].number, view.id)
         });
     }
     for record in view.attempts.iter().filter(|record| record.result == AttemptResult::Succeeded) {
-        report.hold(record.token == view.fencing_token, t, || {
+        report.check(record.token == view.fencing_token, t, || {
             format!(
                 "run {} succeeded under token {}, which is not its latest, {}",
                 view.id, record.token, view.fencing_token
@@ -107,14 +108,14 @@ mod tests {
         let of_the_first = changed(&ended(&second, 8, RunState::Succeeded), |row| row.token = run.token);
         refuses(NAME, Script::new().row(&run).row(&second).row(&of_the_first));
         refuses(NAME, Script::new().row(&run).row(&changed(&fired(5, 20), |row| row.run.0 += 1)));
-        let nobodys = changed(&run, |row| row.owner = NodeId(0));
-        accepts(NAME, Script::new().row(&nobodys).row(&attempt(&run, 1, 7)));
-        refuses(NAME, Script::new().row(&nobodys).row(&attempt(&run, 1, 4)));
+        let unowned = changed(&run, |row| row.owner = NodeId(0));
+        accepts(NAME, Script::new().row(&unowned).row(&attempt(&run, 1, 7)));
+        refuses(NAME, Script::new().row(&unowned).row(&attempt(&run, 1, 4)));
         refuses(NAME, Script::new().row(&run).row(&attempt(&run, 1, 7)));
     }
 
     #[test]
-    fn a_fence_that_falls_or_is_forgotten() {
+    fn fence_never_falls_and_rises_on_loss_or_restart() {
         accepts(NAME, Script::new().node_row(2, 1, 1, 2, true).node_row(6, 1, 1, 6, false).node_row(7, 1, 1, 6, true));
         refuses(NAME, Script::new().node_row(6, 1, 1, 6, false).node_row(7, 1, 2, 5, true));
         refuses(NAME, Script::new().node_row(6, 1, 1, 6, true).node_row(7, 1, 1, 5, true));
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn as_receivers_and_the_final_state_have_it() {
+    fn tokens_are_checked_in_deliveries_and_the_final_state() {
         let run = fired(5, 10);
         let second = attempt(&run, 2, 7);
         let end = ended(&second, 8, RunState::Succeeded);

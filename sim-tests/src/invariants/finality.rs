@@ -17,45 +17,45 @@ use crate::verdict::Finding;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("finality");
     for run in facts.runs.values() {
-        if let Some(fire) = run.rows.first().filter(|fire| fire.it.is_scheduled()) {
-            by_the_log(facts, fire, &mut report);
+        if let Some(fire) = run.rows.first().filter(|fire| fire.value.is_scheduled()) {
+            check_in_log(facts, fire, &mut report);
         }
     }
     let (fires, resumes) = (fires(facts), Resumes::new(facts));
-    for (written, operation, acknowledged) in stops(facts) {
+    for (written, operation, acknowledged) in acknowledged_writes(facts) {
         let Some(fires) = fires.get(&written.id) else { continue };
         let after = fires.partition_point(|fire| fire.at <= acknowledged);
         match written.change {
             Change::Paused => {
-                let released = resumes.after(written, operation.invoked);
+                let released = resumes.earliest_resume(written, operation.invoked);
                 // A task that finishes while it is paused may be given a new version, which is as good as a new task; that
                 // a paused one is not let go by its new version, the log tells.
                 let old = fires[after..].iter().find(|fire| fire.version <= written.version);
                 if let Some(fire) = old.filter(|fire| fire.at < released) {
-                    told(&mut report, fire, written, "paused", acknowledged);
+                    report_late_fire(&mut report, fire, written, "paused", acknowledged);
                 }
             }
             Change::Deleted => {
                 if let Some(fire) = fires.get(after) {
-                    told(&mut report, fire, written, "deleted", acknowledged);
+                    report_late_fire(&mut report, fire, written, "deleted", acknowledged);
                 }
             }
             _ => {}
         }
-        report.looked();
+        report.count_check();
     }
-    by_versions(facts, &fires, &mut report);
+    check_versions(facts, &fires, &mut report);
     report.finish_if_any("fires, or acknowledged writes")
 }
 
-fn by_the_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
-    let (run, index, version) = (fire.it.run, fire.it.index, fire.it.version);
-    let task = fire.it.occurrence.task;
-    let Some(known) = facts.tasks.get(&task) else { return };
+fn check_in_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
+    let (run, index, version) = (fire.value.run, fire.value.index, fire.value.version);
+    let task = fire.value.occurrence.task;
+    let Some(fact) = facts.tasks.get(&task) else { return };
     // Created or updated by the same entry, just before it fired.
-    let version_now = known.after(index).map_or(0, |row| row.version);
-    let Some(before) = known.before(index) else {
-        return report.hold(version <= version_now, fire.t, || {
+    let version_now = fact.after(index).map_or(0, |row| row.version);
+    let Some(before) = fact.before(index) else {
+        return report.check(version <= version_now, fire.t, || {
             format!("run {run} was fired under version {version} of task {task}, which there was not")
         });
     };
@@ -64,7 +64,7 @@ fn by_the_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
     } else {
         version > before.version && version <= version_now
     };
-    report.hold(fits, fire.t, || {
+    report.check(fits, fire.t, || {
         format!(
             "entry {index} fired run {run} under version {version} of task {task}, which was {:?} at version {}",
             before.status, before.version
@@ -83,15 +83,16 @@ struct Fire {
 /// By task, in the order of time.
 fn fires(facts: &Facts) -> BTreeMap<TaskId, Vec<Fire>> {
     let mut fires: BTreeMap<TaskId, Vec<Fire>> = BTreeMap::new();
-    for (run, known) in &facts.runs {
-        let (task, fire) = match (known.rows.first(), known.in_the_end) {
+    for (run, fact) in &facts.runs {
+        let (task, fire) = match (fact.rows.first(), fact.final_view) {
             // A node that acknowledges a later entry has applied this one before.
-            (Some(fire), _) if fire.it.is_scheduled() => {
-                (fire.it.occurrence.task, Fire { at: fire.t, run: *run, version: fire.it.version })
+            (Some(fire), _) if fire.value.is_scheduled() => {
+                (fire.value.occurrence.task, Fire { at: fire.t, run: *run, version: fire.value.version })
             }
-            (None, Some(view)) if view.it.origin == OriginView::Schedule => {
-                (view.it.task_id, Fire { at: facts.earliest(view.it.fired_at), run: *run, version: view.it.version })
-            }
+            (None, Some(view)) if view.value.origin == OriginView::Schedule => (
+                view.value.task_id,
+                Fire { at: facts.earliest(view.value.fired_at), run: *run, version: view.value.version },
+            ),
             _ => continue,
         };
         fires.entry(task).or_default().push(fire);
@@ -102,7 +103,7 @@ fn fires(facts: &Facts) -> BTreeMap<TaskId, Vec<Fire>> {
     fires
 }
 
-fn stops<'f>(facts: &'f Facts) -> impl Iterator<Item = (&'f TaskWritten, &'f Operation<'f>, u64)> {
+fn acknowledged_writes<'f>(facts: &'f Facts) -> impl Iterator<Item = (&'f TaskWritten, &'f Operation<'f>, u64)> {
     facts.operations.iter().filter_map(|operation| match operation.acknowledged()? {
         (t, Outcome::Written { task }) => Some((task, operation, t)),
         _ => None,
@@ -119,14 +120,14 @@ impl<'f> Resumes<'f> {
             if let Action::Resume { name, .. } = operation.action {
                 let of_name = resumes.entry(name).or_default();
                 let before = of_name.last().map_or(0, |(_, over_at)| *over_at);
-                of_name.push((operation.invoked, operation.over_at().max(before)));
+                of_name.push((operation.invoked, operation.latest_effect().max(before)));
             }
         }
         Self(resumes)
     }
 
     /// The earliest that a resume may have let a paused task go on: before the pause if one was under way then.
-    fn after(&self, written: &TaskWritten, paused: u64) -> u64 {
+    fn earliest_resume(&self, written: &TaskWritten, paused: u64) -> u64 {
         let earliest = |name: &str| {
             let of_name = self.0.get(name)?;
             let over = of_name.partition_point(|(_, over_at)| *over_at < paused);
@@ -138,9 +139,9 @@ impl<'f> Resumes<'f> {
 }
 
 /// Versions never go back, so every fire is of the latest acknowledged version or of a later one.
-fn by_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &mut Report) {
+fn check_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &mut Report) {
     let mut acknowledged: BTreeMap<TaskId, Vec<(u64, u32)>> = BTreeMap::new();
-    for (written, _, t) in stops(facts) {
+    for (written, _, t) in acknowledged_writes(facts) {
         acknowledged.entry(written.id).or_default().push((t, written.version));
     }
     for (task, mut versions) in acknowledged {
@@ -151,7 +152,7 @@ fn by_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &mut 
             while let Some((_, version)) = versions.next_if(|(t, _)| *t < fire.at) {
                 latest = latest.max(version);
             }
-            report.hold(fire.version >= latest, fire.at, || {
+            report.check(fire.version >= latest, fire.at, || {
                 let Fire { run, version, .. } = fire;
                 format!(
                     "run {run} fired under version {version} of task {task} after version {latest} was acknowledged"
@@ -161,7 +162,7 @@ fn by_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &mut 
     }
 }
 
-fn told(report: &mut Report, fire: &Fire, written: &TaskWritten, state: &str, acknowledged: u64) {
+fn report_late_fire(report: &mut Report, fire: &Fire, written: &TaskWritten, state: &str, acknowledged: u64) {
     let ms = (fire.at - acknowledged) / 1000;
     let (run, task) = (fire.run, written.id);
     report.violated(fire.at, format!("run {run} fired {ms} ms after task {task} was acknowledged as {state}"));
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn by_the_log_only_active_tasks_fire_under_their_version() {
+    fn only_active_tasks_fire_under_their_current_version() {
         accepts(NAME, active().row(&fired(5, 10)).task(5, 1, 10));
         accepts(NAME, active().row(&fired(5, 10)).task_is(5, 1, TaskStatus::Paused));
         for status in [TaskStatus::Paused, TaskStatus::Deleted, TaskStatus::Finished] {

@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{NodeId, RunId};
 
-use super::fair_lines::as_if_since;
+use super::fair_lines::effective_since;
 use super::index::{Delivered, Facts, RunFacts};
 use super::report::Report;
-use crate::drive::draw::ROOM;
 use crate::verdict::Finding;
+use crate::workload::generate::DISPATCHER_BOUNDS;
 
 /// A node knows of an attempt so long after it was handed out, and the receiver so long after the node has sent it.
-const SOON: u64 = 500_000;
+const PROPAGATION: u64 = 500_000;
 /// Of more than this some may be left in the tables.
-const MANY: usize = 5000;
+const MAX_IN_MEMORY: usize = 5000;
 
 /// The lower the first, the more urgent it is; its run, and which one of that.
 type Attempt = (i64, RunId, u32);
@@ -30,19 +30,19 @@ enum Step {
 
 pub fn check(facts: &Facts) -> Finding {
     let bounds = &facts.history.header.bounds;
-    if ROOM.iter().any(|bound| bounds.contains_key(bound.name())) {
+    if DISPATCHER_BOUNDS.iter().any(|bound| bounds.contains_key(bound.name())) {
         return Finding::NotApplicable { needs: "nodes that have all that waits in memory" };
     }
     let mut report = Report::new("host_turns");
     let mut steps: BTreeMap<NodeId, Vec<(u64, Step, Attempt)>> = BTreeMap::new();
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            let Some((since, urgency)) = waited(facts, run, delivered) else { continue };
-            let (attempt, t) = ((urgency, *id, delivered.it.attempt), delivered.t);
-            let of_node = steps.entry(delivered.it.node).or_default();
+            let Some((since, urgency)) = wait_start_and_urgency(facts, run, delivered) else { continue };
+            let (attempt, t) = ((urgency, *id, delivered.event.attempt), delivered.t);
+            let of_node = steps.entry(delivered.event.node).or_default();
             of_node.push((t, Step::Arrives, attempt));
-            if since + 2 * SOON < t {
-                of_node.extend([(since + SOON, Step::Waits, attempt), (t - SOON, Step::Leaves, attempt)]);
+            if since + 2 * PROPAGATION < t {
+                of_node.extend([(since + PROPAGATION, Step::Waits, attempt), (t - PROPAGATION, Step::Leaves, attempt)]);
             }
         }
     }
@@ -55,8 +55,8 @@ pub fn check(facts: &Facts) -> Finding {
                 Step::Leaves => drop(waiting.remove(&attempt)),
                 Step::Arrives => {
                     let Some((urgency, other, _)) = waiting.first().copied() else { continue };
-                    if waiting.len() < MANY && facts.is_calm(t.saturating_sub(SOON), t) {
-                        report.hold(attempt.0 <= urgency, t, || {
+                    if waiting.len() < MAX_IN_MEMORY && facts.is_calm(t.saturating_sub(PROPAGATION), t) {
+                        report.check(attempt.0 <= urgency, t, || {
                             format!("run {} left node {node} before run {other}, which was more urgent", attempt.1)
                         });
                     }
@@ -68,11 +68,11 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Since when an attempt was its node's, and how urgent it was.
-fn waited(facts: &Facts, run: &RunFacts, delivered: &Delivered) -> Option<(u64, i64)> {
-    let row = run.handed_out(delivered.it.token)?;
-    let spec = facts.spec(row.it.occurrence.task, row.it.version)?;
-    let since = row.it.last.as_ref().map_or(row.it.fired_at, |last| last.ended_at);
-    Some((row.t, as_if_since(spec.priority, since)))
+fn wait_start_and_urgency(facts: &Facts, run: &RunFacts, delivered: &Delivered) -> Option<(u64, i64)> {
+    let row = run.row_for_token(delivered.event.token)?;
+    let spec = facts.spec(row.value.occurrence.task, row.value.version)?;
+    let since = row.value.last.as_ref().map_or(row.value.fired_at, |last| last.ended_at);
+    Some((row.t, effective_since(spec.priority, since)))
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     const NAME: &str = "host_turns";
 
     /// A run waits from second 10 to 22. One that is more urgent by a point fires then, and leaves in second 20.
-    fn passed(script: Script, fired_s: u64) -> Script {
+    fn overtaken(script: Script, fired_s: u64) -> Script {
         let urgent = put_with(|spec| spec.priority = 1);
         let script = script.invoke(1, put()).wrote(1, Change::Created, 1);
         let script = script.invoke(2, urgent).wrote(2, Change::Updated, 2);
@@ -97,17 +97,17 @@ mod tests {
     }
 
     #[test]
-    fn who_has_waited_for_long_is_not_passed() {
-        accepts(NAME, passed(Script::new(), 14));
-        accepts(NAME, passed(Script::new(), 15));
-        refuses(NAME, passed(Script::new(), 16));
+    fn long_waiting_attempt_is_not_overtaken() {
+        accepts(NAME, overtaken(Script::new(), 14));
+        accepts(NAME, overtaken(Script::new(), 15));
+        refuses(NAME, overtaken(Script::new(), 16));
     }
 
     #[test]
-    fn it_is_judged_where_all_is_known() {
-        not_applicable(NAME, passed(Script::new().begin(0, Fault::LeaderInMinority), 16));
-        refuses(NAME, passed(Script::new().begin(0, Fault::ReceiverHangs), 16));
-        not_applicable(NAME, passed(Script::new().small(Bound::DispatcherQueue, 2), 16));
+    fn applies_only_when_calm_and_all_attempts_fit_in_memory() {
+        not_applicable(NAME, overtaken(Script::new().begin(0, Fault::LeaderInMinority), 16));
+        refuses(NAME, overtaken(Script::new().begin(0, Fault::ReceiverHangs), 16));
+        not_applicable(NAME, overtaken(Script::new().with_bound(Bound::DispatcherQueue, 2), 16));
         // Nobody has waited.
         let run = fired(4, 10);
         not_applicable(NAME, Script::new().at(10_000).row(&run).deliver(1, &run));

@@ -1,4 +1,4 @@
-//! Nothing grows in a steady state: what may go is gone within [`WITHIN`] of undisturbed time, and what may not go is
+//! Nothing grows in a steady state: what may go is gone within [`REMOVED_WITHIN`] of undisturbed time, and what may not go is
 //! there. Deleted and finished tasks, idempotency keys, rows of the time index, ledger lines beyond retention with their
 //! runs, definitions that no line is of.
 //!
@@ -12,7 +12,7 @@ use campanile_model::{
 };
 use campanile_seam::sim::Bound;
 
-use super::index::{At, Facts, Shown, TaskFacts};
+use super::index::{At, Facts, ReplicaEvent, TaskFacts};
 use super::report::Report;
 use super::tables::Tables;
 use crate::history::{CATCH_UP_RATE, Event, NodeEvent, Rows, RunRow, TaskRow, TaskRows};
@@ -20,71 +20,71 @@ use crate::verdict::Finding;
 
 /// What may go is gone within so long, if nothing disturbs: a new leader reads its tables first, and removes after all
 /// else.
-const WITHIN: Millis = Millis::from_secs(8);
+const REMOVED_WITHIN: Millis = Millis::from_secs(8);
 /// Between two looks of housekeeping, usually; and ledger lines between two reminders.
-const EVERY: Millis = Millis::from_secs(10);
+const GC_INTERVAL: Millis = Millis::from_secs(10);
 const TRIM_EVERY: u64 = 64;
 /// Of the leases that the simulator's workers ask for: what they get who ask for none.
 const LONGEST_LEASE: Millis = Millis::from_secs(30);
 /// A second of the time index costs a new leader as much as so many decisions: it reads the rows that are decided, too.
-const DECISIONS_A_SECOND: u64 = 10;
+const DECISIONS_PER_SECOND: u64 = 10;
 /// So many lines may come while others are removed.
-const MEANWHILE: usize = 8;
+const ADDED_DURING_TRIM: usize = 8;
 /// Between two snapshots, usually; and how long it takes at most to see that one is due, and that something may go.
 const SNAPSHOT_EVERY: Millis = Millis::from_secs(20);
-const LOG_GOES_WITHIN: Millis = Millis::from_secs(10);
+const PURGED_WITHIN: Millis = Millis::from_secs(10);
 /// So many entries are more than what is kept of a log that a snapshot covers.
 const LOG_KEPT: u64 = 300;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("housekeeping");
-    let owed = Owed::new(facts);
+    let expected = Expectations::new(facts);
     // One that was taken out while it stood still leads its old term for ever, and can commit nothing.
     let mut newest: Option<(u64, NodeId)> = None;
     for timed in &facts.history.events {
         match &timed.event {
             Event::Node { node, what: NodeEvent::Leads { term } } => newest = newest.max(Some((*term, *node))),
             Event::Rows(rows) if newest.is_none_or(|(_, leader)| leader == rows.node) => {
-                owed.judge(timed.t, rows, &mut report);
+                expected.check_rows(timed.t, rows, &mut report);
             }
             _ => {}
         }
     }
     for (id, task) in &facts.tasks {
         if let (Some(ledger), Some(last)) = (task.ledger, task.rows.last()) {
-            let fired = ledger.it.items.iter().filter(|line| line.run.is_some()).count() as u64;
-            owed.folds(ledger.t, *id, last.it.version, u64::MAX, fired, &mut report);
+            let fired = ledger.value.items.iter().filter(|entry| entry.run.is_some()).count() as u64;
+            expected.check_compacted(ledger.t, *id, last.value.version, u64::MAX, fired, &mut report);
         }
     }
-    logs_are_trimmed(facts, &mut report);
+    check_logs_purged(facts, &mut report);
     report.finish_if_any("counts of a leader's rows")
 }
 
 /// Judged at the end of a closing round, if it has been calm for long enough: what a node had applied that long ago has
 /// gone from its log if much has followed. A leader may have to wait until nobody is being sent it, and is not judged.
-fn logs_are_trimmed(facts: &Facts, report: &mut Report) {
-    let (Some(healed), Some(_)) = (facts.healed, facts.closing) else { return };
+fn check_logs_purged(facts: &Facts, report: &mut Report) {
+    let (Some(healed), Some(_)) = (facts.healed, facts.final_phase) else { return };
     let end = facts.history.end();
     let every = facts.history.header.time(Bound::SnapshotInterval, SNAPSHOT_EVERY);
-    let long_ago = end.saturating_sub((every.0 + LOG_GOES_WITHIN.0) * 1000);
+    let long_ago = end.saturating_sub((every.0 + PURGED_WITHIN.0) * 1000);
     if long_ago < healed {
         return;
     }
-    for (node, shown) in &facts.replicas {
+    for (node, events) in &facts.replicas {
         // A process that has begun since knows nothing of how long the log before it is.
-        if shown.iter().any(|seen| seen.t > long_ago && matches!(seen.it, Shown::Life)) {
+        if events.iter().any(|event| event.t > long_ago && matches!(event.value, ReplicaEvent::StartOrStop)) {
             continue;
         }
-        let state = |seen: &At<Shown<'_>>| match seen.it {
-            Shown::Raft(state) => Some((state.applied, state.purged, state.leads)),
+        let state = |event: &At<ReplicaEvent<'_>>| match event.value {
+            ReplicaEvent::Raft(state) => Some((state.applied, state.purged, state.leads)),
             _ => None,
         };
-        let then = shown.iter().rev().filter(|seen| seen.t <= long_ago).find_map(state);
-        let last = shown.iter().rev().find_map(state);
+        let then = events.iter().rev().filter(|event| event.t <= long_ago).find_map(state);
+        let last = events.iter().rev().find_map(state);
         if let (Some((then, ..)), Some((applied, purged, false))) = (then, last)
             && applied >= then + LOG_KEPT
         {
-            report.hold(purged >= then, end, || {
+            report.check(purged >= then, end, || {
                 format!("the log of node {node} begins after entry {purged} still, and was at {then} long ago")
             });
         }
@@ -92,36 +92,36 @@ fn logs_are_trimmed(facts: &Facts, report: &mut Report) {
 }
 
 /// What is owed of a history's tasks.
-struct Owed<'f> {
+struct Expectations<'f> {
     facts: &'f Facts<'f>,
     tables: Tables<'f, 'f>,
-    runs: BTreeMap<TaskId, Vec<OfRun<'f>>>,
+    runs: BTreeMap<TaskId, Vec<RunRows<'f>>>,
 }
 
 /// A run and its rows.
-type OfRun<'f> = (RunId, &'f [At<&'f RunRow>]);
+type RunRows<'f> = (RunId, &'f [At<&'f RunRow>]);
 
-impl<'f> Owed<'f> {
+impl<'f> Expectations<'f> {
     fn new(facts: &'f Facts<'f>) -> Self {
         let mut runs: BTreeMap<TaskId, Vec<_>> = BTreeMap::new();
         for (id, run) in &facts.runs {
             if let Some(first) = run.rows.first() {
-                runs.entry(first.it.occurrence.task).or_default().push((*id, run.rows.as_slice()));
+                runs.entry(first.value.occurrence.task).or_default().push((*id, run.rows.as_slice()));
             }
         }
         Self { facts, tables: Tables::new(facts), runs }
     }
 
-    fn judge(&self, t: u64, rows: &Rows, report: &mut Report) {
-        let quiet = self.facts.troubles.quiet_since(t);
+    fn check_rows(&self, t: u64, rows: &Rows, report: &mut Report) {
+        let quiet = self.facts.disruptions.quiet_since(t);
         // What may go since `due` must be gone.
-        let over = |due: u64, beside: Millis| {
-            let patience = (WITHIN.0 + beside.0) * 1000 + self.facts.clock_error();
-            quiet.is_some_and(|quiet| due.max(quiet).saturating_add(patience) < t)
+        let is_overdue = |due: u64, extra: Millis| {
+            let allowed = (REMOVED_WITHIN.0 + extra.0) * 1000 + self.facts.clock_error();
+            quiet.is_some_and(|quiet| due.max(quiet).saturating_add(allowed) < t)
         };
-        let every = self.facts.history.header.time(Bound::HousekeepingEvery, EVERY);
+        let every = self.facts.history.header.time(Bound::GcInterval, GC_INTERVAL);
         if let Some(first) = rows.first_key {
-            report.hold(!over(self.facts.since_start(first), every), t, || {
+            report.check(!is_overdue(self.facts.since_start(first), every), t, || {
                 format!("an idempotency key ran out at {first} and is there at entry {}", rows.index)
             });
         }
@@ -131,54 +131,59 @@ impl<'f> Owed<'f> {
             let due = self.facts.since_start(first);
             let behind_ms = quiet.map_or(0, |quiet| quiet.saturating_sub(due) / 1000);
             let rate = self.facts.history.header.bound(Bound::CatchUpRate, CATCH_UP_RATE).max(1);
-            report.hold(!over(due, Millis(every.0 + behind_ms * DECISIONS_A_SECOND / rate)) || is_held, t, || {
-                format!("the time index begins at {first} at entry {}", rows.index)
-            });
+            report.check(
+                !is_overdue(due, Millis(every.0 + behind_ms * DECISIONS_PER_SECOND / rate)) || is_held,
+                t,
+                || format!("the time index begins at {first} at entry {}", rows.index),
+            );
         }
         let present: BTreeMap<TaskId, &TaskRows> = rows.tasks.iter().map(|rows| (rows.task, rows)).collect();
         for (id, task) in &self.facts.tasks {
             let Some(last) = latest(task, rows.index) else { continue };
-            let there = present.get(id);
-            match last.it.status {
-                TaskStatus::Active | TaskStatus::Paused => report.hold(there.is_some(), t, || {
-                    format!("task {id} is {:?} and has no row at entry {}", last.it.status, rows.index)
+            let stored = present.get(id);
+            match last.value.status {
+                TaskStatus::Active | TaskStatus::Paused => report.check(stored.is_some(), t, || {
+                    format!("task {id} is {:?} and has no row at entry {}", last.value.status, rows.index)
                 }),
                 status => {
-                    let gone_since = self.goes_at(*id, last, rows.index);
-                    let stays = there.is_some() && gone_since.is_some_and(|due| over(due, Millis(0)));
-                    report.hold(!stays, t, || {
+                    let expires_at = self.expires_at(*id, last, rows.index);
+                    let is_leaked = stored.is_some() && expires_at.is_some_and(|due| is_overdue(due, Millis(0)));
+                    report.check(!is_leaked, t, || {
                         format!("task {id} is {status:?}, was to go, and has a row at entry {}", rows.index)
                     });
-                    let is_missed = there.is_none() && self.tables.has_just_run(last.it, rows.index);
-                    report.hold(!is_missed, t, || {
+                    let removed_early = stored.is_none() && self.tables.has_recent_run(last.value, rows.index);
+                    report.check(!removed_early, t, || {
                         format!("task {id} is gone at entry {}, and a run of it has only just ended", rows.index)
                     });
                 }
             }
-            if let Some(there) = there {
-                self.lines(t, *id, last.it, there, rows.index, report);
+            if let Some(stored) = stored {
+                self.check_task_rows(t, *id, last.value, stored, rows.index, report);
             }
         }
         let fired: u64 = rows.tasks.iter().map(|task| task.fired).sum();
-        let most = fired + rows.tasks.len() as u64;
-        report.hold(rows.runs <= most, t, || {
-            format!("{} finished runs are there at entry {}, of {most} that a ledger may name", rows.runs, rows.index)
+        let allowed = fired + rows.tasks.len() as u64;
+        report.check(rows.runs <= allowed, t, || {
+            format!(
+                "{} finished runs are there at entry {}, of {allowed} that a ledger may name",
+                rows.runs, rows.index
+            )
         });
     }
 
     /// A leader whose clock has jumped ends no lease for as long as its worker may be silent, and the lease's timer stays.
     fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
-        let since = t.saturating_sub((LONGEST_LEASE.0 + WITHIN.0 + every.0) * 1000);
-        self.facts.replicas.keys().any(|node| self.facts.wrong_by(*node, since, t) > 0)
+        let since = t.saturating_sub((LONGEST_LEASE.0 + REMOVED_WITHIN.0 + every.0) * 1000);
+        self.facts.replicas.keys().any(|node| self.facts.clock_skew_ms(*node, since, t) > 0)
     }
 
     /// From when on a task that is deleted or finished need not be there; `None` if it stays, or is not known to go.
-    fn goes_at(&self, id: TaskId, last: &At<&TaskRow>, index: u64) -> Option<u64> {
+    fn expires_at(&self, id: TaskId, last: &At<&TaskRow>, index: u64) -> Option<u64> {
         let header = &self.facts.history.header;
-        let kept = match last.it.status {
+        let kept = match last.value.status {
             TaskStatus::Deleted => header.time(Bound::DeletedKept, DELETED_KEPT),
             TaskStatus::Finished => {
-                let spec = self.facts.spec(id, last.it.version)?;
+                let spec = self.facts.spec(id, last.value.version)?;
                 if !spec.is_one_shot() && spec.on_finish != OnFinish::Delete {
                     return None;
                 }
@@ -189,8 +194,8 @@ impl<'f> Owed<'f> {
         // Its runs hold it. While one is live it is looked at again after as long as it is kept.
         let mut since = last.t;
         for (_, rows) in self.runs.get(&id).into_iter().flatten() {
-            let run = rows.iter().rev().find(|row| row.it.index <= index);
-            if run.is_some_and(|run| !run.it.state.is_finished()) {
+            let run = rows.iter().rev().find(|row| row.value.index <= index);
+            if run.is_some_and(|run| !run.value.state.is_finished()) {
                 return None;
             }
             since = run.map_or(since, |run| since.max(run.t));
@@ -199,21 +204,21 @@ impl<'f> Owed<'f> {
     }
 
     /// The ledger of a task that goes on, and the definitions that its lines are of.
-    fn lines(&self, t: u64, id: TaskId, last: &TaskRow, there: &TaskRows, index: u64, report: &mut Report) {
+    fn check_task_rows(&self, t: u64, id: TaskId, last: &TaskRow, stored: &TaskRows, index: u64, report: &mut Report) {
         // Its own, a one-shot's last one, and those of its lines.
-        let most = 2 + there.fired + there.ranges;
-        report.hold(there.versions <= most, t, || {
-            format!("task {id} has {} definitions at entry {index}, and {most} may be of use", there.versions)
+        let allowed = 2 + stored.fired + stored.ranges;
+        report.check(stored.versions <= allowed, t, || {
+            format!("task {id} has {} definitions at entry {index}, and {allowed} may be of use", stored.versions)
         });
-        self.folds(t, id, last.version, index, there.fired, report);
+        self.check_compacted(t, id, last.version, index, stored.fired, report);
     }
 
     /// Of what a task has fired by some entry it has so many lines.
-    fn folds(&self, t: u64, id: TaskId, version: u32, index: u64, lines: u64, report: &mut Report) {
-        if let Some(gone) = self.trimmed(t, id, version, index) {
+    fn check_compacted(&self, t: u64, id: TaskId, version: u32, index: u64, entries: u64, report: &mut Report) {
+        if let Some(gone) = self.min_compacted(t, id, version, index) {
             let fires = self.fires(id, index).count() as u64;
-            report.hold(lines + gone <= fires, t, || {
-                format!("task {id} has fired {fires} times and has {lines} lines of it; {gone} were to go")
+            report.check(entries + gone <= fires, t, || {
+                format!("task {id} has fired {fires} times and has {entries} lines of it; {gone} were to go")
             });
         }
     }
@@ -221,33 +226,34 @@ impl<'f> Owed<'f> {
     /// When the task's runs fired and when they were scheduled, in log order.
     fn fires(&self, id: TaskId, index: u64) -> impl Iterator<Item = (u64, Timestamp, &'f [At<&'f RunRow>])> {
         let runs = self.runs.get(&id).into_iter().flatten();
-        runs.filter(move |(_, rows)| rows[0].it.index <= index)
-            .map(|(_, rows)| (rows[0].t, rows[0].it.occurrence.scheduled_at, *rows))
+        runs.filter(move |(_, rows)| rows[0].value.index <= index)
+            .map(|(_, rows)| (rows[0].t, rows[0].value.occurrence.scheduled_at, *rows))
     }
 
     /// How many lines have been folded for sure. A task says that it has too many every so many lines, so what was too
     /// old before the latest of them is gone, if all was quiet since. One of them may come to nothing.
-    fn trimmed(&self, t: u64, id: TaskId, version: u32, index: u64) -> Option<u64> {
+    fn min_compacted(&self, t: u64, id: TaskId, version: u32, index: u64) -> Option<u64> {
         let spec = self.facts.spec(id, version)?;
         let header = &self.facts.history.header;
         // A reminder is lost where effects are missed or too many tasks are remembered; then the next one counts.
-        let lossy = [Bound::ConductorEffects, Bound::TrimQueue];
+        let lossy = [Bound::SchedulerEffects, Bound::TrimQueue];
         if spec.is_one_shot() || lossy.iter().any(|bound| header.bounds.contains_key(bound.name())) {
             return None;
         }
         let every = header.bound(Bound::TrimEvery, TRIM_EVERY);
-        let limit = header.bound(Bound::LedgerLines, u64::from(limits::LEDGER_LINES));
+        let limit = header.bound(Bound::LedgerEntries, u64::from(limits::LEDGER_LINES));
         let fires: Vec<_> = self.fires(id, index).collect();
-        let then = fires.len().checked_sub(2 * every as usize + MEANWHILE)?;
-        let (reminded, _, rows) = fires[then];
+        let then = fires.len().checked_sub(2 * every as usize + ADDED_DURING_TRIM)?;
+        let (requested_at, _, rows) = fires[then];
         // An update may have changed how much is kept.
-        if rows[0].it.version != version {
+        if rows[0].value.version != version {
             return None;
         }
         let latest = fires.last()?.0;
-        let quiet = self.facts.troubles.quiet_since(t).is_some_and(|quiet| quiet + WITHIN.0 * 1000 <= reminded);
-        let is_closing = self.facts.closing.is_some_and(|closing| closing <= reminded);
-        if !(quiet || is_closing) || latest.saturating_add(WITHIN.0 * 1000) > t {
+        let quiet =
+            self.facts.disruptions.quiet_since(t).is_some_and(|quiet| quiet + REMOVED_WITHIN.0 * 1000 <= requested_at);
+        let in_final_phase = self.facts.final_phase.is_some_and(|closing| closing <= requested_at);
+        if !(quiet || in_final_phase) || latest.saturating_add(REMOVED_WITHIN.0 * 1000) > t {
             return None;
         }
         let mut before: Vec<_> = fires[..then].to_vec();
@@ -255,24 +261,24 @@ impl<'f> Owed<'f> {
         // A run that was live then holds its own line and those after it. So may one that was triggered: what was not fired
         // before and after it is one line, as young as its end.
         let live = |rows: &[At<&RunRow>]| {
-            rows.iter().rev().find(|row| row.t <= reminded).is_some_and(|row| !row.it.state.is_finished())
+            rows.iter().rev().find(|row| row.t <= requested_at).is_some_and(|row| !row.value.state.is_finished())
         };
         let held =
-            before.iter().position(|(_, _, rows)| live(rows) || !rows[0].it.is_scheduled()).unwrap_or(before.len());
-        let clock = Timestamp::from_millis(self.facts.history.wall_ms(reminded) - header.clock_error_ms);
+            before.iter().position(|(_, _, rows)| live(rows) || !rows[0].value.is_scheduled()).unwrap_or(before.len());
+        let clock = Timestamp::from_millis(self.facts.history.wall_ms(requested_at) - header.clock_error_ms);
         let old = clock.saturating_sub(spec.retention.age);
         let kept = limit.min(u64::from(spec.retention.runs));
-        let beyond = |place: u64, most: u64| place + most < before.len() as u64;
-        let goes = before.iter().zip(0..).take(held).take_while(|((_, scheduled_at, _), place)| {
-            beyond(*place, limit) || (beyond(*place, kept) && *scheduled_at < old)
+        let beyond = |position: u64, most: u64| position + most < before.len() as u64;
+        let expired = before.iter().zip(0..).take(held).take_while(|((_, scheduled_at, _), position)| {
+            beyond(*position, limit) || (beyond(*position, kept) && *scheduled_at < old)
         });
-        Some(goes.count() as u64)
+        Some(expired.count() as u64)
     }
 }
 
 /// The row as the entries up to `index` left it.
 fn latest<'t, 'h>(task: &'t TaskFacts<'h>, index: u64) -> Option<&'t At<&'h TaskRow>> {
-    let later = task.rows.partition_point(|row| row.it.index <= index);
+    let later = task.rows.partition_point(|row| row.value.index <= index);
     task.rows.get(later.checked_sub(1)?)
 }
 
@@ -283,13 +289,13 @@ mod tests {
     use super::super::testing::*;
     use super::*;
     use crate::history::RaftState;
-    use crate::plan::{Fault, Who};
+    use crate::plan::{Fault, NodeSelector};
 
     const NAME: &str = "housekeeping";
 
     fn small(script: Script) -> Script {
-        let script = script.small(Bound::HousekeepingEvery, 1000).small(Bound::DeletedKept, 2000);
-        script.small(Bound::FinishedKept, 2000)
+        let script = script.with_bound(Bound::GcInterval, 1000).with_bound(Bound::DeletedKept, 2000);
+        script.with_bound(Bound::FinishedKept, 2000)
     }
 
     fn counted(at: u64, change: impl FnOnce(&mut Rows)) -> Script {
@@ -297,15 +303,15 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_has_run_out_goes() {
+    fn expired_idempotency_key_is_removed() {
         accepts(NAME, counted(14_000, |rows| rows.first_key = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_key = Some(second(5))));
-        let troubled = small(Script::new()).begin(0, Fault::AddNode).at(6_000).end(0).at(15_000);
-        accepts(NAME, troubled.rows(3, |rows| rows.first_key = Some(second(1))));
+        let faulty = small(Script::new()).begin(0, Fault::AddNode).at(6_000).end(0).at(15_000);
+        accepts(NAME, faulty.rows(3, |rows| rows.first_key = Some(second(1))));
     }
 
     #[test]
-    fn the_time_index_follows_the_time() {
+    fn past_time_index_rows_are_removed() {
         accepts(NAME, counted(14_000, |rows| rows.first_timer = Some(second(5))));
         refuses(NAME, counted(14_001, |rows| rows.first_timer = Some(second(5))));
     }
@@ -313,8 +319,8 @@ mod tests {
     #[test]
     fn a_leader_reads_the_time_index_at_its_rate() {
         let seen_at = |rate, at| {
-            let troubled = small(Script::new()).small(Bound::CatchUpRate, rate).begin(0, Fault::AddNode);
-            troubled.at(32_000).end(0).at(at).rows(3, |rows| rows.first_timer = Some(second(2)))
+            let faulty = small(Script::new()).with_bound(Bound::CatchUpRate, rate).begin(0, Fault::AddNode);
+            faulty.at(32_000).end(0).at(at).rows(3, |rows| rows.first_timer = Some(second(2)))
         };
         accepts(NAME, seen_at(30, 51_000));
         refuses(NAME, seen_at(30, 53_000));
@@ -323,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_lease_may_hold_the_time_index_after_a_clock_has_jumped() {
-        let jump = Fault::ClockJump { node: Who::Node(NodeId(1)), by_ms: 2000 };
+        let jump = Fault::ClockJump { node: NodeSelector::Node(NodeId(1)), by_ms: 2000 };
         let seen_at = |is_lease, at| {
             let jumped = small(Script::new()).node(1, NodeEvent::Started).begin_at(1, 0, jump.clone()).at(6_000).end(0);
             jumped.at(at).rows(3, |rows| (rows.first_timer, rows.is_lease_first) = (Some(second(5)), is_lease))
@@ -334,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_deleted_task_goes() {
+    fn deleted_task_is_removed() {
         let deleted = || small(Script::new()).entry(3).task_is(3, 1, TaskStatus::Deleted);
         accepts(NAME, deleted().at(10_000).rows(3, |_| {}));
         refuses(NAME, deleted().at(10_001).rows(3, |_| {}));
@@ -349,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_leads_by_now_is_judged() {
+    fn only_the_newest_leader_is_checked() {
         // The rows are of node 1. In the second case it leads its old term still, and nobody hears it.
         let led = |leader| {
             let leads = |script: Script, node, term| script.node(node, NodeEvent::Leads { term });
@@ -361,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_task_goes_if_it_says_so() {
-        let known = |on_finish| {
+    fn finished_task_is_removed_according_to_on_finish() {
+        let finished = |on_finish| {
             let put = put_with(|spec| spec.on_finish = on_finish);
             let script = small(Script::new()).invoke(1, put).entry(3).task_is(3, 1, TaskStatus::Finished);
             script.wrote(1, campanile_model::api::Change::Created, 1).at(10_001).rows(3, |_| {})
         };
-        refuses(NAME, known(OnFinish::Delete));
-        accepts(NAME, known(OnFinish::Keep));
+        refuses(NAME, finished(OnFinish::Delete));
+        accepts(NAME, finished(OnFinish::Keep));
     }
 
     #[test]
@@ -389,9 +395,9 @@ mod tests {
     #[test]
     fn a_log_is_trimmed() {
         // What was applied twelve seconds ago has gone.
-        let begun = || Script::new().small(Bound::SnapshotInterval, 2_000);
+        let begun = || Script::new().with_bound(Bound::SnapshotInterval, 2_000);
         let logs = |script: Script, applied, purged| {
-            let script = script.event(Event::Closing).at(10_000).raft(1, 1, |state| state.applied = 100);
+            let script = script.event(Event::FinalPhase).at(10_000).raft(1, 1, |state| state.applied = 100);
             script.at(22_000).raft(1, 1, |state| (state.applied, state.purged) = (applied, purged))
         };
         accepts(NAME, logs(begun().healed(), 400, 100));
@@ -405,13 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_goes_on_is_there() {
+    fn active_task_must_have_a_row() {
         refuses(NAME, counted(100, |rows| rows.tasks.clear()));
         accepts(NAME, counted(100, |_| {}));
     }
 
     #[test]
-    fn definitions_and_runs_go_with_the_lines() {
+    fn versions_and_runs_are_removed_with_ledger_entries() {
         accepts(NAME, counted(100, |rows| (rows.tasks[0].versions, rows.tasks[0].fired) = (5, 3)));
         refuses(NAME, counted(100, |rows| (rows.tasks[0].versions, rows.tasks[0].fired) = (6, 3)));
         accepts(NAME, counted(100, |rows| (rows.runs, rows.tasks[0].fired) = (4, 3)));
@@ -419,11 +425,11 @@ mod tests {
     }
 
     #[test]
-    fn ledger_lines_beyond_retention_go() {
-        let fires = |live: bool, amid: fn(Script) -> Script| {
+    fn ledger_entries_beyond_retention_are_compacted() {
+        let fires = |live: bool, midway: fn(Script) -> Script| {
             let retention = campanile_model::Retention { runs: 2, age: Millis::from_secs(1) };
             let put = put_with(|spec| spec.retention = retention);
-            let mut script = small(Script::new()).small(Bound::TrimEvery, 2).invoke(1, put).entry(3).task(3, 1, 0);
+            let mut script = small(Script::new()).with_bound(Bound::TrimEvery, 2).invoke(1, put).entry(3).task(3, 1, 0);
             script = script.wrote(1, campanile_model::api::Change::Created, 1);
             for nth in 0..30 {
                 let run = fired(10 + 2 * nth, 10 + nth as i64);
@@ -431,7 +437,7 @@ mod tests {
                 if nth > 0 || !live {
                     script = script.row(&ended(&run, 11 + 2 * nth, RunState::Succeeded));
                 }
-                script = if nth == 15 { amid(script) } else { script };
+                script = if nth == 15 { midway(script) } else { script };
             }
             script.at(48_000)
         };
@@ -441,9 +447,9 @@ mod tests {
         refuses(NAME, kept(fires(false, |script| script), 15));
         accepts(NAME, kept(fires(true, |script| script), 30));
         // When something was wrong just before, it may take longer, but for a closing round.
-        let troubled = |script: Script| script.begin(0, Fault::AddNode).end(0);
-        accepts(NAME, kept(fires(false, troubled), 30));
-        refuses(NAME, kept(fires(false, |script| script.begin(0, Fault::AddNode).end(0).event(Event::Closing)), 15));
+        let faulty = |script: Script| script.begin(0, Fault::AddNode).end(0);
+        accepts(NAME, kept(fires(false, faulty), 30));
+        refuses(NAME, kept(fires(false, |script| script.begin(0, Fault::AddNode).end(0).event(Event::FinalPhase)), 15));
         // It shows in the ledger, too.
         let read = |lines: u64| {
             let runs: Vec<RunRow> = (0..lines).map(|nth| fired(10 + 2 * nth, 10 + nth as i64)).collect();

@@ -1,24 +1,24 @@
 //! A history sorted by what it is about, built once, so that each checker is short and none is slow.
 
-mod building;
+mod builder;
 
 use std::collections::BTreeMap;
 
 use campanile_model::api::{LedgerView, RunView, TaskView};
-use campanile_model::{AttemptRecord, LogPlace, NodeId, OccurrenceId, RunId, TaskId, TaskSpec, Timestamp, Token};
+use campanile_model::{AttemptRecord, LogPosition, NodeId, OccurrenceId, RunId, TaskId, TaskSpec, Timestamp, Token};
 use campanile_seam::sim::Bound;
 
 use super::operations;
 use super::spans::Spans;
 use crate::history::{Action, Delivery, FinalRead, History, Outcome, RaftState, RunRow, Source, TaskRow};
 use crate::plan::Fault;
-use building::Building;
+use builder::IndexBuilder;
 
 /// A fact and when it was seen.
 #[derive(Clone, Copy, Debug)]
 pub struct At<T> {
     pub t: u64,
-    pub it: T,
+    pub value: T,
 }
 
 /// Everything known of one run.
@@ -29,15 +29,15 @@ pub struct RunFacts<'h> {
     /// In the order of arrival.
     pub deliveries: Vec<Delivered<'h>>,
     /// As it was read in the end: since the reading began, at the earliest.
-    pub in_the_end: Option<At<&'h RunView>>,
+    pub final_view: Option<At<&'h RunView>>,
     /// Requests that may have ended its wait for the next attempt.
-    pub hurried: Vec<Operation<'h>>,
+    pub retry_now_requests: Vec<Operation<'h>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Delivered<'h> {
     pub t: u64,
-    pub it: &'h Delivery,
+    pub event: &'h Delivery,
     /// When the receiver answered, and what.
     pub answer: Option<(u64, u16)>,
     /// What that answer's `Retry-After` said.
@@ -54,21 +54,21 @@ impl Delivered<'_> {
 
 impl<'h> RunFacts<'h> {
     /// The row that says who holds an attempt from when on.
-    pub fn handed_out(&self, token: Token) -> Option<At<&'h RunRow>> {
-        self.rows.iter().find(|row| row.it.token == token).copied()
+    pub fn row_for_token(&self, token: Token) -> Option<At<&'h RunRow>> {
+        self.rows.iter().find(|row| row.value.token == token).copied()
     }
 
     pub fn delivery(&self, token: Token) -> Option<&Delivered<'h>> {
-        self.deliveries.iter().find(|delivered| delivered.it.token == token)
+        self.deliveries.iter().find(|delivered| delivered.event.token == token)
     }
 
     /// Whether somebody may have ended a wait for the next attempt in the entry that was seen then.
-    pub fn was_hurried(&self, t: u64) -> bool {
-        self.hurried.iter().any(|asked| (asked.invoked..=asked.over_at()).contains(&t))
+    pub fn had_retry_now(&self, t: u64) -> bool {
+        self.retry_now_requests.iter().any(|request| (request.invoked..=request.latest_effect()).contains(&t))
     }
 
     /// Whether the receiver had forgotten the connection of an attempt, and was not heard: the next one goes at once.
-    pub fn was_forgotten(&self, record: &AttemptRecord) -> bool {
+    pub fn hit_stale_connection(&self, record: &AttemptRecord) -> bool {
         let is_answered = self.delivery(record.token).is_some_and(|delivered| delivered.answer.is_some());
         record.error.contains("connection that was kept") && !is_answered
     }
@@ -79,7 +79,7 @@ impl<'h> RunFacts<'h> {
 pub struct TaskFacts<'h> {
     /// In log order.
     pub rows: Vec<At<&'h TaskRow>>,
-    pub in_the_end: Option<&'h TaskView>,
+    pub final_view: Option<&'h TaskView>,
     /// Its ledger in the end.
     pub ledger: Option<At<&'h LedgerView>>,
 }
@@ -87,13 +87,13 @@ pub struct TaskFacts<'h> {
 impl<'h> TaskFacts<'h> {
     /// The row as the entries before `index` left it.
     pub fn before(&self, index: u64) -> Option<&'h TaskRow> {
-        let later = self.rows.partition_point(|row| row.it.index < index);
-        Some(self.rows.get(later.checked_sub(1)?)?.it)
+        let later = self.rows.partition_point(|row| row.value.index < index);
+        Some(self.rows.get(later.checked_sub(1)?)?.value)
     }
 
     /// Whether some of its runs are gone: retention has folded their ledger lines into counters.
-    pub fn has_folded(&self) -> bool {
-        self.ledger.is_some_and(|ledger| ledger.it.folded.fired > 0)
+    pub fn is_compacted(&self) -> bool {
+        self.ledger.is_some_and(|ledger| ledger.value.folded.fired > 0)
     }
 
     /// The row as the entries up to `index` left it.
@@ -138,7 +138,7 @@ impl<'h> Operation<'h> {
     }
 
     /// After this it has no effect any more; an unknown outcome is open for ever.
-    pub fn over_at(&self) -> u64 {
+    pub fn latest_effect(&self) -> u64 {
         match self.returned {
             Some((_, Outcome::Unknown { .. })) | None => u64::MAX,
             Some((t, _)) => t,
@@ -147,7 +147,7 @@ impl<'h> Operation<'h> {
 
     /// The task's name, for what is about a task.
     pub fn name(&self) -> Option<&'h str> {
-        operations::named(self.action, self.returned.map(|(_, outcome)| outcome))
+        operations::task_name_of(self.action, self.returned.map(|(_, outcome)| outcome))
     }
 }
 
@@ -170,9 +170,9 @@ pub struct FenceFact {
 
 /// What a node showed of itself.
 #[derive(Clone, Copy, Debug)]
-pub enum Shown<'h> {
+pub enum ReplicaEvent<'h> {
     /// Its process began or ended: what it knew beside its disk is gone.
-    Life,
+    StartOrStop,
     Apply {
         index: u64,
         hash: u64,
@@ -186,7 +186,7 @@ pub enum Shown<'h> {
 
 /// A fault of some nodes' clocks.
 #[derive(Clone, Copy, Debug)]
-struct WrongClocks<'h> {
+struct ClockFault<'h> {
     nodes: &'h [NodeId],
     fault: &'h Fault,
     begun: u64,
@@ -194,7 +194,7 @@ struct WrongClocks<'h> {
     ended: u64,
 }
 
-impl WrongClocks<'_> {
+impl ClockFault<'_> {
     /// How far off it makes a wall clock in some time, at most.
     fn error_ms(&self, from: u64, to: u64) -> u64 {
         if to < self.begun || from > self.ended {
@@ -222,22 +222,22 @@ pub struct Facts<'h> {
     /// Rows of each node, in log order.
     pub fences: BTreeMap<NodeId, Vec<FenceFact>>,
     /// What each node showed, in order.
-    pub replicas: BTreeMap<NodeId, Vec<At<Shown<'h>>>>,
+    pub replicas: BTreeMap<NodeId, Vec<At<ReplicaEvent<'h>>>>,
     /// Definitions as far as clients knew them.
     specs: BTreeMap<(TaskId, u32), &'h TaskSpec>,
     /// What may delay a fire.
-    pub troubles: Spans,
+    pub disruptions: Spans,
     /// The same without the changes that operators ask for.
-    pub mishaps: Spans,
+    pub failures: Spans,
     /// What may delay or hide a delivery: receivers that are not there or do not answer, and slow networks.
-    pub receiver_troubles: Spans,
+    pub receiver_faults: Spans,
     /// What may delay or lose what nodes and receivers send each other, or make a node's clock measure wrongly.
-    pub link_troubles: Spans,
-    wrong_clocks: Vec<WrongClocks<'h>>,
+    pub link_faults: Spans,
+    clock_faults: Vec<ClockFault<'h>>,
     pub healed: Option<u64>,
     pub converged: Option<u64>,
     /// When the closing round began: from then on nothing is wrong.
-    pub closing: Option<u64>,
+    pub final_phase: Option<u64>,
     /// The final state was read.
     pub has_final: bool,
     /// When the last reading of it began: what it tells is at least as new.
@@ -258,23 +258,23 @@ impl<'h> Facts<'h> {
             fences: BTreeMap::new(),
             replicas: BTreeMap::new(),
             specs: BTreeMap::new(),
-            troubles: Spans::default(),
-            mishaps: Spans::default(),
-            receiver_troubles: Spans::default(),
-            link_troubles: Spans::default(),
-            wrong_clocks: Vec::new(),
+            disruptions: Spans::default(),
+            failures: Spans::default(),
+            receiver_faults: Spans::default(),
+            link_faults: Spans::default(),
+            clock_faults: Vec::new(),
             healed: None,
             converged: None,
-            closing: None,
+            final_phase: None,
             has_final: false,
             final_begun: None,
             final_read: None,
         };
-        let mut building = Building::default();
+        let mut builder = IndexBuilder::default();
         for timed in &history.events {
-            facts.take(timed.t, &timed.event, &mut building);
+            facts.add_event(timed.t, &timed.event, &mut builder);
         }
-        facts.finish(building);
+        facts.finish(builder);
         facts
     }
 
@@ -316,39 +316,39 @@ impl<'h> Facts<'h> {
     }
 
     /// How far a node's wall clock may have been off in some time, in milliseconds, by what was done to it.
-    pub fn wrong_by(&self, node: NodeId, from: u64, to: u64) -> u64 {
-        let of_node = self.wrong_clocks.iter().filter(|wrong| wrong.nodes.contains(&node));
-        of_node.map(|wrong| wrong.error_ms(from, to)).sum()
+    pub fn clock_skew_ms(&self, node: NodeId, from: u64, to: u64) -> u64 {
+        let of_node = self.clock_faults.iter().filter(|fault| fault.nodes.contains(&node));
+        of_node.map(|fault| fault.error_ms(from, to)).sum()
     }
 
     /// By when something is done that is due at `due`: within the bound, once a whole bound has passed undisturbed.
     pub fn deadline(&self, due: u64) -> u64 {
-        let bound = self.bound();
-        self.troubles.first_quiet(due, bound).saturating_add(bound).saturating_add(self.clock_error())
+        let bound = self.lateness_bound();
+        self.disruptions.first_quiet(due, bound).saturating_add(bound).saturating_add(self.clock_error())
     }
 
     /// Whether nothing was wrong in that time, nor for a whole bound before it; receivers may do as they like.
     pub fn is_calm(&self, from: u64, to: u64) -> bool {
-        let from = from.saturating_sub(self.bound());
-        !self.troubles.touch(from, to) && !self.link_troubles.touch(from, to)
+        let from = from.saturating_sub(self.lateness_bound());
+        !self.disruptions.overlaps(from, to) && !self.link_faults.overlaps(from, to)
     }
 
     /// Whether in that time, and for a whole bound before it, nothing was wrong but what operators asked for.
     pub fn is_healthy(&self, from: u64, to: u64) -> bool {
-        let from = from.saturating_sub(self.bound());
-        !self.mishaps.touch(from, to) && !self.link_troubles.touch(from, to)
+        let from = from.saturating_sub(self.lateness_bound());
+        !self.failures.overlaps(from, to) && !self.link_faults.overlaps(from, to)
     }
 
     /// Whether what a node and a receiver sent each other in that time arrived soon, and was timed by a right clock.
-    pub fn is_link_sound(&self, from: u64, to: u64) -> bool {
-        !self.link_troubles.touch(from.saturating_sub(self.bound()), to)
+    pub fn is_link_healthy(&self, from: u64, to: u64) -> bool {
+        !self.link_faults.overlaps(from.saturating_sub(self.lateness_bound()), to)
     }
 
     /// How long an attempt may wait for its turn when nothing is wrong any more: where a node has few connections, until
     /// those that receivers hold open without an answer have timed out, and not at all otherwise.
-    pub fn turn(&self) -> u64 {
-        let narrow = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
-        if !narrow.iter().any(|name| self.history.header.bounds.contains_key(*name)) {
+    pub fn connection_wait(&self) -> u64 {
+        let limits = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
+        if !limits.iter().any(|name| self.history.header.bounds.contains_key(*name)) {
             return 0;
         }
         self.longest_timeout()
@@ -361,21 +361,21 @@ impl<'h> Facts<'h> {
 
     /// When an attempt has taken as long as it may that is counted from `from` on: its time-out, or the run's deadline. At the earliest,
     /// and at the latest, as far as clocks may be wrong.
-    pub fn times_out(&self, spec: &TaskSpec, run: &RunRow, from: u64) -> (u64, u64) {
-        let of_attempt = from.saturating_add(spec.timeout.0.saturating_mul(1000));
-        let Some(deadline) = spec.deadline else { return (of_attempt, of_attempt) };
-        let (of_run, error) = (self.since_start(run.fired_at.saturating_add(deadline)), self.clock_error());
-        let ends = |of_run: u64| of_attempt.min(of_run.max(from));
-        (ends(of_run.saturating_sub(error)), ends(of_run.saturating_add(error)))
+    pub fn timeout_range(&self, spec: &TaskSpec, run: &RunRow, from: u64) -> (u64, u64) {
+        let attempt_end = from.saturating_add(spec.timeout.0.saturating_mul(1000));
+        let Some(deadline) = spec.deadline else { return (attempt_end, attempt_end) };
+        let (run_end, error) = (self.since_start(run.fired_at.saturating_add(deadline)), self.clock_error());
+        let ends = |run_end: u64| attempt_end.min(run_end.max(from));
+        (ends(run_end.saturating_sub(error)), ends(run_end.saturating_add(error)))
     }
 
     /// The entry's own time.
-    pub fn stamp(&self, index: u64) -> Option<Timestamp> {
+    pub fn entry_time(&self, index: u64) -> Option<Timestamp> {
         self.entry(index).map(|entry| entry.time)
     }
 
     /// [`History`]'s bound on lateness, in microseconds.
-    pub fn bound(&self) -> u64 {
+    pub fn lateness_bound(&self) -> u64 {
         u64::try_from(self.history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000)
     }
 
@@ -391,25 +391,25 @@ impl<'h> Facts<'h> {
     }
 
     /// Whether an attempt was void for the entry at `index`: nobody had it, or its node was fenced in an entry up to it.
-    pub fn void_at(&self, node: NodeId, token: Token, index: u64) -> bool {
+    pub fn is_fenced_at(&self, node: NodeId, token: Token, index: u64) -> bool {
         node == NodeId::default() || token < self.fence_before(node, index + 1)
     }
 }
 
 /// The log index that gave a token out.
 pub fn index_of(token: Token) -> u64 {
-    LogPlace(token.0).index()
+    LogPosition(token.0).index()
 }
 
 /// Every place in a history that says which run an occurrence became.
-pub fn fired_as<'f>(facts: &'f Facts) -> impl Iterator<Item = (u64, RunId, OccurrenceId)> + 'f {
+pub fn run_occurrences<'f>(facts: &'f Facts) -> impl Iterator<Item = (u64, RunId, OccurrenceId)> + 'f {
     let of_runs = facts.runs.iter().flat_map(|(id, run)| {
-        let rows = run.rows.iter().map(|row| (row.t, *id, row.it.occurrence));
-        let deliveries = run.deliveries.iter().map(|delivered| (delivered.t, *id, delivered.it.occurrence));
-        let in_the_end = run.in_the_end.iter().map(|view| (view.t, *id, view.it.occurrence_id));
-        rows.chain(deliveries).chain(in_the_end)
+        let rows = run.rows.iter().map(|row| (row.t, *id, row.value.occurrence));
+        let deliveries = run.deliveries.iter().map(|delivered| (delivered.t, *id, delivered.event.occurrence));
+        let final_views = run.final_view.iter().map(|view| (view.t, *id, view.value.occurrence_id));
+        rows.chain(deliveries).chain(final_views)
     });
-    let told = facts.operations.iter().filter_map(|operation| match operation.acknowledged()? {
+    let returned = facts.operations.iter().filter_map(|operation| match operation.acknowledged()? {
         (t, Outcome::Triggered { triggered }) => Some((t, triggered.run, triggered.occurrence_id)),
         (t, Outcome::Run { run }) => Some((t, run.id, run.occurrence_id)),
         _ => None,
@@ -419,7 +419,7 @@ pub fn fired_as<'f>(facts: &'f Facts) -> impl Iterator<Item = (u64, RunId, Occur
         _ => Vec::new(),
     });
     let of_ledgers = facts.tasks.values().filter_map(|task| task.ledger).flat_map(|ledger| {
-        ledger.it.items.iter().filter_map(move |line| Some((ledger.t, line.run?, line.occurrence_id?)))
+        ledger.value.items.iter().filter_map(move |entry| Some((ledger.t, entry.run?, entry.occurrence_id?)))
     });
-    of_runs.chain(told).chain(listed).chain(of_ledgers)
+    of_runs.chain(returned).chain(listed).chain(of_ledgers)
 }

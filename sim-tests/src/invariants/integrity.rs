@@ -10,9 +10,9 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("integrity");
     for timed in &facts.history.events {
         let Event::Rows(rows) = &timed.event else { continue };
-        report.looked();
-        for what in &rows.contradictions {
-            report.violated(timed.t, format!("after entry {}: {what}", rows.index));
+        report.count_check();
+        for problem in &rows.contradictions {
+            report.violated(timed.t, format!("after entry {}: {problem}", rows.index));
         }
     }
     report.finish_if_any("a leader's rows, held against each other")
@@ -23,7 +23,7 @@ mod tests {
     use super::super::testing::*;
 
     #[test]
-    fn rows_that_contradict_each_other() {
+    fn contradiction_is_a_violation() {
         accepts("integrity", Script::new().rows(3, |_| {}));
         refuses("integrity", Script::new().rows(3, |rows| rows.contradictions.push("two of one".into())));
     }

@@ -14,7 +14,7 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Raft(state) => {
                 if state.leads && state.term > newest {
                     newest = state.term;
-                    report.hold(state.last >= committed, timed.t, || {
+                    report.check(state.last >= committed, timed.t, || {
                         format!(
                             "node {} leads term {} with a log up to entry {}, but entry {committed} was committed",
                             state.node, state.term, state.last
@@ -38,7 +38,7 @@ mod tests {
     const NAME: &str = "leader_completeness";
 
     #[test]
-    fn a_leader_without_what_was_committed() {
+    fn leader_missing_a_committed_entry_is_a_violation() {
         let leads = |last| move |state: &mut crate::history::RaftState| (state.leads, state.last) = (true, last);
         let committed = || Script::new().raft(1, 3, |state| (state.committed, state.last) = (9, 9));
         accepts(NAME, committed().raft(2, 4, leads(9)));

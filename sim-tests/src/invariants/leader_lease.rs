@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use campanile_model::NodeId;
 
 use super::index::Facts;
-use super::leases::{Leases, UNUSED};
+use super::leases::{LEASE_MARGIN, Leases};
 use super::report::Report;
 use crate::history::{Event, NodeEvent};
 use crate::verdict::Finding;
@@ -18,14 +18,14 @@ pub fn check(facts: &Facts) -> Finding {
     let elections = elections(facts);
     for lease in leases.own() {
         let leader = elections.get(&lease.term).map_or(lease.node, |(_, leader)| *leader);
-        report.hold(leader == lease.node, lease.t, || {
+        report.check(leader == lease.node, lease.t, || {
             format!("node {} has a lease by itself, of term {}, in which node {leader} leads", lease.node, lease.term)
         });
     }
     for (term, (t, leader)) in elections {
         for lease in leases.own().filter(|lease| lease.term < term && lease.node != leader) {
-            let until = leases.until(lease, UNUSED);
-            report.hold(until <= t + LOOK, t, || {
+            let until = leases.until(lease, LEASE_MARGIN);
+            report.check(until <= t + SAMPLING_DELAY, t, || {
                 format!(
                     "node {leader} leads in term {term}, and node {} has a lease by itself, of term {}, for {} us more",
                     lease.node,
@@ -39,7 +39,7 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Nodes are looked at every so many microseconds, and some more: so late it may be seen that one follows.
-const LOOK: u64 = 60_000;
+const SAMPLING_DELAY: u64 = 60_000;
 
 /// When somebody was first seen to lead in each term.
 pub(super) fn elections(facts: &Facts) -> BTreeMap<u64, (u64, NodeId)> {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_by_itself() {
+    fn lease_expires_before_the_next_leader() {
         accepts(NAME, another_leads(240, |script| script));
         refuses(NAME, another_leads(239, |script| script));
         // Under its own lease it goes on for as long as it likes.
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_given_up_or_dies() {
+    fn lease_ends_on_resignation_crash_or_step_down() {
         accepts(NAME, another_leads(100, |script| script.at(1050).lease(1, 7, 1, 0)));
         accepts(NAME, another_leads(100, |script| script.at(1050).killed(1)));
         accepts(NAME, another_leads(100, |script| script.at(1050).raft(1, 2, |_| {})));
@@ -89,22 +89,22 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_when_the_leader_knows_that_it_is_taken_out() {
-        let taken_out = |script: Script| script.at(1050).members(1, 5, &[2, 3]);
-        accepts(NAME, another_leads(100, taken_out));
-        refuses(NAME, another_leads(100, |script| taken_out(script).at(1060).lease(1, 7, 1, 400)));
+    fn lease_ends_when_the_leader_learns_of_its_removal() {
+        let removed = |script: Script| script.at(1050).members(1, 5, &[2, 3]);
+        accepts(NAME, another_leads(100, removed));
+        refuses(NAME, another_leads(100, |script| removed(script).at(1060).lease(1, 7, 1, 400)));
         refuses(NAME, another_leads(100, |script| script.at(1050).members(2, 5, &[2, 3])));
     }
 
     #[test]
-    fn only_the_leader_of_a_term_has_one() {
+    fn only_the_leader_of_a_term_grants_itself_a_lease() {
         let leads = |node| Script::new().at(1000).raft(node, 1, |state| state.leads = true).lease(1, 7, 1, 400);
         accepts(NAME, leads(1));
         refuses(NAME, leads(2));
     }
 
     #[test]
-    fn leases_of_others_are_not_meant() {
+    fn leases_of_followers_are_ignored() {
         let follower = Script::new().at(1000).lease(3, 7, 1, 1500).at(1100);
         not_applicable(NAME, follower.raft(2, 2, |state| state.leads = true));
         not_applicable(NAME, Script::new().raft(2, 2, |state| state.leads = true));

@@ -10,50 +10,51 @@ use campanile_model::api::LedgerView;
 use campanile_model::{Kind, Reason, RunState, Tally, TaskId, Timestamp};
 
 use super::coverage::gaps;
-use super::story::{Decision, Story, What, tell};
+use super::task_timeline::{Decision, DecisionKind, TaskTimeline, build_timelines};
 use super::{finding, violation};
-use crate::expect;
 use crate::history::{Event, History};
+use crate::oracle;
 use crate::verdict::{Finding, Violation};
 
 pub const NAME: &str = "ledger_balance";
 
 pub fn check(history: &History) -> Finding {
-    let stories = tell(history);
-    if stories.is_empty() {
+    let timelines = build_timelines(history);
+    if timelines.is_empty() {
         return Finding::NotApplicable { needs: "rows of tasks, or final tasks with their ledgers" };
     }
     let mut violations = Vec::new();
     let mut checked = 0;
-    let missed = missed(history);
-    for story in &stories {
-        let (gaps, compared) = gaps(story);
+    let missed = missed_runs(history);
+    for timeline in &timelines {
+        let (gaps, compared) = gaps(timeline);
         checked += compared + 1;
-        violations.extend(gaps.iter().map(|gap| violation(NAME, gap.t(), gap.told(story))));
-        if story.from_log {
-            let not_started = missed.get(&story.id).copied().unwrap_or_default();
-            let counted = Tally { not_started, ..counted(&story.decisions, story.triggered) };
-            compare(story, "its rows", &counted, &story.last.tally, &mut violations);
+        violations.extend(gaps.iter().map(|gap| violation(NAME, gap.t(), gap.describe(timeline))));
+        if timeline.from_log {
+            let not_started = missed.get(&timeline.id).copied().unwrap_or_default();
+            let counted = Tally { not_started, ..tally_of_decisions(&timeline.decisions, timeline.triggered) };
+            compare(timeline, "its rows", &counted, &timeline.last.tally, &mut violations);
         } else {
-            folded_balance(story, &mut violations);
+            check_compacted_total(timeline, &mut violations);
         }
-        if let Some(ledger) = story.ledger {
-            let counted = lines_and_folded(ledger);
-            compare(story, "its ledger's lines and folded counters", &counted, &ledger.tally, &mut violations);
+        if let Some(ledger) = timeline.ledger {
+            let counted = tally_of_ledger(ledger);
+            compare(timeline, "its ledger's lines and folded counters", &counted, &ledger.tally, &mut violations);
         }
     }
     finding(checked, violations)
 }
 
-fn compare(story: &Story, what: &str, counted: &Tally, tally: &Tally, violations: &mut Vec<Violation>) {
+fn compare(timeline: &TaskTimeline, source: &str, counted: &Tally, tally: &Tally, violations: &mut Vec<Violation>) {
     if counted != tally {
-        let told = format!("task {} ({}): {what} make {counted:?}, its tally says {tally:?}", story.id, story.name);
-        violations.push(violation(NAME, story.last.t, told));
+        let message =
+            format!("task {} ({}): {source} make {counted:?}, its tally says {tally:?}", timeline.id, timeline.name);
+        violations.push(violation(NAME, timeline.last.t, message));
     }
 }
 
 /// Of each task, the runs that had not begun in time.
-fn missed(history: &History) -> BTreeMap<TaskId, u64> {
+fn missed_runs(history: &History) -> BTreeMap<TaskId, u64> {
     let mut missed = BTreeMap::new();
     for timed in &history.events {
         if let Event::Run(row) = &timed.event
@@ -65,28 +66,28 @@ fn missed(history: &History) -> BTreeMap<TaskId, u64> {
     missed
 }
 
-fn counted(decisions: &[Decision], triggered: u64) -> Tally {
+fn tally_of_decisions(decisions: &[Decision], triggered: u64) -> Tally {
     let mut tally = Tally { fired: triggered, triggered, ..Tally::default() };
     for decision in decisions {
-        match decision.what {
-            What::Fired(_) => tally.fired += 1,
-            What::Lapsed(reason) => tally.add(reason, decision.count),
+        match decision.kind {
+            DecisionKind::Fired(_) => tally.fired += 1,
+            DecisionKind::Skipped(reason) => tally.add(reason, decision.count),
         }
     }
     tally
 }
 
-fn lines_and_folded(ledger: &LedgerView) -> Tally {
+fn tally_of_ledger(ledger: &LedgerView) -> Tally {
     let mut tally = ledger.folded;
-    for line in &ledger.items {
-        match (line.kind, line.reason) {
+    for entry in &ledger.items {
+        match (entry.kind, entry.reason) {
             // It has fired, and its run had not begun in time.
             (Kind::Fired, _) | (_, Some(Reason::NotStarted)) => {
-                tally.not_started += if line.reason == Some(Reason::NotStarted) { line.count } else { 0 };
-                tally.fired += line.count;
-                tally.triggered += u64::from(line.origin == campanile_model::api::OriginView::Manual) * line.count;
+                tally.not_started += if entry.reason == Some(Reason::NotStarted) { entry.count } else { 0 };
+                tally.fired += entry.count;
+                tally.triggered += u64::from(entry.origin == campanile_model::api::OriginView::Manual) * entry.count;
             }
-            (_, Some(reason)) => tally.add(reason, line.count),
+            (_, Some(reason)) => tally.add(reason, entry.count),
             (_, None) => {}
         }
     }
@@ -95,32 +96,32 @@ fn lines_and_folded(ledger: &LedgerView) -> Tally {
 
 /// Where lines were folded, the number of occurrences since the creation must still be right. Only the first version's
 /// task has but one definition to count.
-fn folded_balance(story: &Story, violations: &mut Vec<Violation>) {
-    let [version] = &story.versions[..] else { return };
-    if version.number != 1 || story.judged_after == Timestamp::MIN {
+fn check_compacted_total(timeline: &TaskTimeline, violations: &mut Vec<Violation>) {
+    let [version] = &timeline.versions[..] else { return };
+    if version.number != 1 || timeline.checkable_after == Timestamp::MIN {
         return;
     }
     let all = version
         .specs
         .first()
-        .map(|spec| expect::occurrences(spec, story.anchors(version, spec), Timestamp::MIN, version.decided_until));
+        .map(|spec| oracle::occurrences(spec, timeline.anchors(version, spec), Timestamp::MIN, version.decided_until));
     let Some(Ok(all)) = all else { return };
-    let entered = story.last.tally.total() - story.last.tally.triggered;
-    if all.len() as u64 != entered {
-        let told = format!(
-            "task {} ({}) has {} occurrences up to {}, and {entered} are in its ledger or folded",
-            story.id,
-            story.name,
+    let recorded = timeline.last.tally.total() - timeline.last.tally.triggered;
+    if all.len() as u64 != recorded {
+        let message = format!(
+            "task {} ({}) has {} occurrences up to {}, and {recorded} are in its ledger or folded",
+            timeline.id,
+            timeline.name,
             all.len(),
             version.decided_until
         );
-        violations.push(violation(NAME, story.last.t, told));
+        violations.push(violation(NAME, timeline.last.t, message));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::minutes::*;
+    use super::super::fixtures::*;
     use super::*;
 
     #[test]
@@ -130,54 +131,54 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_line_is_seen() {
+    fn missing_entry_is_a_violation() {
         let history = minutely(|script| script.skip = Some(3));
-        assert!(told(&check(&history)).contains("in no ledger line"), "{:?}", check(&history));
+        assert!(violation_text(&check(&history)).contains("in no ledger line"), "{:?}", check(&history));
     }
 
     #[test]
-    fn an_invented_line_is_seen() {
+    fn invented_entry_is_a_violation() {
         let history = minutely(|script| script.shift = Some((3, 1000)));
-        assert!(told(&check(&history)).contains("has no occurrence"));
+        assert!(violation_text(&check(&history)).contains("has no occurrence"));
     }
 
     #[test]
-    fn a_second_fire_of_an_occurrence_is_seen() {
+    fn second_fire_of_an_occurrence_is_a_violation() {
         let history = minutely(|script| script.twice = Some(3));
-        assert!(told(&check(&history)).contains("twice"));
+        assert!(violation_text(&check(&history)).contains("twice"));
     }
 
     #[test]
-    fn a_range_that_counts_wrong_is_seen() {
+    fn miscounted_range_is_a_violation() {
         let good = minutely(|script| script.lapse = Some((3, 2, 2, Reason::BeyondWindow)));
         assert!(matches!(check(&good), Finding::Held { .. }), "{:?}", check(&good));
         let bad = minutely(|script| script.lapse = Some((3, 2, 3, Reason::BeyondWindow)));
-        assert!(told(&check(&bad)).contains("counts 3"));
+        assert!(violation_text(&check(&bad)).contains("counts 3"));
     }
 
     #[test]
-    fn a_tally_that_lies_is_seen() {
+    fn wrong_tally_is_a_violation() {
         let history = minutely(|script| script.tally_off = 1);
-        assert!(told(&check(&history)).contains("tally says"));
+        assert!(violation_text(&check(&history)).contains("tally says"));
     }
 
     #[test]
     fn final_state_alone_is_enough() {
         let good = final_only(5, 0);
         assert!(matches!(check(&good), Finding::Held { .. }), "{:?}", check(&good));
-        assert!(told(&check(&final_only(4, 0))).contains("in no ledger line"));
+        assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger line"));
         // Three lines folded into counters, and one lost among them.
         assert!(matches!(check(&final_only(5, 3)), Finding::Held { .. }));
-        assert!(told(&check(&final_only_folded(5, 3, 2))).contains("are in its ledger or folded"));
+        assert!(violation_text(&check(&final_only_folded(5, 3, 2))).contains("are in its ledger or folded"));
     }
 
     #[test]
-    fn a_history_without_tasks_is_not_judged() {
+    fn not_applicable_without_tasks() {
         assert!(matches!(check(&empty()), Finding::NotApplicable { .. }));
     }
 
     #[test]
-    fn a_delay_does_not_begin_anew_with_a_label() {
+    fn changing_a_label_does_not_restart_a_delay() {
         use campanile_model::TaskStatus::{self, Active, Finished};
         use campanile_model::api::Change;
         use campanile_model::{Millis, Schedule};
@@ -216,7 +217,7 @@ mod tests {
         };
         let held = check(&fires_again(false));
         assert!(matches!(held, Finding::Held { .. }), "{held:?}");
-        assert!(told(&check(&fires_again(true))).contains("has no occurrence"));
+        assert!(violation_text(&check(&fires_again(true))).contains("has no occurrence"));
 
         // One that runs goes on.
         let comes_at = |at_s: i64| {
@@ -228,13 +229,13 @@ mod tests {
         };
         let held = check(&comes_at(3));
         assert!(matches!(held, Finding::Held { .. }), "{held:?}");
-        assert!(told(&check(&comes_at(4))).contains("has no occurrence"));
+        assert!(violation_text(&check(&comes_at(4))).contains("has no occurrence"));
     }
 
     #[test]
-    fn what_jitter_holds_back_is_the_next_versions() {
+    fn occurrence_delayed_by_jitter_passes_to_the_next_version() {
         let finding = check(&jittered_update(true));
         assert!(matches!(finding, Finding::Held { .. }), "{finding:?}");
-        assert!(told(&check(&jittered_update(false))).contains("under version 2 that is in no ledger line"));
+        assert!(violation_text(&check(&jittered_update(false))).contains("under version 2 that is in no ledger line"));
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use campanile_model::{FINISHED_KEPT, TaskSpec, limits};
 use campanile_seam::sim::Bound;
 
-use super::operations::{Operation, operations, same_answer};
+use super::operations::{Operation, operations, same_response};
 use super::{finding, violation};
 use crate::history::{Action, Event, History, Outcome};
 use crate::verdict::Finding;
@@ -23,7 +23,7 @@ use model::{Model, State};
 pub const NAME: &str = "linearizable";
 
 /// States looked at for one name.
-const BOUND: usize = 200_000;
+const MAX_STATES: usize = 200_000;
 
 pub fn check(history: &History) -> Finding {
     let mut by_name: BTreeMap<&str, Vec<Operation>> = BTreeMap::new();
@@ -36,7 +36,7 @@ pub fn check(history: &History) -> Finding {
         return Finding::NotApplicable { needs: "requests about tasks" };
     }
     let model = Model {
-        gone: history.events.iter().any(|timed| matches!(timed.event, Event::Answer { status: 410, .. })),
+        saw_410: history.events.iter().any(|timed| matches!(timed.event, Event::Answer { status: 410, .. })),
         expires: history.end() / 1000 >= history.header.time(Bound::FinishedKept, FINISHED_KEPT).0,
     };
     let mut violations = Vec::new();
@@ -44,15 +44,15 @@ pub fn check(history: &History) -> Finding {
     let mut given_up = false;
     for (name, operations) in &by_name {
         checked += operations.len() as u64;
-        match search(&model, &calls(operations, remembered(history)), BOUND) {
-            Found::Order => {}
-            Found::GaveUp => given_up = true,
-            Found::None { furthest, stuck } => {
-                let told = format!(
+        match search(&model, &calls(operations, min_key_ttl(history)), MAX_STATES) {
+            SearchResult::Linearizable => {}
+            SearchResult::GaveUp => given_up = true,
+            SearchResult::NoOrder { furthest, stuck } => {
+                let message = format!(
                     "no order explains the answers about task {name:?}: {furthest} fit, but then not {}",
                     stuck.join(", nor ")
                 );
-                violations.push(violation(NAME, last_answer(operations), told));
+                violations.push(violation(NAME, last_answer(operations), message));
             }
         }
     }
@@ -77,38 +77,38 @@ struct Call<'h> {
 }
 
 /// How long an idempotency key is remembered for sure, in microseconds: two leaders' clocks may be off to different sides.
-fn remembered(history: &History) -> u64 {
+fn min_key_ttl(history: &History) -> u64 {
     let ttl = history.header.time(Bound::IdempotencyTtl, limits::IDEMPOTENCY_TTL).0;
     ttl.saturating_sub(2 * history.header.clock_error_ms.unsigned_abs()) * 1000
 }
 
 /// What the requests about one name ask of the task. Requests that say nothing of its state are left out (whether there
 /// was a cause to refuse them is for [`super::refusals`] to say), and those that repeat one under its idempotency key are one with it.
-fn calls<'h>(operations: &[Operation<'h>], remembered: u64) -> Vec<Call<'h>> {
+fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
     let mut calls: Vec<Call> = Vec::new();
     // Calls made under a key, by the place of the first.
     let mut keyed: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for operation in operations {
         let Operation { id, action, mut invoked, returned, outcome } = *operation;
         match outcome {
-            Some(Outcome::Refused { code, .. }) if !model::TELLING.contains(&code.as_str()) => continue,
-            None if action.is_read() || matches!(action, Action::PutBad { .. }) => continue,
+            Some(Outcome::Refused { code, .. }) if !model::STATE_ERRORS.contains(&code.as_str()) => continue,
+            None if action.is_read() || matches!(action, Action::PutInvalid { .. }) => continue,
             _ => {}
         }
-        let refused = operation.refused().is_some();
+        let refused = operation.refusal_code().is_some();
         if let Some(key) = operation.key().filter(|_| !refused) {
-            let places = keyed.entry(key).or_default();
-            let same = places.iter().copied().find(|place| {
-                let first = &calls[*place];
+            let indexes = keyed.entry(key).or_default();
+            let same = indexes.iter().copied().find(|index| {
+                let first = &calls[*index];
                 let answers_fit = match (first.outcome, outcome) {
-                    (Some(a), Some(b)) => same_answer(a, b),
-                    _ => invoked < first.invoked + remembered,
+                    (Some(a), Some(b)) => same_response(a, b),
+                    _ => invoked < first.invoked + key_ttl,
                 };
                 answers_fit && first.action == action
             });
-            if let Some(place) = same {
+            if let Some(index) = same {
                 // It took effect before the first of them that was answered.
-                let first = &mut calls[place];
+                let first = &mut calls[index];
                 first.outcome = first.outcome.or(outcome);
                 first.returned = match (first.returned, returned) {
                     (Some(a), Some(b)) => Some(a.min(b)),
@@ -117,20 +117,20 @@ fn calls<'h>(operations: &[Operation<'h>], remembered: u64) -> Vec<Call<'h>> {
                 continue;
             }
             // One that got no answer may have been taken late and be remembered still: then this is its answer.
-            let lost = places.iter().map(|place| &calls[*place]);
+            let lost = indexes.iter().map(|index| &calls[*index]);
             let lost = lost.filter(|first| first.outcome.is_none() && first.action == action);
             invoked = lost.map(|first| first.invoked).fold(invoked, u64::min);
-            places.push(calls.len());
+            indexes.push(calls.len());
         }
         calls.push(Call { id, invoked, returned, action, outcome });
     }
     calls
 }
 
-enum Found {
-    Order,
+enum SearchResult {
+    Linearizable,
     /// How many calls fit at most, and which could not follow.
-    None {
+    NoOrder {
         furthest: usize,
         stuck: Vec<String>,
     },
@@ -138,65 +138,66 @@ enum Found {
 }
 
 /// Which calls have happened: a bit for each.
-type Happened = Vec<u64>;
+type CallSet = Vec<u64>;
 
-fn search(model: &Model, calls: &[Call], bound: usize) -> Found {
+fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
     let specs = specs(calls);
     let answered = calls.iter().filter(|call| call.returned.is_some()).count();
-    let mut tried: BTreeSet<(Happened, State)> = BTreeSet::new();
+    let mut visited: BTreeSet<(CallSet, State)> = BTreeSet::new();
     let start = (vec![0u64; calls.len().div_ceil(64)], State::absent());
-    let mut open = vec![(start, 0)];
+    let mut stack = vec![(start, 0)];
     let (mut furthest, mut stuck) = (0, Vec::new());
-    while let Some(((happened, state), done)) = open.pop() {
+    while let Some(((happened, state), done)) = stack.pop() {
         if done == answered {
-            return Found::Order;
+            return SearchResult::Linearizable;
         }
-        if tried.len() >= bound {
-            return Found::GaveUp;
+        if visited.len() >= bound {
+            return SearchResult::GaveUp;
         }
-        let has = |place: usize| happened[place / 64] >> (place % 64) & 1 == 1;
+        let has = |index: usize| happened[index / 64] >> (index % 64) & 1 == 1;
         // What is next must have been sent before any that is left was answered.
-        let left = calls.iter().enumerate().filter(|(place, _)| !has(*place));
-        let horizon = left.clone().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
-        let mut follows = false;
+        let remaining = calls.iter().enumerate().filter(|(index, _)| !has(*index));
+        let horizon = remaining.clone().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
+        let mut can_advance = false;
         let mut next = Vec::new();
-        for (place, call) in left.filter(|(_, call)| call.invoked <= horizon) {
+        for (index, call) in remaining.filter(|(_, call)| call.invoked <= horizon) {
             for after in model.step(&state, call.action, call.outcome, &specs) {
                 // Without an effect a guess may as well never have happened.
                 if call.returned.is_none() && after == state {
                     continue;
                 }
-                follows |= call.returned.is_some();
+                can_advance |= call.returned.is_some();
                 let mut happened = happened.clone();
-                happened[place / 64] |= 1 << (place % 64);
+                happened[index / 64] |= 1 << (index % 64);
                 let step = (happened, after);
-                if tried.insert(step.clone()) {
+                if visited.insert(step.clone()) {
                     next.push((step, done + usize::from(call.returned.is_some())));
                 }
             }
         }
-        if !follows && done >= furthest {
+        if !can_advance && done >= furthest {
             furthest = done;
             stuck = calls
                 .iter()
                 .enumerate()
-                .filter(|(place, call)| !has(*place) && call.returned.is_some() && call.invoked <= horizon)
+                .filter(|(index, call)| !has(*index) && call.returned.is_some() && call.invoked <= horizon)
                 .map(|(_, call)| {
-                    format!("operation {} ({:?} answered {:?})", call.id, brief(call.action), call.outcome)
+                    format!("operation {} ({:?} answered {:?})", call.id, action_name(call.action), call.outcome)
                 })
                 .collect();
         }
         // The last pushed is tried first: answered ones in the order they were sent, before any guess.
-        let (sure, guesses): (Vec<_>, Vec<_>) = next.into_iter().partition(|(_, reached)| *reached > done);
-        open.extend(guesses.into_iter().rev().chain(sure.into_iter().rev()));
+        let (answered_steps, unanswered_steps): (Vec<_>, Vec<_>) =
+            next.into_iter().partition(|(_, reached)| *reached > done);
+        stack.extend(unanswered_steps.into_iter().rev().chain(answered_steps.into_iter().rev()));
     }
-    Found::None { furthest, stuck }
+    SearchResult::NoOrder { furthest, stuck }
 }
 
-fn brief(action: &Action) -> &'static str {
+fn action_name(action: &Action) -> &'static str {
     match action {
         Action::Put { .. } => "put",
-        Action::PutBad { .. } => "put of what is to be refused",
+        Action::PutInvalid { .. } => "put of what is to be refused",
         Action::Batch { .. } => "batch",
         Action::Pause { .. } => "pause",
         Action::Resume { .. } => "resume",

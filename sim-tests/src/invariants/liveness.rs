@@ -13,17 +13,17 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("liveness");
     let end = facts.history.end();
     let converged = facts.converged.is_some_and(|converged| converged >= healed);
-    report.hold(converged, end, || {
+    report.check(converged, end, || {
         "the healed nodes did not come to one leader and equal states with nothing owed".to_owned()
     });
     // Whether real processes are read is asked by who drives them.
     if converged && facts.history.header.source == Source::Simulated {
         let why = match facts.final_read {
-            Some((_, FinalRead::Whole)) => None,
+            Some((_, FinalRead::Complete)) => None,
             Some((_, FinalRead::Failed { error })) => Some(error.as_str()),
             Some((_, FinalRead::Begun)) | None => Some("nobody asked for it"),
         };
-        report.hold(why.is_none(), end, || {
+        report.check(why.is_none(), end, || {
             format!("the converged cluster did not tell its final state: {}", why.unwrap_or_default())
         });
     }
@@ -38,21 +38,21 @@ mod tests {
 
     const NAME: &str = "liveness";
 
-    fn told(script: Script, read: FinalRead) -> Script {
+    fn final_read(script: Script, read: FinalRead) -> Script {
         script.event(Event::FinalState { node: NodeId(1), read })
     }
 
     #[test]
-    fn a_healed_cluster_converges_and_tells_its_state() {
+    fn healed_cluster_converges_and_serves_its_final_state() {
         let healed = || Script::new().at(1_000).healed();
         refuses(NAME, healed());
         refuses(NAME, Script::new().converged().at(1_000).healed());
         let converged = || healed().at(2_000).converged();
-        accepts(NAME, told(converged(), FinalRead::Whole));
+        accepts(NAME, final_read(converged(), FinalRead::Complete));
         refuses(NAME, converged());
         let failed = || FinalRead::Failed { error: "connection refused".into() };
-        refuses(NAME, told(converged(), failed()));
-        accepts(NAME, told(told(converged(), failed()), FinalRead::Whole));
+        refuses(NAME, final_read(converged(), failed()));
+        accepts(NAME, final_read(final_read(converged(), failed()), FinalRead::Complete));
         accepts(NAME, Script::new().real().at(1_000).healed().at(2_000).converged());
     }
 }

@@ -29,7 +29,7 @@ const INSTRUMENTS: [Instrument; 7] = [
 ];
 
 /// What each has to have looked at, at least.
-const LEAST: &[(&str, u64)] = &[
+const MIN_CHECKS: &[(&str, u64)] = &[
     ("unique_fire", 600),
     ("decided_once", 140),
     ("never_early", 300),
@@ -82,40 +82,44 @@ const LEAST: &[(&str, u64)] = &[
 ];
 
 /// Checkers that cannot tell right from wrong in a world in which a bound is small.
-const UNLESS_SMALL: &[(&str, Bound)] = &[("overlap", Bound::TrackedRuns), ("retention_kept", Bound::LedgerLines)];
+const UNLESS_SMALL: &[(&str, Bound)] = &[("overlap", Bound::TrackedRuns), ("retention_kept", Bound::LedgerEntries)];
 
 /// Judges the findings of all the others.
 pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
     let (end, mut violations) = (facts.history.end(), Vec::<Violation>::new());
     let violation = |what| Violation { invariant: NAME.into(), t: end, what };
-    let is_watched = facts.history.header.source == Source::Simulated;
-    if is_watched {
-        let is_silent = |tells: fn(&Event) -> bool| !facts.history.events.iter().any(|timed| tells(&timed.event));
-        let silent = INSTRUMENTS.iter().filter(|(_, tells)| is_silent(*tells));
-        violations.extend(silent.map(|(what, _)| violation(format!("the history does not tell {what}"))));
+    let is_simulated = facts.history.header.source == Source::Simulated;
+    if is_simulated {
+        let is_missing = |is_kind: fn(&Event) -> bool| !facts.history.events.iter().any(|timed| is_kind(&timed.event));
+        let missing = INSTRUMENTS.iter().filter(|(_, is_kind)| is_missing(*is_kind));
+        violations.extend(missing.map(|(kind, _)| violation(format!("the history does not tell {kind}"))));
     }
-    if facts.closing.is_none() {
+    if facts.final_phase.is_none() {
         return match violations.is_empty() {
-            true if is_watched => Finding::Held { checked: INSTRUMENTS.len() as u64 },
+            true if is_simulated => Finding::Held { checked: INSTRUMENTS.len() as u64 },
             true => Finding::NotApplicable { needs: "a closing round" },
             false => Finding::Violated(violations),
         };
     }
     let is_small = |bound: &Bound| facts.history.header.bounds.contains_key(bound.name());
-    let is_excused = |name: &str| UNLESS_SMALL.iter().any(|(of, bound)| *of == name && is_small(bound));
-    for (name, least) in LEAST.iter().filter(|(name, _)| !is_excused(name)) {
-        let looked = match findings.iter().find(|(of, _)| of == name) {
+    let is_excused = |name: &str| UNLESS_SMALL.iter().any(|(checker, bound)| *checker == name && is_small(bound));
+    for (name, minimum) in MIN_CHECKS.iter().filter(|(name, _)| !is_excused(name)) {
+        let checked = match findings.iter().find(|(checker, _)| checker == name) {
             // It saw enough to find something.
             Some((_, Finding::Violated(_))) => continue,
             Some((_, Finding::Held { checked })) => *checked,
             Some((_, Finding::NotApplicable { .. })) | None => 0,
         };
-        if looked < *least {
-            let what = format!("{name} looked at {looked} things where there are {least} at least");
+        if checked < *minimum {
+            let what = format!("{name} looked at {checked} things where there are {minimum} at least");
             violations.push(violation(what));
         }
     }
-    if violations.is_empty() { Finding::Held { checked: LEAST.len() as u64 } } else { Finding::Violated(violations) }
+    if violations.is_empty() {
+        Finding::Held { checked: MIN_CHECKS.len() as u64 }
+    } else {
+        Finding::Violated(violations)
+    }
 }
 
 #[cfg(test)]
@@ -125,7 +129,7 @@ mod tests {
     use crate::invariants::{ALL, ORACLES};
 
     /// Checkers of what a closing round does not bring about.
-    const OF_FAULTS: [&str; 31] = [
+    const WITHOUT_MINIMUM: [&str; 31] = [
         // Only once the cluster has come to its level.
         "postconditions",
         "caught_up_first",
@@ -161,51 +165,56 @@ mod tests {
     ];
 
     /// All instruments tell something.
-    fn watched() -> Script {
-        let told = Script::new().entry(5).apply(1, 5, 7).digest(1, 5, "d").raft(1, 1, |_| {}).lease(1, 7, 1, 1500);
-        told.rows(5, |_| {}).healed()
+    fn instrumented() -> Script {
+        let script = Script::new().entry(5).apply(1, 5, 7).digest(1, 5, "d").raft(1, 1, |_| {}).lease(1, 7, 1, 1500);
+        script.rows(5, |_| {}).healed()
     }
 
     #[test]
-    fn an_instrument_that_is_silent_is_a_violation() {
+    fn missing_kind_of_event_is_a_violation() {
         let check = |history: &_| super::check(&Facts::new(history), &[]);
-        let whole = watched().done();
+        let whole = instrumented().done();
         assert!(matches!(check(&whole), Finding::Held { .. }));
-        for place in 0..whole.events.len() {
-            let mut blind = whole.clone();
-            blind.events.remove(place);
-            assert!(matches!(check(&blind), Finding::Violated(of) if of.len() == 1), "{:?}", whole.events[place]);
+        for index in 0..whole.events.len() {
+            let mut incomplete = whole.clone();
+            incomplete.events.remove(index);
+            assert!(
+                matches!(check(&incomplete), Finding::Violated(violations) if violations.len() == 1),
+                "{:?}",
+                whole.events[index]
+            );
         }
         // Nobody looks into real processes.
         assert!(matches!(check(&Script::new().real().done()), Finding::NotApplicable { .. }));
     }
 
-    fn all_looked_at(things: impl Fn(&str) -> Option<u64>) -> Vec<(&'static str, Finding)> {
+    fn findings_with(checks: impl Fn(&str) -> Option<u64>) -> Vec<(&'static str, Finding)> {
         let finding = |checked| match checked {
             Some(checked) => Finding::Held { checked },
             None => Finding::NotApplicable { needs: "eyes" },
         };
-        LEAST.iter().map(|(name, _)| (*name, finding(things(name)))).collect()
+        MIN_CHECKS.iter().map(|(name, _)| (*name, finding(checks(name)))).collect()
     }
 
     #[test]
-    fn every_checker_has_work_or_waits_for_a_fault() {
+    fn every_checker_has_a_minimum_or_is_exempt() {
         for name in ALL.iter().map(|(name, _)| name).chain(ORACLES.iter().map(|(name, _)| name)) {
-            let is_named = LEAST.iter().any(|(of, _)| of == name);
-            assert!(is_named != OF_FAULTS.contains(name), "{name}");
+            let is_named = MIN_CHECKS.iter().any(|(checker, _)| checker == name);
+            assert!(is_named != WITHOUT_MINIMUM.contains(name), "{name}");
         }
     }
 
     #[test]
-    fn a_checker_that_sees_nothing_is_a_violation() {
-        let history = watched().event(Event::Closing).done();
+    fn checker_below_its_minimum_is_a_violation() {
+        let history = instrumented().event(Event::FinalPhase).done();
         let check = |findings: &[_]| super::check(&Facts::new(&history), findings);
-        let blind = |finding: &Finding| matches!(finding, Finding::Violated(of) if of.len() == 1);
-        let busy = all_looked_at(|_| Some(1_000_000));
+        let has_one_violation =
+            |finding: &Finding| matches!(finding, Finding::Violated(violations) if violations.len() == 1);
+        let busy = findings_with(|_| Some(1_000_000));
         assert!(matches!(check(&busy), Finding::Held { .. }));
-        assert!(blind(&check(&all_looked_at(|name| (name != "dedup").then_some(1_000_000)))));
-        assert!(blind(&check(&all_looked_at(|name| Some(if name == "dedup" { 1 } else { 1_000_000 })))));
-        assert!(blind(&check(&busy[1..])), "one is not there");
+        assert!(has_one_violation(&check(&findings_with(|name| (name != "dedup").then_some(1_000_000)))));
+        assert!(has_one_violation(&check(&findings_with(|name| Some(if name == "dedup" { 1 } else { 1_000_000 })))));
+        assert!(has_one_violation(&check(&busy[1..])), "one is not there");
         // What has found something has seen enough.
         let mut found = busy;
         found[0].1 = Finding::Violated(Vec::new());
@@ -213,11 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_small_world_hides_is_not_demanded() {
-        let blind = all_looked_at(|name| Some(if name == "overlap" { 0 } else { 1_000_000 }));
-        let small = watched().small(Bound::TrackedRuns, 2).event(Event::Closing).done();
-        assert!(matches!(super::check(&Facts::new(&small), &blind), Finding::Held { .. }));
-        let other = watched().small(Bound::LedgerLines, 2).event(Event::Closing).done();
-        assert!(matches!(super::check(&Facts::new(&other), &blind), Finding::Violated(_)));
+    fn small_bound_exempts_the_affected_checker() {
+        let findings = findings_with(|name| Some(if name == "overlap" { 0 } else { 1_000_000 }));
+        let small = instrumented().with_bound(Bound::TrackedRuns, 2).event(Event::FinalPhase).done();
+        assert!(matches!(super::check(&Facts::new(&small), &findings), Finding::Held { .. }));
+        let other = instrumented().with_bound(Bound::LedgerEntries, 2).event(Event::FinalPhase).done();
+        assert!(matches!(super::check(&Facts::new(&other), &findings), Finding::Violated(_)));
     }
 }

@@ -34,14 +34,18 @@ mod fair_turns;
 mod fence_after_lease;
 mod fence_monotonic;
 mod finality;
+#[cfg(test)]
+mod fixtures;
 mod followed_once;
 mod host_turns;
 mod housekeeping;
 mod idle_log;
 mod index;
 mod integrity;
+mod latency_bounds;
 mod leader_completeness;
 mod leader_lease;
+mod lease_intervals;
 mod leases;
 mod ledger_balance;
 mod linearizable;
@@ -49,8 +53,6 @@ mod liveness;
 mod log_matching;
 mod majority_serves;
 mod minimum_work;
-#[cfg(test)]
-mod minutes;
 mod monotonic;
 mod namespaces;
 mod never_early;
@@ -85,14 +87,12 @@ mod shards_spread;
 mod shared_keys;
 mod snapshot_equivalence;
 mod spans;
-mod story;
 mod suited_workers;
 mod tables;
 mod task_ends;
-mod tenures;
+mod task_timeline;
 #[cfg(test)]
 mod testing;
-mod transit;
 mod unique_fire;
 mod urgent_first;
 mod work_counted;
@@ -102,7 +102,7 @@ mod work_kept;
 
 use crate::history::History;
 use crate::verdict::{Finding, Verdict, Violation};
-pub use delivery_complete::runs_in_the_end;
+pub use delivery_complete::runs_at_end;
 pub use index::Facts;
 pub use minimum_work::NAME as MINIMUM_WORK;
 
@@ -204,8 +204,8 @@ pub const ORACLES: &[(&str, Oracle)] = &[
 pub fn check(history: &History) -> Verdict {
     let facts = Facts::new(history);
     let by_facts = ALL.iter().map(|(name, check)| (*name, check(&facts)));
-    let by_story = ORACLES.iter().map(|(name, check)| (*name, check(history)));
-    let mut findings: Vec<(&'static str, Finding)> = by_facts.chain(by_story).collect();
+    let by_oracles = ORACLES.iter().map(|(name, check)| (*name, check(history)));
+    let mut findings: Vec<(&'static str, Finding)> = by_facts.chain(by_oracles).collect();
     let work = minimum_work::check(&facts, &findings);
     findings.push((minimum_work::NAME, work));
     Verdict { findings }
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     /// Checkers of what is not in a calm history as short as that.
-    const OF_OTHER_TIMES: [&str; 27] = [
+    const IDLE_WHEN_CALM: [&str; 27] = [
         "postconditions",
         "access_kept",
         "caught_up_first",
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_good_history_holds_in_every_respect() {
         for (name, finding) in by_facts(&calm()) {
-            let has_work = !OF_OTHER_TIMES.contains(&name);
+            let has_work = !IDLE_WHEN_CALM.contains(&name);
             assert!(matches!(finding, Finding::Held { checked } if checked > 0) == has_work, "{name}: {finding:?}");
             assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
         }
@@ -277,13 +277,13 @@ mod tests {
 
     /// 200,000 events are judged in a few seconds even without optimisation, so nothing is quadratic.
     #[test]
-    fn a_long_history_is_judged_quickly() {
+    fn long_history_is_checked_quickly() {
         let history = long(22_000);
         assert!(history.events.len() > 190_000, "{}", history.events.len());
         for (name, finding) in by_facts(&history) {
             assert!(!matches!(finding, Finding::Violated(_)), "{name}: {finding:?}");
         }
-        let history = minutes::minutely(|script| script.minutes = 40_000);
+        let history = fixtures::minutely(|script| script.minutes = 40_000);
         assert!(history.events.len() > 200_000);
         for (name, check) in ORACLES {
             assert!(!matches!(check(&history), Finding::Violated(_)), "{name}");

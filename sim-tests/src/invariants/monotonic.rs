@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
-use super::index::{At, Facts, Shown};
+use super::index::{At, Facts, ReplicaEvent};
 use super::report::Report;
 use crate::history::{Event, NodeEvent, RaftState};
 use crate::verdict::Finding;
@@ -13,65 +13,65 @@ use crate::verdict::Finding;
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("monotonic");
     let leaders = leaders(facts, &mut report);
-    for (node, shown) in &facts.replicas {
-        one_life_at_a_time(*node, shown, &mut report);
-        votes(*node, shown, &leaders, &mut report);
+    for (node, events) in &facts.replicas {
+        check_within_process(*node, events, &mut report);
+        check_votes(*node, events, &leaders, &mut report);
     }
     report.finish_if_any("Raft states")
 }
 
-fn one_life_at_a_time(node: NodeId, shown: &[At<Shown>], report: &mut Report) {
+fn check_within_process(node: NodeId, events: &[At<ReplicaEvent>], report: &mut Report) {
     let mut state: Option<&RaftState> = None;
     let mut applied = None;
-    for seen in shown {
-        match seen.it {
-            Shown::Life => (state, applied) = (None, None),
-            Shown::Raft(now) => {
-                report.looked();
+    for event in events {
+        match event.value {
+            ReplicaEvent::StartOrStop => (state, applied) = (None, None),
+            ReplicaEvent::Raft(now) => {
+                report.count_check();
                 if let Some(before) = state {
-                    for (what, before, now) in [
+                    for (field, before, now) in [
                         ("term", before.term, now.term),
                         ("committed index", before.committed, now.committed),
                         ("applied index", before.applied, now.applied),
                         ("snapshot", before.snapshot, now.snapshot),
                         ("purged index", before.purged, now.purged),
                     ] {
-                        report.hold(now >= before, seen.t, || {
-                            format!("the {what} of node {node} went back from {before} to {now}")
+                        report.check(now >= before, event.t, || {
+                            format!("the {field} of node {node} went back from {before} to {now}")
                         });
                     }
                 }
                 state = Some(now);
             }
-            Shown::Apply { index, .. } => {
-                report.hold(applied.is_none_or(|last| index > last), seen.t, || {
+            ReplicaEvent::Apply { index, .. } => {
+                report.check(applied.is_none_or(|last| index > last), event.t, || {
                     format!("node {node} applied entry {index} after entry {}", applied.unwrap_or_default())
                 });
                 applied = Some(index);
             }
-            Shown::Digest { .. } => {}
+            ReplicaEvent::Digest { .. } => {}
         }
     }
 }
 
 /// A vote, once given, stays; only that it follows the one who was elected may take its place.
-fn votes(node: NodeId, shown: &[At<Shown>], leaders: &BTreeMap<u64, NodeId>, report: &mut Report) {
-    let mut given: BTreeMap<u64, NodeId> = BTreeMap::new();
-    for seen in shown {
-        let Shown::Raft(state) = seen.it else { continue };
+fn check_votes(node: NodeId, events: &[At<ReplicaEvent>], leaders: &BTreeMap<u64, NodeId>, report: &mut Report) {
+    let mut votes: BTreeMap<u64, NodeId> = BTreeMap::new();
+    for event in events {
+        let ReplicaEvent::Raft(state) = event.value else { continue };
         let leader = leaders.get(&state.term);
-        match (given.get(&state.term).copied(), state.voted_for) {
-            (Some(before), Some(now)) => report.hold(before == now || leader == Some(&now), seen.t, || {
+        match (votes.get(&state.term).copied(), state.voted_for) {
+            (Some(before), Some(now)) => report.check(before == now || leader == Some(&now), event.t, || {
                 format!("node {node} voted for node {before} and for node {now} in term {}", state.term)
             }),
             (Some(before), None) => report.violated(
-                seen.t,
+                event.t,
                 format!("node {node} forgot in term {} that it had voted for node {before}", state.term),
             ),
             (None, _) => {}
         }
         if let Some(now) = state.voted_for {
-            given.insert(state.term, now);
+            votes.insert(state.term, now);
         }
     }
 }
@@ -87,7 +87,7 @@ fn leaders(facts: &Facts, report: &mut Report) -> BTreeMap<u64, NodeId> {
             _ => continue,
         };
         let known = *leaders.entry(term).or_insert(leader);
-        report.hold(known == leader, timed.t, || format!("nodes {known} and {leader} were elected in term {term}"));
+        report.check(known == leader, timed.t, || format!("nodes {known} and {leader} were elected in term {term}"));
     }
     leaders
 }
@@ -101,7 +101,7 @@ mod tests {
     const NAME: &str = "monotonic";
 
     #[test]
-    fn going_back_within_one_life() {
+    fn state_never_decreases_within_a_process() {
         accepts(NAME, Script::new().raft(1, 3, |_| {}).raft(1, 4, |_| {}));
         refuses(NAME, Script::new().raft(1, 4, |_| {}).raft(1, 3, |_| {}));
         let fields: [fn(&mut RaftState) -> &mut u64; 4] =
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn applying_out_of_order() {
+    fn entries_are_applied_in_order() {
         accepts(NAME, Script::new().apply(1, 5, 0).apply(1, 6, 0).killed(1).started(1).apply(1, 5, 0));
         refuses(NAME, Script::new().apply(1, 6, 0).apply(1, 5, 0));
         refuses(NAME, Script::new().apply(1, 5, 0).apply(1, 5, 0));
     }
 
     #[test]
-    fn voting_twice() {
+    fn voting_twice_is_a_violation() {
         let votes = |node| move |state: &mut RaftState| state.voted_for = Some(NodeId(node));
         accepts(NAME, Script::new().raft(1, 3, votes(2)).raft(1, 4, votes(1)));
         refuses(NAME, Script::new().raft(1, 3, votes(2)).killed(1).started(1).raft(1, 3, votes(1)));

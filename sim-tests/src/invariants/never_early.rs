@@ -12,25 +12,25 @@ pub fn check(facts: &Facts) -> Finding {
     for (id, run) in &facts.runs {
         let mut due = None;
         if let Some(fire) = run.rows.first() {
-            let (row, at) = (fire.it, facts.latest_clock(fire.t));
+            let (row, at) = (fire.value, facts.latest_clock(fire.t));
             due = Some(row.due_at);
-            report.hold(row.fired_at >= row.due_at, fire.t, || {
+            report.check(row.fired_at >= row.due_at, fire.t, || {
                 format!("run {id} was due at {} and is stamped {}", row.due_at, row.fired_at)
             });
-            report.hold(row.due_at >= row.occurrence.scheduled_at, fire.t, || {
+            report.check(row.due_at >= row.occurrence.scheduled_at, fire.t, || {
                 format!("run {id} was scheduled for {} and due at {}", row.occurrence.scheduled_at, row.due_at)
             });
-            report.hold(at >= row.due_at, fire.t, || {
+            report.check(at >= row.due_at, fire.t, || {
                 format!("run {id} was due at {} and fired when no clock could show more than {at}", row.due_at)
             });
             if let Some(entry) = facts.entry(row.index) {
-                report.hold(entry.time == row.fired_at, fire.t, || {
+                report.check(entry.time == row.fired_at, fire.t, || {
                     format!("run {id} is stamped {}, its entry {} {}", row.fired_at, row.index, entry.time)
                 });
             }
-        } else if let Some(view) = run.in_the_end.map(|view| view.it) {
+        } else if let Some(view) = run.final_view.map(|view| view.value) {
             due = Some(view.due_at);
-            report.hold(view.fired_at >= view.due_at && view.due_at >= view.scheduled_at, 0, || {
+            report.check(view.fired_at >= view.due_at && view.due_at >= view.scheduled_at, 0, || {
                 format!(
                     "run {id} was scheduled for {}, due at {} and is stamped {}",
                     view.scheduled_at, view.due_at, view.fired_at
@@ -38,9 +38,9 @@ pub fn check(facts: &Facts) -> Finding {
             });
         }
         for delivered in &run.deliveries {
-            let due: Timestamp = due.unwrap_or(delivered.it.scheduled_at).max(delivered.it.scheduled_at);
+            let due: Timestamp = due.unwrap_or(delivered.event.scheduled_at).max(delivered.event.scheduled_at);
             let at = facts.latest_clock(delivered.t);
-            report.hold(at >= due, delivered.t, || {
+            report.check(at >= due, delivered.t, || {
                 format!("run {id} was due at {due} and arrived when no clock could show more than {at}")
             });
         }
@@ -55,7 +55,7 @@ mod tests {
     const NAME: &str = "never_early";
 
     #[test]
-    fn a_fire_before_its_time() {
+    fn early_fire_is_a_violation() {
         let on_time = fired(5, 10);
         accepts(NAME, Script::new().at(10_000).entry(5).row(&on_time));
         refuses(NAME, Script::new().at(9_999).row(&on_time));
@@ -67,12 +67,12 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_that_is_not_the_entrys() {
+    fn fired_at_must_equal_the_entry_timestamp() {
         refuses(NAME, Script::new().at(11_000).entry(5).row(&fired(5, 10)));
     }
 
     #[test]
-    fn a_delivery_before_its_time() {
+    fn early_delivery_is_a_violation() {
         let run = fired(5, 10);
         refuses(NAME, Script::new().real().at(9_990).deliver(1, &run));
         accepts(NAME, Script::new().real().at(10_000).deliver(1, &run));

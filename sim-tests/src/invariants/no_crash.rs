@@ -11,57 +11,61 @@ use crate::history::{Event, NodeEvent};
 use crate::verdict::Finding;
 
 /// What a panic says that was planned, after the name of its part.
-const ON_PURPOSE: &str = " panics on purpose";
+const INJECTED_PANIC: &str = " panics on purpose";
 /// The node ends so soon after it.
-const ENDS_WITHIN: u64 = 1_000_000;
+const STOP_TIMEOUT: u64 = 1_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("no_crash");
     // Parts that panicked as planned, of nodes that have not ended yet.
-    let mut broken: Vec<(NodeId, &str, u64)> = Vec::new();
+    let mut panicked: Vec<(NodeId, &str, u64)> = Vec::new();
     for timed in &facts.history.events {
         match &timed.event {
             Event::Node { node, what } => {
-                report.looked();
+                report.count_check();
                 match what {
-                    NodeEvent::Broke { how } => match part_of(how) {
-                        Some(part) => broken.push((*node, part, timed.t)),
+                    NodeEvent::Crashed { how } => match injected_panic_component(how) {
+                        Some(component) => panicked.push((*node, component, timed.t)),
                         None => report.violated(timed.t, format!("node {node} broke: {how}")),
                     },
                     NodeEvent::Stopped { reason } => {
                         // Nodes are put back only before the level is raised.
-                        report.hold(!reason.contains("feature level"), timed.t, || {
+                        report.check(!reason.contains("feature level"), timed.t, || {
                             format!("the cluster went on without node {node}: {reason}")
                         });
-                        for (_, part, t) in broken.extract_if(.., |(of, ..)| of == node) {
+                        for (_, component, t) in panicked.extract_if(.., |(panicked_node, ..)| panicked_node == node) {
                             // Others that miss it say so as well, and that is not what is wanted: it may take them long.
-                            let is_named = reason.contains(&format!("{part} panicked"));
-                            report.hold(is_named && timed.t <= t + ENDS_WITHIN, timed.t, || {
-                                format!("{part} of node {node} panicked, and the node ended so: {reason}")
+                            let is_named = reason.contains(&format!("{component} panicked"));
+                            report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
+                                format!("{component} of node {node} panicked, and the node ended so: {reason}")
                             });
                         }
                     }
-                    NodeEvent::Killed | NodeEvent::PowerCut => broken.retain(|(of, ..)| of != node),
+                    NodeEvent::Killed | NodeEvent::PowerCut => {
+                        panicked.retain(|(panicked_node, ..)| panicked_node != node)
+                    }
                     _ => {}
                 }
             }
-            Event::Untold { node, what, error } => report.hold(!facts.is_healthy(timed.t, timed.t), timed.t, || {
-                format!("nothing was wrong, and node {node} did not tell {what}: {error}")
-            }),
+            Event::ObservationFailed { node, what, error } => {
+                report.check(!facts.is_healthy(timed.t, timed.t), timed.t, || {
+                    format!("nothing was wrong, and node {node} did not tell {what}: {error}")
+                })
+            }
             _ => {}
         }
     }
-    for (node, part, t) in broken {
-        report.hold(t + ENDS_WITHIN > facts.history.end(), t, || {
-            format!("{part} of node {node} panicked, and the node went on without it")
+    for (node, component, t) in panicked {
+        report.check(t + STOP_TIMEOUT > facts.history.end(), t, || {
+            format!("{component} of node {node} panicked, and the node went on without it")
         });
     }
     report.finish_if_any("what became of nodes")
 }
 
 /// The part that panicked because it was to.
-fn part_of(how: &str) -> Option<&str> {
-    let (before, _) = how.split_once(ON_PURPOSE)?;
+fn injected_panic_component(message: &str) -> Option<&str> {
+    let (before, _) = message.split_once(INJECTED_PANIC)?;
     Some(before.rsplit('\n').next().unwrap_or(before))
 }
 
@@ -71,42 +75,43 @@ mod tests {
 
     use super::super::testing::*;
     use crate::history::{Event, NodeEvent};
-    use crate::plan::{Fault, Who};
+    use crate::plan::{Fault, NodeSelector};
 
     const NAME: &str = "no_crash";
 
     #[test]
-    fn a_node_that_breaks() {
+    fn crash_is_a_violation() {
         let stopped = || Script::new().started(1).node(1, NodeEvent::Stopped { reason: "exit status 1".into() });
         accepts(NAME, stopped().killed(2));
-        refuses(NAME, stopped().node(2, NodeEvent::Broke { how: "signal 11".into() }));
+        refuses(NAME, stopped().node(2, NodeEvent::Crashed { how: "signal 11".into() }));
         not_applicable(NAME, Script::new());
     }
 
     #[test]
-    fn a_node_that_is_left_behind() {
+    fn stopping_for_the_feature_level_is_a_violation() {
         let reason = "the cluster is at feature level 2, and this build knows levels up to 1: run a newer one";
         refuses(NAME, Script::new().started(1).node(1, NodeEvent::Stopped { reason: reason.into() }));
     }
 
     #[test]
-    fn a_node_does_not_go_on_without_a_part() {
+    fn node_must_stop_after_a_component_panics() {
         let how = "panicked at supervisor.rs:1:1:\nthe conductor panics on purpose";
-        let broken = || Script::new().started(1).at(1000).node(1, NodeEvent::Broke { how: how.into() });
+        let panicked = || Script::new().started(1).at(1000).node(1, NodeEvent::Crashed { how: how.into() });
         let stopped = |script: Script, reason: &str| script.node(1, NodeEvent::Stopped { reason: reason.into() });
-        accepts(NAME, stopped(broken().at(1010), "the conductor panicked: ..."));
-        refuses(NAME, stopped(broken().at(1010), "the disk is full"));
-        refuses(NAME, stopped(broken().at(1010), "the conductor has stopped"));
-        refuses(NAME, stopped(broken().at(2001), "the conductor panicked: ..."));
-        refuses(NAME, broken().at(2001).started(2));
-        accepts(NAME, broken().killed(1).at(2001).started(2));
+        accepts(NAME, stopped(panicked().at(1010), "the conductor panicked: ..."));
+        refuses(NAME, stopped(panicked().at(1010), "the disk is full"));
+        refuses(NAME, stopped(panicked().at(1010), "the conductor has stopped"));
+        refuses(NAME, stopped(panicked().at(2001), "the conductor panicked: ..."));
+        refuses(NAME, panicked().at(2001).started(2));
+        accepts(NAME, panicked().killed(1).at(2001).started(2));
     }
 
     #[test]
-    fn a_node_that_does_not_tell() {
-        let untold = || Event::Untold { node: NodeId(1), what: "its digest".into(), error: "disk".into() };
-        refuses(NAME, Script::new().started(1).at(9_000).event(untold()));
-        let fault = Fault::DiskErrors { node: Who::Node(NodeId(1)) };
-        accepts(NAME, Script::new().started(1).at(9_000).begin(1, fault).event(untold()));
+    fn healthy_node_must_report_its_state() {
+        let read_failed =
+            || Event::ObservationFailed { node: NodeId(1), what: "its digest".into(), error: "disk".into() };
+        refuses(NAME, Script::new().started(1).at(9_000).event(read_failed()));
+        let fault = Fault::DiskErrors { node: NodeSelector::Node(NodeId(1)) };
+        accepts(NAME, Script::new().started(1).at(9_000).begin(1, fault).event(read_failed()));
     }
 }

@@ -13,25 +13,25 @@ pub fn check(facts: &Facts) -> Finding {
     let mut entries: Vec<_> = facts.entries.iter().collect();
     entries.sort_by_key(|entry| entry.index);
     if !entries.is_empty() {
-        report.looked();
+        report.count_check();
     }
     for pair in entries.windows(2) {
         let (before, after) = (pair[0], pair[1]);
-        report.hold(after.term >= before.term, after.t, || {
+        report.check(after.term >= before.term, after.t, || {
             format!("entry {} of term {} follows one of term {}", after.index, after.term, before.term)
         });
-        report.hold(after.time >= before.time, after.t, || {
+        report.check(after.time >= before.time, after.t, || {
             format!("entry {} is stamped {}, the one before it {}", after.index, after.time, before.time)
         });
     }
     for (id, run) in &facts.runs {
         for pair in run.rows.windows(2) {
-            let (before, after) = (pair[0].it, pair[1].it);
+            let (before, after) = (pair[0].value, pair[1].value);
             if !is_outcome(run, before, after) {
                 continue;
             }
             let fence = facts.fence_before(before.owner, after.index);
-            report.hold(before.token >= fence && before.owner.0 != 0, pair[1].t, || {
+            report.check(before.token >= fence && before.owner.0 != 0, pair[1].t, || {
                 format!(
                     "entry {} took run {id} to {} by attempt {} of node {} under token {}, fenced at {fence}",
                     after.index,
@@ -51,8 +51,8 @@ pub fn check(facts: &Facts) -> Finding {
 fn is_outcome(run: &RunFacts, before: &RunRow, after: &RunRow) -> bool {
     let reported = match after.state {
         RunState::Succeeded | RunState::TimedOut | RunState::Retrying => true,
-        RunState::Failed => run.in_the_end.is_some_and(|view| {
-            view.it.attempts.last().is_some_and(|last| last.result != AttemptResult::OutcomeUnknown)
+        RunState::Failed => run.final_view.is_some_and(|view| {
+            view.value.attempts.last().is_some_and(|last| last.result != AttemptResult::OutcomeUnknown)
         }),
         _ => false,
     };
@@ -67,14 +67,14 @@ mod tests {
     const NAME: &str = "no_deposed_fire";
 
     #[test]
-    fn terms_and_times_of_the_log_never_go_back() {
+    fn log_terms_and_timestamps_never_decrease() {
         accepts(NAME, Script::new().entry_of(5, 1).at(1).entry_of(6, 2));
         refuses(NAME, Script::new().entry_of(5, 2).entry_of(6, 1));
         refuses(NAME, Script::new().at(10).entry_of(6, 1).at(20).entry_of(5, 1));
     }
 
     #[test]
-    fn the_outcome_of_a_fenced_node() {
+    fn outcome_from_a_fenced_node_is_a_violation() {
         let run = fired(5, 10);
         let fenced = |index| Script::new().entry(5).row(&run).node_row(index, 1, 1, index, false);
         for state in [RunState::Succeeded, RunState::TimedOut] {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_fails_because_its_node_is_lost() {
+    fn run_may_fail_because_its_node_is_lost() {
         let run = fired(5, 10);
         let failed = ended(&run, 7, RunState::Failed);
         let lost = || Script::new().entry(5).row(&run).node_row(6, 1, 1, 6, false).row(&failed);

@@ -4,7 +4,7 @@
 //! make it, and no more (see [`super::transit`]).
 
 use super::index::Facts;
-use super::leases::{Leases, UNUSED};
+use super::leases::{LEASE_MARGIN, Leases};
 use super::report::Report;
 use crate::verdict::Finding;
 
@@ -13,27 +13,27 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("no_stale_send");
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            let (node, token, attempt) = (delivered.it.node, delivered.it.token, delivered.it.attempt);
-            let begun = leases.transit.begun(node, delivered.t);
+            let (node, token, attempt) = (delivered.event.node, delivered.event.token, delivered.event.attempt);
+            let started = leases.transit.earliest_start(node, delivered.t);
             if leases.are_known() {
-                let mut given = leases.given_to(node, delivered.t);
-                let covered = given.any(|lease| leases.until(lease, UNUSED) >= begun);
-                report.hold(covered, delivered.t, || {
-                    let last = leases.given_to(node, delivered.t).map(|lease| leases.until(lease, 0)).max();
-                    let told = last.map_or_else(
+                let mut granted = leases.granted_to(node, delivered.t);
+                let covered = granted.any(|lease| leases.until(lease, LEASE_MARGIN) >= started);
+                report.check(covered, delivered.t, || {
+                    let last = leases.granted_to(node, delivered.t).map(|lease| leases.until(lease, 0)).max();
+                    let detail = last.map_or_else(
                         || "it never had a lease".into(),
-                        |until| format!("its last lease ended {} us after that", until as i64 - begun as i64),
+                        |until| format!("its last lease ended {} us after that", until as i64 - started as i64),
                     );
-                    format!("attempt {attempt} of run {id} was begun by node {node} at {begun} us at the earliest, and {told}")
+                    format!("attempt {attempt} of run {id} was begun by node {node} at {started} us at the earliest, and {detail}")
                 });
             }
             let Some(rows) = facts.fences.get(&node) else { continue };
             // Fences rise, so the first above the token is the one that took the attempt away.
             let Some(row) = rows.get(rows.partition_point(|row| row.fence <= token)) else {
-                report.looked();
+                report.count_check();
                 continue;
             };
-            report.hold(begun <= row.t, delivered.t, || {
+            report.check(started <= row.t, delivered.t, || {
                 format!(
                     "attempt {attempt} of run {id} came from node {node} {} ms after entry {} had fenced it",
                     (delivered.t - row.t) / 1000,
@@ -55,7 +55,7 @@ mod tests {
     const NAME: &str = "no_stale_send";
 
     #[test]
-    fn a_send_after_the_fence() {
+    fn send_after_the_fence_is_a_violation() {
         let run = fired(5, 10);
         let fenced = || Script::new().row(&run).at(50_000).node_row(6, 1, 1, 6, false);
         accepts(NAME, fenced().at(50_013).deliver(1, &run));
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_excuse_as_much_as_they_add() {
+    fn faults_excuse_only_the_delay_they_add() {
         let run = fired(5, 10);
         let under = |fault, ms| {
             Script::new().at(30_000).begin(0, fault).at(50_000).node_row(6, 1, 1, 6, false).at(ms).deliver(1, &run)
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_send_after_the_lease() {
+    fn send_after_the_lease_is_a_violation() {
         accepts(NAME, under_a_lease(11_413));
         refuses(NAME, under_a_lease(11_414));
         refuses(NAME, Script::new().lease(2, 1, 2, 1500).deliver(1, &fired(5, 10)));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_sends_until_it_follows_or_gives_up() {
+    fn leader_may_send_until_it_is_deposed_or_resigns() {
         let led = || Script::new().at(10_000).lease(1, 1, 1, 400);
         accepts(NAME, led().at(10_300).deliver(1, &fired(5, 10)));
         refuses(NAME, led().at(10_314).deliver(1, &fired(5, 10)));

@@ -7,52 +7,58 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
-use super::index::{At, Facts, Shown};
+use super::index::{At, Facts, ReplicaEvent};
+use super::latency_bounds::LatencyBounds;
 use super::report::Report;
-use super::transit::Transit;
 use crate::verdict::Finding;
 
 /// From when a node has applied an entry until its dispatcher has heard of it.
-const HEARD: u64 = 1_000;
+const DISPATCHER_DELAY: u64 = 1_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("nothing_after_the_end");
-    let transit = Transit::new(facts.history);
-    let known = facts.replicas.iter().map(|(node, shown)| (*node, Reached::of(shown)));
-    let known: BTreeMap<NodeId, Reached> = known.collect();
+    let transit = LatencyBounds::new(facts.history);
+    let progress = facts.replicas.iter().map(|(node, observations)| (*node, ApplyProgress::new(observations)));
+    let progress: BTreeMap<NodeId, ApplyProgress> = progress.collect();
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            let (node, token) = (delivered.it.node, delivered.it.token);
+            let (node, token) = (delivered.event.node, delivered.event.token);
             // The attempt is over with the first row after the one that handed it out.
-            let Some(place) = run.rows.iter().position(|row| row.it.token == token) else { continue };
-            report.looked();
-            let Some(over) = run.rows[place + 1..].first() else { continue };
-            let Some(knew) = known.get(&node).and_then(|reached| reached.when(over.it.index)) else { continue };
-            report.hold(transit.begun(node, delivered.t) <= knew + HEARD, delivered.t, || {
-                format!(
-                    "attempt {} of run {id} came from node {node} {} ms after that node knew that it was over ({})",
-                    delivered.it.attempt,
-                    (delivered.t - knew) / 1000,
-                    over.it.state.as_str()
-                )
-            });
+            let Some(position) = run.rows.iter().position(|row| row.value.token == token) else { continue };
+            report.count_check();
+            let Some(end) = run.rows[position + 1..].first() else { continue };
+            let Some(applied_at) = progress.get(&node).and_then(|reached| reached.reached_at(end.value.index)) else {
+                continue;
+            };
+            report.check(
+                transit.earliest_start(node, delivered.t) <= applied_at + DISPATCHER_DELAY,
+                delivered.t,
+                || {
+                    format!(
+                        "attempt {} of run {id} came from node {node} {} ms after that node knew that it was over ({})",
+                        delivered.event.attempt,
+                        (delivered.t - applied_at) / 1000,
+                        end.value.state.as_str()
+                    )
+                },
+            );
         }
     }
     report.finish_if_any("deliveries, and rows of runs")
 }
 
 /// How far in the log a node had come, and when it first had.
-struct Reached(Vec<(u64, u64)>);
+struct ApplyProgress(Vec<(u64, u64)>);
 
-impl Reached {
-    fn of(shown: &[At<Shown>]) -> Self {
+impl ApplyProgress {
+    fn new(observations: &[At<ReplicaEvent>]) -> Self {
         let mut reached: Vec<(u64, u64)> = Vec::new();
-        for At { t, it } in shown {
+        for At { t, value: it } in observations {
             let index = match it {
-                Shown::Apply { index, .. } => *index,
+                ReplicaEvent::Apply { index, .. } => *index,
                 // A snapshot brings it further at once.
-                Shown::Raft(state) => state.applied,
-                Shown::Life | Shown::Digest { .. } => continue,
+                ReplicaEvent::Raft(state) => state.applied,
+                ReplicaEvent::StartOrStop | ReplicaEvent::Digest { .. } => continue,
             };
             if reached.last().is_none_or(|(last, _)| index > *last) {
                 reached.push((index, *t));
@@ -62,7 +68,7 @@ impl Reached {
     }
 
     /// When the node first was at that entry, whatever became of it afterwards.
-    fn when(&self, index: u64) -> Option<u64> {
+    fn reached_at(&self, index: u64) -> Option<u64> {
         self.0.get(self.0.partition_point(|(reached, _)| *reached < index)).map(|(_, t)| *t)
     }
 }
@@ -82,37 +88,37 @@ mod tests {
     }
 
     #[test]
-    fn a_send_after_its_node_knew() {
+    fn send_after_the_node_applied_the_end_is_a_violation() {
         accepts(NAME, cancelled().at(11_114).deliver(1, &fired(5, 10)));
         refuses(NAME, cancelled().at(11_115).deliver(1, &fired(5, 10)));
         not_applicable(NAME, Script::new().real().deliver(1, &fired(5, 10)));
     }
 
     #[test]
-    fn what_a_slow_link_held_up_is_excused() {
+    fn request_delayed_by_a_slow_link_is_excused() {
         let slow = |fault| cancelled().begin(0, fault).at(12_000).deliver(1, &fired(5, 10));
         accepts(NAME, slow(Fault::Delay { min: Millis(1), max: Millis(400) }));
         refuses(NAME, slow(Fault::LeaderInMinority));
     }
 
     #[test]
-    fn a_node_that_does_not_know_is_excused() {
+    fn node_that_has_not_applied_the_end_is_excused() {
         let run = fired(5, 10);
-        let unknowing = Script::new().row(&run).apply(1, 5, 0).row(&ended(&run, 6, RunState::Cancelled)).apply(2, 6, 0);
-        accepts(NAME, unknowing.at(12_000).deliver(1, &run));
+        let lagging = Script::new().row(&run).apply(1, 5, 0).row(&ended(&run, 6, RunState::Cancelled)).apply(2, 6, 0);
+        accepts(NAME, lagging.at(12_000).deliver(1, &run));
     }
 
     #[test]
-    fn a_restart_does_not_unknow() {
+    fn restart_does_not_excuse_a_late_send() {
         refuses(NAME, cancelled().killed(1).started(1).apply(1, 5, 0).at(12_000).deliver(1, &fired(5, 10)));
     }
 
     #[test]
-    fn an_attempt_that_was_followed_by_another() {
+    fn superseded_attempt_must_not_be_sent() {
         let run = fired(5, 10);
         let again = attempt(&retrying(&run, 6, 12), 2, 7);
-        let seen = Script::new().row(&run).apply(1, 5, 0).at(11_000).row(&retrying(&run, 6, 12)).apply(1, 6, 0);
-        let seen = seen.at(12_000).row(&again).apply(1, 7, 0).deliver(1, &again);
-        refuses(NAME, seen.at(12_001).deliver(2, &run));
+        let script = Script::new().row(&run).apply(1, 5, 0).at(11_000).row(&retrying(&run, 6, 12)).apply(1, 6, 0);
+        let script = script.at(12_000).row(&again).apply(1, 7, 0).deliver(1, &again);
+        refuses(NAME, script.at(12_001).deliver(2, &run));
     }
 }

@@ -19,21 +19,21 @@ use campanile_seam::sim::Bound;
 use super::index::Facts;
 use super::operations::{Operation, operations};
 use super::report::Report;
-use super::story::Specs;
+use super::task_timeline::Specs;
 use crate::history::{Action, Event, Header, Outcome, RunRow, TaskRow};
 use crate::verdict::Finding;
-use task::{Model, Place};
+use task::{Decision, Model};
 
 pub fn check(facts: &Facts) -> Finding {
     // A task that lists fewer live runs than it has cannot look at the others: where that is drawn small, what is promised
     // of all of them does not hold.
-    let usual = limits::TRACKED_RUNS as u64;
-    if facts.history.header.bound(Bound::TrackedRuns, usual) < usual {
+    let default = limits::TRACKED_RUNS as u64;
+    if facts.history.header.bound(Bound::TrackedRuns, default) < default {
         return Finding::NotApplicable { needs: "the usual number of live runs that a task lists" };
     }
     let mut replay = Replay::new(facts);
     for timed in &facts.history.events {
-        replay.take(timed.t, &timed.event);
+        replay.on_event(timed.t, &timed.event);
     }
     replay.end_entry();
     let Replay { mut report, exclusive, .. } = replay;
@@ -42,15 +42,15 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Runs that may wait for their turn under `buffer_all`.
-fn most_waiting(header: &Header) -> usize {
+fn buffer_limit(header: &Header) -> usize {
     header.bound(Bound::BufferedRuns, limits::BUFFERED_RUNS as u64) as usize
 }
 
 /// The log as it is replayed.
 struct Replay<'h> {
     specs: Specs<'h>,
-    asked: Asked<'h>,
-    most_waiting: usize,
+    requests: CancelRequests<'h>,
+    buffer_limit: usize,
     report: Report,
     models: BTreeMap<TaskId, Model>,
     names: BTreeMap<TaskId, String>,
@@ -67,8 +67,8 @@ impl<'h> Replay<'h> {
     fn new(facts: &Facts<'h>) -> Self {
         Self {
             specs: Specs::gather(facts.history),
-            asked: Asked::gather(operations(facts.history)),
-            most_waiting: most_waiting(&facts.history.header),
+            requests: CancelRequests::gather(operations(facts.history)),
+            buffer_limit: buffer_limit(&facts.history.header),
             report: Report::new("overlap"),
             models: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -80,11 +80,11 @@ impl<'h> Replay<'h> {
         }
     }
 
-    fn take(&mut self, t: u64, event: &'h Event) {
+    fn on_event(&mut self, t: u64, event: &'h Event) {
         let (index, task) = match event {
             Event::Run(row) => (row.index, row.occurrence.task),
             Event::Task(row) => (row.index, row.task),
-            Event::Lapse { index, task, .. } => (*index, *task),
+            Event::Skipped { index, task, .. } => (*index, *task),
             _ => return,
         };
         if index != self.index {
@@ -94,20 +94,20 @@ impl<'h> Replay<'h> {
         self.t = t;
         self.touched.insert(task);
         match event {
-            Event::Run(row) => self.run(row),
-            Event::Task(row) => self.task(row),
-            Event::Lapse { version, count, reason, .. } => self.lapse(task, *version, *count, *reason),
+            Event::Run(row) => self.on_run_row(row),
+            Event::Task(row) => self.on_task_row(row),
+            Event::Skipped { version, count, reason, .. } => self.on_skip(task, *version, *count, *reason),
             _ => {}
         }
     }
 
-    fn run(&mut self, row: &RunRow) {
+    fn on_run_row(&mut self, row: &RunRow) {
         let model = self.models.entry(row.occurrence.task).or_default();
         if self.seen.insert(row.run) {
             if model.policy.is_some_and(|policy| policy != Overlap::Allow) {
                 self.exclusive.insert(row.run);
             }
-            return self.starts(row);
+            return self.on_new_run(row);
         }
         let Some(before) = model.live.iter().find(|live| live.run == row.run).map(|live| live.state) else { return };
         match row.state {
@@ -118,8 +118,8 @@ impl<'h> Replay<'h> {
                 model.set(row.run, state);
                 if before == RunState::Pending && state == RunState::Running {
                     let (run, t, index) = (row.run, self.t, self.index);
-                    self.report.hold(first == Some(run), t, || {
-                        format!("entry {index} started run {run} although run {} came before it", told(first))
+                    self.report.check(first == Some(run), t, || {
+                        format!("entry {index} started run {run} although run {} came before it", display_run(first))
                     });
                 }
             }
@@ -127,28 +127,28 @@ impl<'h> Replay<'h> {
     }
 
     /// An occurrence has fired, or was triggered.
-    fn starts(&mut self, row: &RunRow) {
+    fn on_new_run(&mut self, row: &RunRow) {
         let model = self.models.entry(row.occurrence.task).or_default();
         let (run, index, t) = (row.run, self.index, self.t);
         if let Some(policy) = model.policy.filter(|_| model.version == row.version) {
-            let expected = task::place_of(policy, row.is_scheduled(), &model.before, self.most_waiting);
-            let found = if row.state == RunState::Pending { Place::Waits } else { Place::Now };
+            let expected = task::decide(policy, row.is_scheduled(), &model.before, self.buffer_limit);
+            let actual = if row.state == RunState::Pending { Decision::Waits } else { Decision::Runs };
             let waiting = model.before.iter().filter(|live| live.state == RunState::Pending).count();
             let live = model.before.len();
-            self.report.hold(found == expected, t, || {
+            self.report.check(actual == expected, t, || {
                 format!(
                     "entry {index} fired run {run} of {} under {policy:?} with {live} runs live, {waiting} of them \
-                     waiting: it {found}, and it should have been that it {expected}",
+                     waiting: it {actual}, and it should have been that it {expected}",
                     row.occurrence.task
                 )
             });
-            let gives_way = task::gives_way(policy, &model.before);
+            let must_cancel = task::runs_to_cancel(policy, &model.before);
             // A delete that cancels many runs does so before it, and the task may fire in the same entry.
             let name = self.names.get(&row.occurrence.task).map_or("", String::as_str);
-            if self.asked.is_wiping(row.occurrence.task, name, t) {
-                model.cancelled.retain(|run| gives_way.contains(run));
+            if self.requests.is_cancelling_delete_active(row.occurrence.task, name, t) {
+                model.cancelled.retain(|run| must_cancel.contains(run));
             }
-            Self::account(&mut self.report, &self.asked, model, &gives_way, (t, index), &|| {
+            Self::check_cancellations(&mut self.report, &self.requests, model, &must_cancel, (t, index), &|| {
                 format!("run {run} fired under {policy:?}")
             });
         } else {
@@ -157,15 +157,15 @@ impl<'h> Replay<'h> {
         model.start(run, row.state);
     }
 
-    fn lapse(&mut self, task: TaskId, version: u32, count: u64, reason: Reason) {
+    fn on_skip(&mut self, task: TaskId, version: u32, count: u64, reason: Reason) {
         let model = self.models.entry(task).or_default();
         if !matches!(reason, Reason::Overlap | Reason::BufferFull) {
             return;
         }
         let Some(policy) = model.policy.filter(|_| model.version == version) else { return };
-        let expected = task::place_of(policy, true, &model.before, self.most_waiting);
+        let expected = task::decide(policy, true, &model.before, self.buffer_limit);
         let (index, live) = (self.index, model.before.len());
-        self.report.hold(expected == Place::Dropped(reason) && count == 1, self.t, || {
+        self.report.check(expected == Decision::Dropped(reason) && count == 1, self.t, || {
             format!(
                 "entry {index} dropped {count} occurrences of {task} as {reason:?} under {policy:?} with {live} runs live: the \
                  occurrence {expected}"
@@ -174,24 +174,24 @@ impl<'h> Replay<'h> {
     }
 
     /// A task's row ends what was done to the task in one step.
-    fn task(&mut self, row: &TaskRow) {
+    fn on_task_row(&mut self, row: &TaskRow) {
         let model = self.models.entry(row.task).or_default();
         let (t, index) = (self.t, self.index);
         let updated = model.version > 0 && row.version > model.version;
         let deleted = row.status == TaskStatus::Deleted && model.status != Some(TaskStatus::Deleted);
         let paused = row.status == TaskStatus::Paused && model.status == Some(TaskStatus::Active);
         let waiting = model.waiting();
-        let required = if deleted && self.asked.cancels_runs(row, model, t) {
+        let required = if deleted && self.requests.delete_cancels_runs(row, model, t) {
             model.before.iter().map(|live| live.run).collect()
         } else if deleted || updated || paused {
             waiting
         } else {
-            if self.asked.is_wiping(row.task, &row.name, t) {
+            if self.requests.is_cancelling_delete_active(row.task, &row.name, t) {
                 model.cancelled.clear();
             }
             Vec::new()
         };
-        Self::account(&mut self.report, &self.asked, model, &required, (t, index), &|| {
+        Self::check_cancellations(&mut self.report, &self.requests, model, &required, (t, index), &|| {
             let what = if deleted {
                 "deleted"
             } else if updated {
@@ -205,7 +205,7 @@ impl<'h> Replay<'h> {
         });
         if row.version != model.version {
             model.version = row.version;
-            model.policy = policy(&self.specs.of(row.task, row.version, &row.name, t));
+            model.policy = common_policy(&self.specs.candidates(row.task, row.version, &row.name, t));
         }
         model.status = Some(row.status);
         model.next_step();
@@ -213,21 +213,21 @@ impl<'h> Replay<'h> {
     }
 
     /// Those that had to give way did, and nobody else was cancelled but by a client.
-    fn account(
+    fn check_cancellations(
         report: &mut Report,
-        asked: &Asked,
+        requests: &CancelRequests,
         model: &mut Model,
-        gives_way: &[RunId],
+        must_cancel: &[RunId],
         (t, index): (u64, u64),
         why: &dyn Fn() -> String,
     ) {
         let cancelled = std::mem::take(&mut model.cancelled);
-        for run in gives_way {
+        for run in must_cancel {
             report
-                .hold(cancelled.contains(run), t, || format!("{} in entry {index}, and run {run} stayed live", why()));
+                .check(cancelled.contains(run), t, || format!("{} in entry {index}, and run {run} stayed live", why()));
         }
-        for run in cancelled.iter().filter(|run| !gives_way.contains(run)) {
-            report.hold(asked.cancels(*run, t), t, || {
+        for run in cancelled.iter().filter(|run| !must_cancel.contains(run)) {
+            report.check(requests.was_cancel_requested(*run, t), t, || {
                 format!("entry {index} cancelled run {run} and no client had asked for it: {}", why())
             });
         }
@@ -237,13 +237,15 @@ impl<'h> Replay<'h> {
         let (t, index) = (self.t, self.index);
         for task in std::mem::take(&mut self.touched) {
             let Some(model) = self.models.get_mut(&task) else { continue };
-            if self.asked.is_wiping(task, self.names.get(&task).map_or("", String::as_str), t) {
+            if self.requests.is_cancelling_delete_active(task, self.names.get(&task).map_or("", String::as_str), t) {
                 model.cancelled.clear();
             }
-            Self::account(&mut self.report, &self.asked, model, &[], (t, index), &|| format!("task {task} was left"));
+            Self::check_cancellations(&mut self.report, &self.requests, model, &[], (t, index), &|| {
+                format!("task {task} was left")
+            });
             if let Some(first) = model.live.first() {
                 let run = first.run;
-                self.report.hold(first.state != RunState::Pending, t, || {
+                self.report.check(first.state != RunState::Pending, t, || {
                     format!("entry {index} left run {run} of {task} waiting, and no run is live before it")
                 });
             }
@@ -252,34 +254,34 @@ impl<'h> Replay<'h> {
     }
 }
 
-fn told(run: Option<RunId>) -> String {
+fn display_run(run: Option<RunId>) -> String {
     run.map_or_else(|| "?".into(), |run| run.to_string())
 }
 
 /// The policy, if all the definitions that a version may have agree on it.
-fn policy(specs: &[&TaskSpec]) -> Option<Overlap> {
+fn common_policy(specs: &[&TaskSpec]) -> Option<Overlap> {
     let first = specs.first()?.overlap;
     specs.iter().all(|spec| spec.overlap == first).then_some(first)
 }
 
 /// What clients asked for that cancels runs.
-struct Asked<'h> {
+struct CancelRequests<'h> {
     /// By run: when it was first asked.
     cancels: BTreeMap<RunId, u64>,
     deletes: Vec<Operation<'h>>,
     /// Deletes that cancel runs, also those that were refused in the end.
-    wipes: Vec<Operation<'h>>,
+    cancelling_deletes: Vec<Operation<'h>>,
 }
 
-impl<'h> Asked<'h> {
+impl<'h> CancelRequests<'h> {
     fn gather(operations: Vec<Operation<'h>>) -> Self {
         let (mut cancels, mut deletes) = (BTreeMap::new(), Vec::new());
-        let mut wipes = Vec::new();
+        let mut cancelling_deletes = Vec::new();
         for operation in operations {
             if let Action::Delete { cancel_runs: true, .. } = operation.action {
-                wipes.push(operation);
+                cancelling_deletes.push(operation);
             }
-            if operation.refused().is_some() {
+            if operation.refusal_code().is_some() {
                 continue;
             }
             match operation.action {
@@ -290,41 +292,46 @@ impl<'h> Asked<'h> {
                 _ => {}
             }
         }
-        Self { cancels, deletes, wipes }
+        Self { cancels, deletes, cancelling_deletes }
     }
 
     /// Whether somebody is deleting a task with its runs: when there are many, they go before it.
-    fn is_wiping(&self, task: TaskId, name: &str, t: u64) -> bool {
+    fn is_cancelling_delete_active(&self, task: TaskId, name: &str, t: u64) -> bool {
         let id = task.to_string();
-        self.wipes.iter().any(|wipe| {
-            let goes_on = wipe.invoked <= t && wipe.returned.is_none_or(|returned| returned >= t);
-            goes_on && wipe.name().is_some_and(|wiped| wiped == name || wiped == id)
+        self.cancelling_deletes.iter().any(|delete| {
+            let in_progress = delete.invoked <= t && delete.returned.is_none_or(|returned| returned >= t);
+            in_progress && delete.name().is_some_and(|target| target == name || target == id)
         })
     }
 
-    fn cancels(&self, run: RunId, t: u64) -> bool {
-        self.cancels.get(&run).is_some_and(|asked| *asked <= t)
+    fn was_cancel_requested(&self, run: RunId, t: u64) -> bool {
+        self.cancels.get(&run).is_some_and(|requested_at| *requested_at <= t)
     }
 
     /// Whether the delete that the row is of was one that cancels runs. Where it may have been either, what was done
     /// tells.
-    fn cancels_runs(&self, row: &TaskRow, model: &Model, t: u64) -> bool {
+    fn delete_cancels_runs(&self, row: &TaskRow, model: &Model, t: u64) -> bool {
         let id = row.task.to_string();
-        let about = |operation: &&Operation| {
-            let known = operation.returned.is_none_or(|returned| returned >= t);
-            operation.invoked <= t && known && operation.name().is_some_and(|name| name == row.name || name == id)
+        let is_candidate = |operation: &&Operation| {
+            let was_pending = operation.returned.is_none_or(|returned| returned >= t);
+            operation.invoked <= t && was_pending && operation.name().is_some_and(|name| name == row.name || name == id)
         };
         let acknowledged = |operation: &&Operation| match operation.outcome {
             Some(Outcome::Written { task }) => task.id == row.task && task.change == Change::Deleted,
             _ => false,
         };
-        let asks = |operation: &Operation| matches!(operation.action, Action::Delete { cancel_runs: true, .. });
-        let candidates: Vec<&Operation> = self.deletes.iter().filter(about).collect();
-        let known: Vec<bool> = candidates.iter().copied().filter(acknowledged).map(asks).collect();
-        let possible = if known.is_empty() { candidates.iter().map(|it| asks(it)).collect() } else { known };
+        let has_cancel_runs =
+            |operation: &Operation| matches!(operation.action, Action::Delete { cancel_runs: true, .. });
+        let candidates: Vec<&Operation> = self.deletes.iter().filter(is_candidate).collect();
+        let confirmed: Vec<bool> = candidates.iter().copied().filter(acknowledged).map(has_cancel_runs).collect();
+        let possible = if confirmed.is_empty() {
+            candidates.iter().map(|operation| has_cancel_runs(operation)).collect()
+        } else {
+            confirmed
+        };
         let may_keep = possible.is_empty() || possible.contains(&false);
         let may_cancel = possible.is_empty() || possible.contains(&true);
-        let all_are = model.before.iter().all(|live| model.cancelled.contains(&live.run));
-        may_cancel && (all_are || !may_keep)
+        let all_cancelled = model.before.iter().all(|live| model.cancelled.contains(&live.run));
+        may_cancel && (all_cancelled || !may_keep)
     }
 }

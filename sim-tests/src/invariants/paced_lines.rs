@@ -8,34 +8,34 @@ use campanile_model::{Millis, Rate, RunId, Timestamp};
 
 use super::index::Facts;
 use super::report::Report;
-use crate::drive::workshop::{COUNTER, FRANKED_APART};
-use crate::history::{Event, Moved, Stop, Work};
+use crate::history::{Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
+use crate::workload::workers::{REORDER_QUEUE, REORDER_SPACING};
 
 /// What a time may be late by without those behind it being later, too.
-const MADE_UP_FOR: Millis = Millis(50);
+const SLOT_TOLERANCE: Millis = Millis(50);
 /// So long after its time, in microseconds, a run has gone in calm.
-const SOON: u64 = 400_000;
+const RELEASE_TIMEOUT: u64 = 400_000;
 /// What a queue saves up for workers at most: as many runs as its rate allows in this time, and one at least.
-const SAVED_UP: Millis = Millis(250);
+const BURST_WINDOW: Millis = Millis(250);
 
 pub fn check(facts: &Facts) -> Finding {
-    let (mut report, mut line) = (Report::new("paced_lines"), Line::default());
-    let mut stocks: BTreeMap<&str, Stock> = BTreeMap::new();
+    let (mut report, mut wait_queue) = (Report::new("paced_lines"), WaitQueue::default());
+    let mut buckets: BTreeMap<&str, TokenBucket> = BTreeMap::new();
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Work(Work::Ruled { queue, settings }) => {
-                let full = settings.rate.map(|rate| Stock { rate, missing: 0, at: Timestamp::MIN });
-                stocks.extend(full.map(|stock| (queue.as_str(), stock)));
+            Event::Work(WorkEvent::QueueConfigured { queue, settings }) => {
+                let full = settings.rate.map(|rate| TokenBucket { rate, deficit: 0, at: Timestamp::MIN });
+                buckets.extend(full.map(|bucket| (queue.as_str(), bucket)));
             }
-            Event::Work(Work::Moved(moved)) if moved.queue == COUNTER => {
-                line.take(timed.t, moved, facts, &mut report);
+            Event::Work(WorkEvent::StageChanged(moved)) if moved.queue == REORDER_QUEUE => {
+                wait_queue.on_move(timed.t, moved, facts, &mut report);
             }
-            Event::Work(Work::Moved(moved)) if moved.to == Stop::Worker => {
-                if let Some(stock) = stocks.get_mut(moved.queue.as_str()) {
-                    let is_there = stock.take(moved.at);
-                    report.hold(is_there, timed.t, || {
-                        format!("run {} went to a worker, and queue {} allows {}", moved.run, moved.queue, stock.rate)
+            Event::Work(WorkEvent::StageChanged(moved)) if moved.to == RunStage::Worker => {
+                if let Some(bucket) = buckets.get_mut(moved.queue.as_str()) {
+                    let is_allowed = bucket.take(moved.at);
+                    report.check(is_allowed, timed.t, || {
+                        format!("run {} went to a worker, and queue {} allows {}", moved.run, moved.queue, bucket.rate)
                     });
                 }
             }
@@ -46,59 +46,59 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// What the rate of a queue allows.
-struct Stock {
+struct TokenBucket {
     rate: Rate,
     /// Until it is full again. A run is as much as the milliseconds of the rate's time, so each of them brings its count.
-    missing: u64,
+    deficit: u64,
     at: Timestamp,
 }
 
-impl Stock {
+impl TokenBucket {
     /// Whether there was a run to be taken.
     fn take(&mut self, at: Timestamp) -> bool {
-        let (count, run) = (u64::from(self.rate.count), self.rate.per.0);
-        let come = at.since(self.at).0.saturating_mul(count);
-        self.missing = self.missing.saturating_sub(come) + run;
+        let (count, cost) = (u64::from(self.rate.count), self.rate.per.0);
+        let refilled = at.since(self.at).0.saturating_mul(count);
+        self.deficit = self.deficit.saturating_sub(refilled) + cost;
         self.at = at;
-        self.missing <= run.max(SAVED_UP.0 * count)
+        self.deficit <= cost.max(BURST_WINDOW.0 * count)
     }
 }
 
 #[derive(Default)]
-struct Line {
+struct WaitQueue {
     /// Since when.
     waiting: BTreeMap<RunId, u64>,
     /// Those that have a time of their own: so builds before a feature level have it.
-    timed: BTreeSet<RunId>,
+    reserved: BTreeSet<RunId>,
     /// When the last one went, if the next time can be told from that; and the same by the log.
-    last: Option<(u64, Timestamp)>,
+    last_release: Option<(u64, Timestamp)>,
 }
 
-impl Line {
-    fn take(&mut self, t: u64, moved: &Moved, facts: &Facts, report: &mut Report) {
-        let (run, stood) = (moved.run, self.waiting.remove(&moved.run));
+impl WaitQueue {
+    fn on_move(&mut self, t: u64, moved: &StageChange, facts: &Facts, report: &mut Report) {
+        let (run, waiting_since) = (moved.run, self.waiting.remove(&moved.run));
         match moved.to {
-            Stop::Line => {
-                self.waiting.insert(run, stood.unwrap_or(t));
+            RunStage::WaitQueue => {
+                self.waiting.insert(run, waiting_since.unwrap_or(t));
             }
-            Stop::Queue => {
-                if let (Some(since), Some((went, at))) = (stood, self.last) {
-                    let apart = moved.at.since(at);
-                    report.hold(apart.0 + MADE_UP_FOR.0 >= FRANKED_APART.0, t, || {
-                        format!("run {run} went {apart} after the one before it")
+            RunStage::Queue => {
+                if let (Some(since), Some((released_at, at))) = (waiting_since, self.last_release) {
+                    let interval = moved.at.since(at);
+                    report.check(interval.0 + SLOT_TOLERANCE.0 >= REORDER_SPACING.0, t, || {
+                        format!("run {run} went {interval} after the one before it")
                     });
-                    let free = since.max(went + FRANKED_APART.0 * 1000);
-                    report.hold(t <= free + SOON || !facts.is_calm(free, t), t, || {
-                        format!("run {run} waited for {} µs after the next time had come", t - free)
+                    let eligible_at = since.max(released_at + REORDER_SPACING.0 * 1000);
+                    report.check(t <= eligible_at + RELEASE_TIMEOUT || !facts.is_calm(eligible_at, t), t, || {
+                        format!("run {run} waited for {} µs after the next time had come", t - eligible_at)
                     });
                 }
-                self.last = (!self.timed.contains(&run)).then_some((t, moved.at));
+                self.last_release = (!self.reserved.contains(&run)).then_some((t, moved.at));
             }
-            Stop::Away if stood.is_none() => {
-                self.timed.insert(run);
-                self.last = None;
+            RunStage::Inactive if waiting_since.is_none() => {
+                self.reserved.insert(run);
+                self.last_release = None;
             }
-            Stop::Away | Stop::Slowed | Stop::Worker => {}
+            RunStage::Inactive | RunStage::RateWait | RunStage::Worker => {}
         }
     }
 }
@@ -113,34 +113,34 @@ mod tests {
 
     const NAME: &str = "paced_lines";
 
-    fn moved(script: Script, ms: u64, fire: u64, to: Stop) -> Script {
-        let (run, queue, at) = (run(fire), COUNTER.into(), millis(ms.cast_signed()));
-        script.at(ms).work(Work::Moved(Moved { run, queue, priority: 0, at, to, since: None }))
+    fn moved(script: Script, ms: u64, fire: u64, to: RunStage) -> Script {
+        let (run, queue, at) = (run(fire), REORDER_QUEUE.into(), millis(ms.cast_signed()));
+        script.at(ms).work(WorkEvent::StageChanged(StageChange { run, queue, priority: 0, at, to, since: None }))
     }
 
     /// One has gone at second 10, and two wait.
-    fn line(script: Script) -> Script {
-        let script = moved(script, 10_000, 3, Stop::Queue);
-        moved(moved(script, 10_010, 4, Stop::Line), 10_020, 5, Stop::Line)
+    fn two_waiting(script: Script) -> Script {
+        let script = moved(script, 10_000, 3, RunStage::Queue);
+        moved(moved(script, 10_010, 4, RunStage::WaitQueue), 10_020, 5, RunStage::WaitQueue)
     }
 
     #[test]
-    fn each_goes_when_the_next_time_has_come() {
-        let second = |ms| moved(line(Script::new()), ms, 4, Stop::Queue);
+    fn run_is_released_at_the_next_slot() {
+        let second = |ms| moved(two_waiting(Script::new()), ms, 4, RunStage::Queue);
         accepts(NAME, second(10_450));
         refuses(NAME, second(10_449));
         accepts(NAME, second(10_900));
         refuses(NAME, second(10_901));
-        accepts(NAME, moved(line(Script::new().begin(0, Fault::LeaderInMinority)), 12_000, 4, Stop::Queue));
-        not_applicable(NAME, moved(Script::new(), 10_000, 3, Stop::Queue));
+        accepts(NAME, moved(two_waiting(Script::new().begin(0, Fault::LeaderInMinority)), 12_000, 4, RunStage::Queue));
+        not_applicable(NAME, moved(Script::new(), 10_000, 3, RunStage::Queue));
     }
 
     #[test]
     fn workers_get_no_more_than_the_rate_allows() {
         let taken = |rate: &str, times: &[u64]| {
             let settings = QueueSettings { rate: Some(rate.parse().unwrap()), ..QueueSettings::default() };
-            let ruled = Script::new().work(Work::Ruled { queue: "mail".into(), settings });
-            times.iter().zip(3..).fold(ruled, |script, (ms, fire)| script.at(*ms).moved(fire, 0, Stop::Worker))
+            let ruled = Script::new().work(WorkEvent::QueueConfigured { queue: "mail".into(), settings });
+            times.iter().zip(3..).fold(ruled, |script, (ms, fire)| script.at(*ms).moved(fire, 0, RunStage::Worker))
         };
         accepts(NAME, taken("4/s", &[1000, 1250, 1500]));
         refuses(NAME, taken("4/s", &[1000, 1249]));
@@ -150,15 +150,15 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_home_takes_no_time_with_him() {
-        let left = || moved(line(Script::new()), 10_100, 4, Stop::Away);
-        accepts(NAME, moved(left(), 10_500, 5, Stop::Queue));
-        refuses(NAME, moved(left(), 11_000, 5, Stop::Queue));
+    fn run_that_leaves_the_queue_uses_no_slot() {
+        let left = || moved(two_waiting(Script::new()), 10_100, 4, RunStage::Inactive);
+        accepts(NAME, moved(left(), 10_500, 5, RunStage::Queue));
+        refuses(NAME, moved(left(), 11_000, 5, RunStage::Queue));
     }
 
     #[test]
-    fn behind_one_with_a_time_of_its_own_nobody_knows_the_next() {
-        let timed = moved(moved(line(Script::new()), 10_030, 6, Stop::Away), 10_500, 6, Stop::Queue);
-        not_applicable(NAME, moved(timed, 12_000, 4, Stop::Queue));
+    fn next_slot_is_unknown_after_a_reserved_slot() {
+        let timed = moved(moved(two_waiting(Script::new()), 10_030, 6, RunStage::Inactive), 10_500, 6, RunStage::Queue);
+        not_applicable(NAME, moved(timed, 12_000, 4, RunStage::Queue));
     }
 }

@@ -1,20 +1,20 @@
 //! A worker that an operator has paused is given nothing until it is to work again.
 
 use super::index::{Facts, index_of};
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("paused_workers");
-    let tenures = Tenures::new(facts);
-    for (worker, pause) in &tenures.pauses {
-        report.looked();
-        for (run, token, tenure) in tenures.all().filter(|(.., tenure)| tenure.first().it.worker == *worker) {
+    let worker_runs = WorkerRuns::new(facts);
+    for (worker, pause) in &worker_runs.pauses {
+        report.count_check();
+        for (run, token, lease) in worker_runs.all().filter(|(.., lease)| lease.first().value.worker == *worker) {
             // What it was given before it may hear of later.
-            let given = facts.entry(index_of(token)).map(|entry| entry.t);
-            if given.is_some_and(|t| pause.from < t && t < pause.to) {
-                report.violated(tenure.first().t, format!("worker {worker} was paused, and was given run {run}"));
+            let granted_at = facts.entry(index_of(token)).map(|entry| entry.t);
+            if granted_at.is_some_and(|t| pause.from < t && t < pause.to) {
+                report.violated(lease.first().t, format!("worker {worker} was paused, and was given run {run}"));
             }
         }
     }
@@ -24,14 +24,14 @@ pub fn check(facts: &Facts) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use crate::history::Work;
+    use crate::history::WorkEvent;
 
     const NAME: &str = "paused_workers";
 
     /// A run is given out in second 2, and told of in second 6. Worker `x` is paused from then until then.
     fn paused(worker: &str, from_s: u64, to_s: u64) -> Script {
         let script = Script::new().entry(3).at(2000).entry(4).at(6000).claimed(worker, 3, 4, 1, 5000);
-        script.at(to_s * 1000).work(Work::Paused { worker: "x".into(), since: from_s * 1_000_000 })
+        script.at(to_s * 1000).work(WorkEvent::Paused { worker: "x".into(), since: from_s * 1_000_000 })
     }
 
     #[test]

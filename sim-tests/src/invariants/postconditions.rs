@@ -10,8 +10,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("postconditions");
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Met { count } => report.looked_at(*count),
-            Event::Unmet { index, what } => report.violated(timed.t, format!("entry {index}: {what}")),
+            Event::PostconditionsHeld { count } => report.count_checks(*count),
+            Event::PostconditionFailed { index, what } => report.violated(timed.t, format!("entry {index}: {what}")),
             _ => {}
         }
     }
@@ -26,10 +26,10 @@ mod tests {
     const NAME: &str = "postconditions";
 
     #[test]
-    fn what_was_unmet_is_told() {
-        let met = |count| Script::new().event(Event::Met { count });
+    fn unmet_postcondition_is_reported() {
+        let met = |count| Script::new().event(Event::PostconditionsHeld { count });
         accepts(NAME, met(7));
-        refuses(NAME, met(7).event(Event::Unmet { index: 3, what: "it has done nothing".into() }));
+        refuses(NAME, met(7).event(Event::PostconditionFailed { index: 3, what: "it has done nothing".into() }));
         not_applicable(NAME, met(0));
     }
 }

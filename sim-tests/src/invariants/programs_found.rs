@@ -7,13 +7,13 @@ use campanile_seam::sim::Bound;
 
 use super::index::{Facts, FenceFact};
 use super::report::Report;
-use crate::drive::workshop::has_mill;
-use crate::history::{Event, Source, Work};
+use crate::history::{Event, Source, WorkEvent};
 use crate::plan::Fault;
 use crate::verdict::Finding;
+use crate::workload::workers::has_exec_program;
 
 /// In calm a node that is up has said by then what it does, in microseconds.
-const TOLD_WITHIN: u64 = 5_000_000;
+const REGISTRATION_DELAY: u64 = 5_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("programs_found");
@@ -22,12 +22,12 @@ pub fn check(facts: &Facts) -> Finding {
         Event::FaultBegins { planned, .. } => matches!(planned.fault, Fault::RollingUpgrade { .. }),
         _ => false,
     });
-    let are_forgotten = header.bounds.contains_key(Bound::WorkerForgotten.name());
-    let is_known = header.source == Source::Simulated && !is_upgraded && !are_forgotten;
+    let workers_expire_early = header.bounds.contains_key(Bound::WorkerForgotten.name());
+    let is_checkable = header.source == Source::Simulated && !is_upgraded && !workers_expire_early;
     for timed in events {
-        let Event::Work(Work::Made { run, unable, .. }) = &timed.event else { continue };
-        let node = unable.iter().find_map(|at| able(facts, facts.since_start(*at)));
-        report.hold(node.is_none() || !is_known, timed.t, || {
+        let Event::Work(WorkEvent::ExternalRun { run, unrunnable_at: unable, .. }) = &timed.event else { continue };
+        let node = unable.iter().find_map(|at| capable_node(facts, facts.since_start(*at)));
+        report.check(node.is_none() || !is_checkable, timed.t, || {
             format!("no node could do run {run}, and node {} has the program and was there", node.unwrap_or_default())
         });
     }
@@ -35,14 +35,14 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// A node that has the program, and was there at that time.
-fn able(facts: &Facts, t: u64) -> Option<NodeId> {
-    let (from, to) = (t.checked_sub(TOLD_WITHIN + facts.clock_error())?, t + facts.clock_error());
-    let is_there = |rows: &[FenceFact]| {
+fn capable_node(facts: &Facts, t: u64) -> Option<NodeId> {
+    let (from, to) = (t.checked_sub(REGISTRATION_DELAY + facts.clock_error())?, t + facts.clock_error());
+    let was_up = |rows: &[FenceFact]| {
         let last = rows.iter().rfind(|row| row.t <= to);
         last.is_some_and(|row| row.up && row.t <= from)
     };
-    let mut able = facts.fences.iter().filter(|(node, rows)| has_mill(**node) && is_there(rows));
-    able.next().map(|(node, _)| *node).filter(|_| facts.is_calm(from, to))
+    let mut capable = facts.fences.iter().filter(|(node, rows)| has_exec_program(**node) && was_up(rows));
+    capable.next().map(|(node, _)| *node).filter(|_| facts.is_calm(from, to))
 }
 
 #[cfg(test)]
@@ -60,32 +60,33 @@ mod tests {
     }
 
     /// At second 9 no node could do a run.
-    fn unable(script: Script) -> Script {
-        script.at(20_000).work(Work::Made {
+    fn unrunnable(script: Script) -> Script {
+        script.at(20_000).work(WorkEvent::ExternalRun {
             run: run(3),
             state: RunState::Failed,
             takes_ms: 0,
-            unable: vec![second(9)],
-            went_on: false,
+            unrunnable_at: vec![second(9)],
+            retried_after_fatal: false,
         })
     }
 
     #[test]
-    fn who_has_the_program_is_asked() {
-        refuses(NAME, unable(up(4000)));
-        accepts(NAME, unable(up(4001)));
-        accepts(NAME, unable(up(1000).at(8000).node_row(4, 2, 1, 4, false)));
-        accepts(NAME, unable(Script::new().node_row(2, 3, 1, 2, true)));
+    fn node_with_the_program_must_be_tried() {
+        refuses(NAME, unrunnable(up(4000)));
+        accepts(NAME, unrunnable(up(4001)));
+        accepts(NAME, unrunnable(up(1000).at(8000).node_row(4, 2, 1, 4, false)));
+        accepts(NAME, unrunnable(Script::new().node_row(2, 3, 1, 2, true)));
         let (run, state, unable) = (run(3), RunState::Succeeded, Vec::new());
-        let succeeded = Work::Made { run, state, takes_ms: 0, unable, went_on: false };
+        let succeeded =
+            WorkEvent::ExternalRun { run, state, takes_ms: 0, unrunnable_at: unable, retried_after_fatal: false };
         accepts(NAME, up(1000).work(succeeded));
         not_applicable(NAME, Script::new());
     }
 
     #[test]
-    fn nobody_is_blamed_who_could_not_know() {
-        accepts(NAME, unable(up(1000).begin(0, Fault::LeaderInMinority)));
-        accepts(NAME, unable(up(1000).small(Bound::WorkerForgotten, 5000)));
-        accepts(NAME, unable(up(1000)).real());
+    fn failure_is_excused_if_the_node_may_be_unknown() {
+        accepts(NAME, unrunnable(up(1000).begin(0, Fault::LeaderInMinority)));
+        accepts(NAME, unrunnable(up(1000).with_bound(Bound::WorkerForgotten, 5000)));
+        accepts(NAME, unrunnable(up(1000)).real());
     }
 }

@@ -1,17 +1,17 @@
 //! Raft: `purged ≤ snapshot ≤ applied ≤ committed ≤ last`, on every node at any time.
 
-use super::index::{Facts, Shown};
+use super::index::{Facts, ReplicaEvent};
 use super::report::Report;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("raft_order");
-    for (node, shown) in &facts.replicas {
-        for seen in shown {
-            let Shown::Raft(state) = seen.it else { continue };
-            let places = [state.purged, state.snapshot, state.applied, state.committed, state.last];
-            report.hold(places.is_sorted(), seen.t, || {
-                let [purged, snapshot, applied, committed, last] = places;
+    for (node, observations) in &facts.replicas {
+        for observation in observations {
+            let ReplicaEvent::Raft(state) = observation.value else { continue };
+            let indexes = [state.purged, state.snapshot, state.applied, state.committed, state.last];
+            report.check(indexes.is_sorted(), observation.t, || {
+                let [purged, snapshot, applied, committed, last] = indexes;
                 format!(
                     "node {node} has purged {purged}, snapshot {snapshot}, applied {applied}, committed {committed}, \
                      last {last}"
@@ -30,17 +30,17 @@ mod tests {
     const NAME: &str = "raft_order";
 
     #[test]
-    fn places_out_of_order() {
-        let set = |places: [u64; 5]| {
+    fn indexes_out_of_order_are_a_violation() {
+        let set = |indexes: [u64; 5]| {
             move |state: &mut RaftState| {
-                [state.purged, state.snapshot, state.applied, state.committed, state.last] = places;
+                [state.purged, state.snapshot, state.applied, state.committed, state.last] = indexes;
             }
         };
         accepts(NAME, Script::new().raft(1, 1, set([1, 2, 3, 4, 5])).raft(1, 1, set([5; 5])));
         for swapped in 0..4 {
-            let mut places = [1, 2, 3, 4, 5];
-            places.swap(swapped, swapped + 1);
-            refuses(NAME, Script::new().raft(1, 1, set(places)));
+            let mut indexes = [1, 2, 3, 4, 5];
+            indexes.swap(swapped, swapped + 1);
+            refuses(NAME, Script::new().raft(1, 1, set(indexes)));
         }
     }
 }

@@ -17,8 +17,8 @@ mod tests;
 
 use super::index::{Facts, Operation};
 use super::report::Report;
-use super::story;
 use super::tables::{Tables, Window};
+use super::task_timeline;
 use crate::history::{Action, Outcome};
 use crate::verdict::Finding;
 
@@ -28,19 +28,19 @@ pub fn check(facts: &Facts) -> Finding {
     }
     let mut report = Report::new("reads");
     let tables = Tables::new(facts);
-    let mut reader = Reader {
+    let mut checker = ReadChecker {
         tables: &tables,
         tasks: Default::default(),
         runs: Default::default(),
         ledgers: Default::default(),
-        stories: Stories::default(),
+        timelines: LazyTimelines::default(),
     };
     for operation in &facts.operations {
         let Some((t, outcome)) = operation.acknowledged() else { continue };
-        let asked = Asked { tables: &tables, operation, t, window: tables.shown(operation, t) };
-        if let Some(judged) = reader.judge(&asked, outcome) {
-            report.hold(judged.is_ok(), t, || {
-                format!("operation {}: {}", operation.id, judged.as_ref().err().map_or("", String::as_str))
+        let read = CompletedRead { tables: &tables, operation, t, window: tables.read_window(operation, t) };
+        if let Some(result) = checker.check(&read, outcome) {
+            report.check(result.is_ok(), t, || {
+                format!("operation {}: {}", operation.id, result.as_ref().err().map_or("", String::as_str))
             });
         }
     }
@@ -48,7 +48,7 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// A read that was answered.
-struct Asked<'a, 'f, 'h> {
+struct CompletedRead<'a, 'f, 'h> {
     tables: &'a Tables<'f, 'h>,
     operation: &'a Operation<'h>,
     /// When it was answered.
@@ -57,69 +57,72 @@ struct Asked<'a, 'f, 'h> {
 }
 
 /// What is wrong with an answer, or with the state at one entry as its explanation.
-type Judged = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, shown: &T, had: &T) -> Judged {
-    if shown == had { Ok(()) } else { Err(format!("{what} is {shown:?} and was {had:?}")) }
+fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, actual: &T, expected: &T) -> CheckResult {
+    if actual == expected { Ok(()) } else { Err(format!("{what} is {actual:?} and was {expected:?}")) }
 }
 
 /// Whether one of these states explains an answer; else what speaks against the last of them.
-fn explained(moments: impl IntoIterator<Item = u64>, mut fits: impl FnMut(u64) -> Judged) -> Judged {
+fn check_any_state(
+    indexes: impl IntoIterator<Item = u64>,
+    mut check_state: impl FnMut(u64) -> CheckResult,
+) -> CheckResult {
     let mut tried = 0;
-    let mut against = String::from("there is no state");
-    for index in moments {
-        match fits(index) {
+    let mut mismatch = String::from("there is no state");
+    for index in indexes {
+        match check_state(index) {
             Ok(()) => return Ok(()),
-            Err(why) => against = format!("entry {index}: {why}"),
+            Err(why) => mismatch = format!("entry {index}: {why}"),
         }
         tried += 1;
     }
-    Err(format!("none of {tried} states between question and answer explains it; after {against}"))
+    Err(format!("none of {tried} states between question and answer explains it; after {mismatch}"))
 }
 
 /// The stories of tasks, told once somebody asks.
 #[derive(Default)]
-struct Stories<'h>(Option<Vec<story::Story<'h>>>);
+struct LazyTimelines<'h>(Option<Vec<task_timeline::TaskTimeline<'h>>>);
 
-impl<'h> Stories<'h> {
-    fn of(&mut self, facts: &Facts<'h>) -> &[story::Story<'h>] {
-        self.0.get_or_insert_with(|| story::tell(facts.history))
+impl<'h> LazyTimelines<'h> {
+    fn get(&mut self, facts: &Facts<'h>) -> &[task_timeline::TaskTimeline<'h>] {
+        self.0.get_or_insert_with(|| task_timeline::build_timelines(facts.history))
     }
 }
 
-struct Reader<'a, 'f, 'h> {
+struct ReadChecker<'a, 'f, 'h> {
     tables: &'a Tables<'f, 'h>,
     tasks: page::Pages<tasks::Key>,
-    runs: page::Pages<std::cmp::Reverse<runs::Place>>,
-    ledgers: page::Pages<runs::Place>,
-    stories: Stories<'h>,
+    runs: page::Pages<std::cmp::Reverse<runs::LedgerKey>>,
+    ledgers: page::Pages<runs::LedgerKey>,
+    timelines: LazyTimelines<'h>,
 }
 
-impl<'h> Reader<'_, '_, 'h> {
+impl<'h> ReadChecker<'_, '_, 'h> {
     /// Nothing, where nothing was read.
-    fn judge(&mut self, asked: &Asked<'_, '_, 'h>, outcome: &Outcome) -> Option<Judged> {
-        Some(match (asked.operation.action, outcome) {
-            (action, Outcome::Written { task }) => tasks::written(asked, action, task),
-            (Action::Get { name }, Outcome::Read { task }) => tasks::one(asked, name, task),
+    fn check(&mut self, read: &CompletedRead<'_, '_, 'h>, outcome: &Outcome) -> Option<CheckResult> {
+        Some(match (read.operation.action, outcome) {
+            (action, Outcome::Written { task }) => tasks::check_write(read, action, task),
+            (Action::Get { name }, Outcome::Read { task }) => tasks::check_task(read, name, task),
             (Action::GetRun { run } | Action::RetryNow { run }, Outcome::Run { run: view }) => {
-                runs::one(asked, *run, view)
+                runs::check_run(read, *run, view)
             }
-            (Action::CancelRun { run }, Outcome::Run { run: view }) => runs::cancelled(asked, *run, view),
+            (Action::CancelRun { run }, Outcome::Run { run: view }) => runs::check_cancelled(read, *run, view),
             (Action::ListTasks { filter, page }, Outcome::Tasks { items, next_page_token }) => {
-                tasks::page(asked, &mut self.tasks, filter, page, items, next_page_token.is_some())
+                tasks::check_page(read, &mut self.tasks, filter, page, items, next_page_token.is_some())
             }
             (Action::ListRuns { name, state, page }, Outcome::Runs { items, next_page_token }) => {
-                runs::page(asked, &mut self.runs, (name, *state), page, items, next_page_token.is_some())
+                runs::check_page(read, &mut self.runs, (name, *state), page, items, next_page_token.is_some())
             }
             (Action::Ledger { name, filter, page }, Outcome::Ledger { ledger }) => {
-                ledger::page(asked, &mut self.ledgers, (name, filter), page, ledger)
+                ledger::check_page(read, &mut self.ledgers, (name, filter), page, ledger)
             }
             (Action::Preview { name, count, after }, Outcome::Preview { items }) => {
-                let stories = self.stories.of(self.tables.facts);
-                previews::of_task(asked, stories, name, (*count, *after), items)?
+                let timelines = self.timelines.get(self.tables.facts);
+                previews::check_task_preview(read, timelines, name, (*count, *after), items)?
             }
             (Action::PreviewSpec { spec, count, after }, Outcome::Preview { items }) => {
-                previews::of_spec(asked, spec, (*count, *after), items)
+                previews::check_spec_preview(read, spec, (*count, *after), items)
             }
             (action, _) if action.is_read() => Err("was answered with what it did not ask for".into()),
             _ => return None,

@@ -10,7 +10,7 @@
 //! | `version_mismatch` | 412 | the name is taken, at another version than asked for |
 //! | `task_finished` | 409 | the task is finished, and was to be paused or resumed |
 //! | `conflict` | 409 | the task has changed as often as the leader tries again |
-//! | `catching_up` | 503 | more is overdue than one entry may decide |
+//! | `check_catching_up` | 503 | more is overdue than one entry may decide |
 //! | `run_finished` | 409 | the run has ended |
 //! | `run_live` | 409 | the run was to be tried again now, and did not wait for that |
 //! | `run_not_found` | 404 | the run's line may have been folded, or its task has gone |
@@ -19,7 +19,7 @@
 //! | `quota_exceeded` | 429 | as many keys have been used as are remembered |
 //! | `rate_limited` | 429 | nodes answer a caller only so many requests a second |
 //! | `invalid_field`, `limit_exceeded` | 400 | the definition has that fault, or the request asks for too many items or none |
-//! | `never_occurs` | 400 | the definition has no occurrence from then on |
+//! | `check_never_occurs` | 400 | the definition has no occurrence from then on |
 //! | `overloaded` | 503 | the buffer of the task is full, a lane is small, or something is wrong |
 //! | `no_leader` | 503 | the node that was asked has been taken out, or something is wrong |
 //! | `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | something is wrong |
@@ -39,14 +39,14 @@ use campanile_seam::sim::Bound;
 
 use super::index::{Facts, Operation};
 use super::report::Report;
-use super::tables::{Named, Tables, Window};
-use crate::drive::clients::TOO_FAST;
-use crate::history::{Action, Event, Members, Wanted, Work};
+use super::tables::{NameBinding, Tables, Window};
+use crate::history::{Action, ClusterChange, Event, Members, WorkEvent};
 use crate::verdict::Finding;
+use crate::workload::clients::RATE_LIMITED;
 
 const NAME: &str = "refusals";
 /// A write that conflicts with another is prepared again so often before it is refused.
-const TRIES: usize = 5;
+const CONFLICT_TRIES: usize = 5;
 /// What the recorder says of a node that did not answer.
 const UNREACHABLE: &str = "unreachable";
 
@@ -63,7 +63,7 @@ const STATUS: [(&str, u16); 25] = [
     ("run_not_found", 404),
     ("idempotency_mismatch", 422),
     ("quota_exceeded", 429),
-    (TOO_FAST, 429),
+    (RATE_LIMITED, 429),
     ("invalid_field", 400),
     ("limit_exceeded", 400),
     ("invalid_page_token", 400),
@@ -79,35 +79,35 @@ const STATUS: [(&str, u16); 25] = [
     (UNREACHABLE, 0),
 ];
 /// Those of a server that does not know, or failed: only where something is wrong.
-const FAILED: [(&str, u16); 2] = [("outcome_unknown", 503), ("internal", 500)];
+const FAILURE_STATUS: [(&str, u16); 2] = [("outcome_unknown", 503), ("internal", 500)];
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new(NAME);
-    let judge = Judge { facts, tables: Tables::new(facts), keys: keys(facts) };
+    let checker = RefusalChecker { facts, tables: Tables::new(facts), keys: first_key_uses(facts) };
     for operation in &facts.operations {
         if let Some((t, _)) = operation.acknowledged().filter(|_| definition::must_be_refused(operation.action)) {
             report.violated(t, format!("operation {} was taken: {:?}", operation.id, operation.action));
         }
         let Some((t, status, code)) = operation.refused() else { continue };
-        let why = judge.refused(operation, t, status, code);
-        report.hold(why.is_ok(), t, || {
+        let why = checker.check_refusal(operation, t, status, code);
+        report.check(why.is_ok(), t, || {
             let why = why.as_ref().err().map_or("", String::as_str);
             format!("operation {} ({:?}) was refused as {status} {code}: {why}", operation.id, operation.action)
         });
     }
-    workers(facts, &mut report);
+    check_worker_requests(facts, &mut report);
     report.finish_if_any("refusals")
 }
 
 /// Whole requests of workers. All that is wrong with them is wrong with one run, or with one queue.
-fn workers(facts: &Facts, report: &mut Report) {
+fn check_worker_requests(facts: &Facts, report: &mut Report) {
     let mut has_queues = false;
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Work(Work::Limited { .. }) => has_queues = true,
-            Event::Work(Work::Refused { worker, code }) => {
-                let is_for_a_part = code == "limit_exceeded" || (code == "queue_not_found" && has_queues);
-                report.hold(!is_for_a_part, timed.t, || format!("worker {worker} was refused as a whole: {code}"));
+            Event::Work(WorkEvent::ConcurrencyLimit { .. }) => has_queues = true,
+            Event::Work(WorkEvent::Refused { worker, code }) => {
+                let concerns_one_item = code == "limit_exceeded" || (code == "queue_not_found" && has_queues);
+                report.check(!concerns_one_item, timed.t, || format!("worker {worker} was refused as a whole: {code}"));
             }
             _ => {}
         }
@@ -115,7 +115,7 @@ fn workers(facts: &Facts, report: &mut Report) {
 }
 
 /// When idempotency keys were first used by what may have been taken.
-fn keys<'h>(facts: &Facts<'h>) -> BTreeMap<&'h str, u64> {
+fn first_key_uses<'h>(facts: &Facts<'h>) -> BTreeMap<&'h str, u64> {
     let mut found = BTreeMap::new();
     for operation in facts.operations.iter().filter(|operation| operation.may_have_happened()) {
         if let Some(key) = key_of(operation.action) {
@@ -133,34 +133,34 @@ fn key_of(action: &Action) -> Option<&str> {
     }
 }
 
-struct Judge<'f, 'h> {
+struct RefusalChecker<'f, 'h> {
     facts: &'f Facts<'h>,
     tables: Tables<'f, 'h>,
     /// When each idempotency key was first used.
     keys: BTreeMap<&'h str, u64>,
 }
 
-type Judged = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-fn because(holds: bool, why: impl FnOnce() -> String) -> Judged {
+fn ensure(holds: bool, why: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err(why()) }
 }
 
-impl Judge<'_, '_> {
-    fn refused(&self, operation: &Operation, t: u64, status: u16, code: &str) -> Judged {
-        let known = STATUS.iter().chain(&FAILED).find(|(known, _)| *known == code);
-        let Some((_, right)) = known else { return Err("nothing that was asked is refused so".into()) };
-        because(*right == status, || format!("its status is {right}"))?;
+impl RefusalChecker<'_, '_> {
+    fn check_refusal(&self, operation: &Operation, t: u64, status: u16, code: &str) -> CheckResult {
+        let known = STATUS.iter().chain(&FAILURE_STATUS).find(|(known, _)| *known == code);
+        let Some((_, expected_status)) = known else { return Err("nothing that was asked is refused so".into()) };
+        ensure(*expected_status == status, || format!("its status is {expected_status}"))?;
         let action = operation.action;
         match code {
             "invalid_field" | "limit_exceeded" | "invalid_schedule" | "unknown_time_zone" | "never_occurs" => {
-                return definition::refused(action, code, self.clocks(operation, t));
+                return definition::check_refusal(action, code, self.clock_range(operation, t));
             }
             // By whom the key was used is `dedup`'s question; without a key there is none.
-            "idempotency_mismatch" => return because(key_of(action).is_some(), || "it has no key".into()),
-            TOO_FAST => {
-                let is_bounded = self.small(Bound::RequestsPerCaller);
-                return because(is_bounded, || "callers may ask as fast as they like".into());
+            "idempotency_mismatch" => return ensure(key_of(action).is_some(), || "it has no key".into()),
+            RATE_LIMITED => {
+                let is_bounded = self.is_lowered(Bound::RequestsPerCaller);
+                return ensure(is_bounded, || "callers may ask as fast as they like".into());
             }
             _ => {}
         }
@@ -171,7 +171,7 @@ impl Judge<'_, '_> {
         let window = self.tables.window(operation.invoked, t);
         match code {
             "task_not_found" | "task_exists" | "version_mismatch" | "task_finished" => {
-                self.of_name(action, code, window)
+                self.check_task_state(action, code, window)
             }
             "conflict" => {
                 let writes = matches!(
@@ -179,34 +179,36 @@ impl Judge<'_, '_> {
                     Action::Put { .. } | Action::Pause { .. } | Action::Resume { .. } | Action::Delete { .. }
                 );
                 let name = action.task_name().filter(|name| writes && !name.is_empty());
-                let changes = name.map_or(0, |name| self.tables.changes_of(name, window));
-                because(changes >= TRIES, || format!("{changes} changes came meanwhile, and it is tried {TRIES} times"))
+                let changes = name.map_or(0, |name| self.tables.count_changes(name, window));
+                ensure(changes >= CONFLICT_TRIES, || {
+                    format!("{changes} changes came meanwhile, and it is tried {CONFLICT_TRIES} times")
+                })
             }
             // A leader that leads no more, and does not know it yet, says so by a state of long ago.
             "catching_up" if self.is_disturbed(operation, t) => {
-                self.catching_up(action, Window { first: 0, ..window }, t)
+                self.check_catching_up(action, Window { first: 0, ..window }, t)
             }
-            "catching_up" => self.catching_up(action, window, t),
+            "catching_up" => self.check_catching_up(action, window, t),
             "run_finished" | "run_not_found" => match action {
                 Action::CancelRun { run } | Action::GetRun { run } | Action::RetryNow { run } => {
-                    self.of_run(action, *run, code, window)
+                    self.check_run_state(action, *run, code, window)
                 }
                 _ => Err("it is not about a run".into()),
             },
-            "run_live" => self.at_work(action, window),
-            "invalid_page_token" => self.of_page(action, window),
-            "quota_exceeded" => self.keys_full(action, t),
+            "run_live" => self.check_run_live(action, window),
+            "invalid_page_token" => self.check_page_token(action, window),
+            "quota_exceeded" => self.check_key_quota(action, t),
             "no_leader" if self.was_removed(operation.node, t) => Ok(()),
-            "overloaded" if self.small(Bound::ApiLane) || self.buffer_full(action, window) => Ok(()),
-            _ => because(self.is_disturbed(operation, t), || "nothing was wrong, nor had been for a while".into()),
+            "overloaded" if self.is_lowered(Bound::ApiLane) || self.was_buffer_full(action, window) => Ok(()),
+            _ => ensure(self.is_disturbed(operation, t), || "nothing was wrong, nor had been for a while".into()),
         }
     }
 
     /// What the clocks of the node that was asked, and of a leader, may have shown meanwhile.
-    fn clocks(&self, operation: &Operation, t: u64) -> (Timestamp, Timestamp) {
+    fn clock_range(&self, operation: &Operation, t: u64) -> (Timestamp, Timestamp) {
         let history = self.facts.history;
-        let wrong = self.facts.wrong_by(operation.node, operation.invoked, t);
-        let error = Millis(wrong + history.header.clock_error_ms.unsigned_abs());
+        let node_error = self.facts.clock_skew_ms(operation.node, operation.invoked, t);
+        let error = Millis(node_error + history.header.clock_error_ms.unsigned_abs());
         let at = |t: u64| Timestamp::from_millis(history.wall_ms(t));
         (at(operation.invoked).saturating_sub(error), at(t).saturating_add(error))
     }
@@ -219,123 +221,132 @@ impl Judge<'_, '_> {
     /// Whether an operator has asked to take the node out, and some node has known members without it since.
     fn was_removed(&self, id: NodeId, by: u64) -> bool {
         let mut before = self.facts.history.events.iter().take_while(|timed| timed.t <= by).map(|timed| &timed.event);
-        let lacks_it = |it: &Members| !it.voters.is_empty() && !it.voters.contains(&id) && !it.learners.contains(&id);
-        before.any(|event| matches!(event, Event::Ask { wanted, .. } if *wanted == Wanted::RemoveNode { id }))
-            && before.any(|event| matches!(event, Event::Members(members) if lacks_it(members)))
+        let excludes_node = |members: &Members| {
+            !members.voters.is_empty() && !members.voters.contains(&id) && !members.learners.contains(&id)
+        };
+        before.any(|event| matches!(event, Event::ChangeRequested { request: wanted, .. } if *wanted == ClusterChange::RemoveNode { id }))
+            && before.any(|event| matches!(event, Event::Members(members) if excludes_node(members)))
     }
 
-    fn small(&self, bound: Bound) -> bool {
+    fn is_lowered(&self, bound: Bound) -> bool {
         self.facts.history.header.bounds.contains_key(bound.name())
     }
 
     /// What the name stood for must be a reason.
-    fn of_name(&self, action: &Action, code: &str, window: Window) -> Judged {
+    fn check_task_state(&self, action: &Action, code: &str, window: Window) -> CheckResult {
         // A new task without a name meets nothing.
         let Some(name) = action.task_name().filter(|name| !name.is_empty()) else {
             return Err("it is about no task that was there".into());
         };
-        let (creates, takes_free, wanted) = wish(action);
-        let explains = |named: Named| match code {
-            "task_not_found" => named.may_be_free() && !takes_free,
-            "task_exists" => named.task().is_some() && creates,
-            "version_mismatch" => named.task().zip(wanted).is_some_and(|(task, wanted)| task.version != wanted),
+        let (create_only, may_create, if_version) = preconditions(action);
+        let justifies = |named: NameBinding| match code {
+            "task_not_found" => named.may_be_free() && !may_create,
+            "task_exists" => named.task().is_some() && create_only,
+            "version_mismatch" => {
+                named.task().zip(if_version).is_some_and(|(task, if_version)| task.version != if_version)
+            }
             _ => {
-                let stops = matches!(action, Action::Pause { .. } | Action::Resume { .. });
-                stops && named.task().is_some_and(|task| task.status == TaskStatus::Finished)
+                let pauses_or_resumes = matches!(action, Action::Pause { .. } | Action::Resume { .. });
+                pauses_or_resumes && named.task().is_some_and(|task| task.status == TaskStatus::Finished)
             }
         };
-        let stood_for: Vec<Named> = self.tables.meanings(name, window).collect();
-        because(stood_for.iter().any(|named| explains(*named)), || {
+        let states: Vec<NameBinding> = self.tables.bindings_in(name, window).collect();
+        ensure(states.iter().any(|named| justifies(*named)), || {
             let versions: Vec<_> =
-                stood_for.iter().map(|named| named.task().map(|task| (task.version, task.status))).collect();
+                states.iter().map(|named| named.task().map(|task| (task.version, task.status))).collect();
             format!("meanwhile {name:?} was {versions:?}, which is no reason")
         })
     }
 
-    fn catching_up(&self, action: &Action, window: Window, t: u64) -> Judged {
+    fn check_catching_up(&self, action: &Action, window: Window, t: u64) -> CheckResult {
         let settles =
             matches!(action, Action::Put { .. } | Action::Pause { .. } | Action::Resume { .. } | Action::Delete { .. });
         let Some(name) = action.task_name().filter(|_| settles) else { return Err("it settles nothing".into()) };
         let now = self.facts.latest_clock(t);
-        let overdue = |named: Named| named.task().and_then(|task| task.next).is_some_and(|next| next.due_at <= now);
-        because(self.tables.meanings(name, window).any(overdue), || format!("nothing of {name:?} was overdue"))?;
-        because(self.small(Bound::CatchUpPerEntry) || self.facts.history.end() > HOURS, || {
+        let overdue =
+            |named: NameBinding| named.task().and_then(|task| task.next).is_some_and(|next| next.due_at <= now);
+        ensure(self.tables.bindings_in(name, window).any(overdue), || format!("nothing of {name:?} was overdue"))?;
+        ensure(self.is_lowered(Bound::CatchUpPerEntry) || self.facts.history.end() > MIN_CATCH_UP_HISTORY, || {
             format!("no task comes to {} occurrences in so short a time", limits::CATCH_UP_PER_ENTRY)
         })
     }
 
-    fn of_run(&self, action: &Action, id: RunId, code: &str, window: Window) -> Judged {
+    fn check_run_state(&self, action: &Action, id: RunId, code: &str, window: Window) -> CheckResult {
         let Some(run) = self.facts.runs.get(&id) else {
-            return because(code == "run_not_found", || "nobody has seen that run".into());
+            return ensure(code == "run_not_found", || "nobody has seen that run".into());
         };
-        let ended = run.rows.iter().any(|row| row.it.state.is_finished() && row.it.index <= window.last);
+        let ended = run.rows.iter().any(|row| row.value.state.is_finished() && row.value.index <= window.last);
         if code == "run_finished" {
             let changes = matches!(action, Action::CancelRun { .. } | Action::RetryNow { .. });
-            return because(changes && ended, || "the run had not ended".into());
+            return ensure(changes && ended, || "the run had not ended".into());
         }
-        because(ended && run.in_the_end.is_none(), || "the run was there".into())
+        ensure(ended && run.final_view.is_none(), || "the run was there".into())
     }
 
     /// At some time in the window the run was live, and did not wait for a retry.
-    fn at_work(&self, action: &Action, window: Window) -> Judged {
+    fn check_run_live(&self, action: &Action, window: Window) -> CheckResult {
         let Action::RetryNow { run } = action else { return Err("it may be live".into()) };
         let rows = self.facts.runs.get(run).map_or(&[][..], |run| &run.rows[..]);
-        let had_come = |index: u64| rows.partition_point(|row| row.it.index <= index);
-        let (first, end) = (had_come(window.first).saturating_sub(1), had_come(window.last.max(window.first)));
-        let was_at_work = |place: usize| {
-            let row = rows[place].it;
+        let rows_until = |index: u64| rows.partition_point(|row| row.value.index <= index);
+        let (first, end) = (rows_until(window.first).saturating_sub(1), rows_until(window.last.max(window.first)));
+        let was_active = |position: usize| {
+            let row = rows[position].value;
             // It may have begun an attempt and been cancelled in one entry.
-            let has_begun = place.checked_sub(1).is_some_and(|before| row.attempt > rows[before].it.attempt);
+            let has_begun = position.checked_sub(1).is_some_and(|before| row.attempt > rows[before].value.attempt);
             has_begun || (!row.state.is_finished() && row.state != RunState::Retrying)
         };
-        because((first..end).any(was_at_work), || "it waited for its next attempt".into())
+        ensure((first..end).any(was_active), || "it waited for its next attempt".into())
     }
 
     /// A list that is of another task by now does not go on.
-    fn of_page(&self, action: &Action, window: Window) -> Judged {
+    fn check_page_token(&self, action: &Action, window: Window) -> CheckResult {
         let Some((name, follows)) = action.task_name().zip(action.page().and_then(|page| page.follows)) else {
             return Err("it goes on with no list of a task".into());
         };
         let before = self.facts.operations.iter().find(|operation| operation.id == follows);
         let first = before.map_or(0, |before| self.tables.window(before.invoked, before.invoked).first);
-        let meanings = self.tables.meanings(name, Window { first, ..window });
-        let tasks: BTreeSet<TaskId> = meanings.filter_map(Named::task).map(|row| row.task).collect();
-        because(tasks.len() > 1, || format!("{name:?} has been the same task since the page before"))
+        let meanings = self.tables.bindings_in(name, Window { first, ..window });
+        let tasks: BTreeSet<TaskId> = meanings.filter_map(NameBinding::task).map(|row| row.task).collect();
+        ensure(tasks.len() > 1, || format!("{name:?} has been the same task since the page before"))
     }
 
-    fn keys_full(&self, action: &Action, t: u64) -> Judged {
-        let most = self.facts.history.header.bound(Bound::IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
+    fn check_key_quota(&self, action: &Action, t: u64) -> CheckResult {
+        let limit = self.facts.history.header.bound(Bound::IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
         let used = self.keys.values().filter(|first| **first <= t).count() as u64;
-        because(key_of(action).is_some(), || "it has no key".into())?;
-        because(used >= most, || format!("{used} keys had been used, and {most} are remembered"))
+        ensure(key_of(action).is_some(), || "it has no key".into())?;
+        ensure(used >= limit, || format!("{used} keys had been used, and {limit} are remembered"))
     }
 
     /// Whether as many runs of the task wait as may, in one of the states.
-    fn buffer_full(&self, action: &Action, window: Window) -> bool {
+    fn was_buffer_full(&self, action: &Action, window: Window) -> bool {
         let Action::Trigger { name, .. } = action else { return false };
-        let most = self.facts.history.header.bound(Bound::BufferedRuns, limits::BUFFERED_RUNS as u64);
-        let tasks: BTreeSet<(TaskId, u32)> =
-            self.tables.meanings(name, window).filter_map(Named::task).map(|row| (row.task, row.version)).collect();
+        let limit = self.facts.history.header.bound(Bound::BufferedRuns, limits::BUFFERED_RUNS as u64);
+        let tasks: BTreeSet<(TaskId, u32)> = self
+            .tables
+            .bindings_in(name, window)
+            .filter_map(NameBinding::task)
+            .map(|row| (row.task, row.version))
+            .collect();
         tasks.into_iter().any(|(task, version)| {
             let spec = self.facts.spec(task, version);
             let buffers = spec.is_none_or(|spec| spec.overlap == Overlap::BufferAll);
             let waiting = |index: u64| {
                 let states = self.tables.runs_of(task).filter_map(|(_, run)| {
-                    let next = run.rows.partition_point(|row| row.it.index <= index);
-                    Some(run.rows.get(next.checked_sub(1)?)?.it.state)
+                    let next = run.rows.partition_point(|row| row.value.index <= index);
+                    Some(run.rows.get(next.checked_sub(1)?)?.value.state)
                 });
                 states.filter(|state| *state == RunState::Pending).count() as u64
             };
-            buffers && self.tables.moments_of(task, window).into_iter().any(|index| waiting(index) >= most)
+            buffers && self.tables.task_states(task, window).into_iter().any(|index| waiting(index) >= limit)
         })
     }
 }
 
 /// In less, no task has more occurrences than one entry may decide, unless that bound is small; in microseconds.
-const HOURS: u64 = 1000 * 1_000_000;
+const MIN_CATCH_UP_HISTORY: u64 = 1000 * 1_000_000;
 
 /// Whether a request only creates, whether it takes a name that is free, and which version it asks for.
-fn wish(action: &Action) -> (bool, bool, Option<u32>) {
+fn preconditions(action: &Action) -> (bool, bool, Option<u32>) {
     match action {
         Action::Put { name, if_version, create_only, idempotency_key, .. } => {
             let is_id = name.parse::<TaskId>().is_ok();

@@ -11,9 +11,9 @@ use crate::verdict::Finding;
 pub fn check(facts: &Facts) -> Finding {
     let mut fires: BTreeMap<(TaskId, u32), Vec<u64>> = BTreeMap::new();
     for run in facts.runs.values() {
-        let fired = match (run.rows.first(), run.in_the_end) {
-            (Some(row), _) => Some((row.it.occurrence, row.it.version, row.t)),
-            (None, view) => view.map(|view| (view.it.occurrence_id, view.it.version, view.t)),
+        let fired = match (run.rows.first(), run.final_view) {
+            (Some(row), _) => Some((row.value.occurrence, row.value.version, row.t)),
+            (None, view) => view.map(|view| (view.value.occurrence_id, view.value.version, view.t)),
         };
         if let Some((occurrence, version, t)) = fired.filter(|(occurrence, ..)| occurrence.origin == Origin::Schedule) {
             fires.entry((occurrence.task, version)).or_default().push(t);
@@ -23,10 +23,10 @@ pub fn check(facts: &Facts) -> Finding {
     for ((task, version), mut at) in fires {
         let Some(spec) = facts.spec(task, version) else { continue };
         at.sort_unstable();
-        let most = spec.remaining.map_or(usize::MAX, |remaining| remaining as usize);
-        let beyond = at.get(most);
-        report.hold(beyond.is_none(), beyond.copied().unwrap_or_default(), || {
-            format!("version {version} of task {task} fired {} times, {most} remained", at.len())
+        let limit = spec.remaining.map_or(usize::MAX, |remaining| remaining as usize);
+        let beyond = at.get(limit);
+        report.check(beyond.is_none(), beyond.copied().unwrap_or_default(), || {
+            format!("version {version} of task {task} fired {} times, {limit} remained", at.len())
         });
     }
     report.finish_if_any("fires of definitions that clients saw")
@@ -39,15 +39,15 @@ mod tests {
     const NAME: &str = "remaining_fires";
 
     #[test]
-    fn a_fire_beyond_the_last() {
-        let known = |most| Script::new().task(3, 1, 0).final_task(1, |task| task.spec.remaining = most);
+    fn fire_beyond_the_limit_is_a_violation() {
+        let limited_to = |limit| Script::new().task(3, 1, 0).final_task(1, |task| task.spec.remaining = limit);
         let fires = |script: Script| script.row(&fired(5, 10)).row(&fired(6, 20));
-        accepts(NAME, fires(known(Some(2))));
-        refuses(NAME, fires(known(Some(1))));
-        let by_hand = changed(&fired(7, 30), |row| row.occurrence.origin = campanile_model::Origin::Manual(1));
-        accepts(NAME, fires(known(Some(2))).row(&by_hand));
-        accepts(NAME, fires(known(None)));
-        not_applicable(NAME, known(Some(1)));
-        refuses(NAME, known(Some(1)).real().final_run(&fired(5, 10)).final_run(&fired(6, 20)));
+        accepts(NAME, fires(limited_to(Some(2))));
+        refuses(NAME, fires(limited_to(Some(1))));
+        let manual = changed(&fired(7, 30), |row| row.occurrence.origin = campanile_model::Origin::Manual(1));
+        accepts(NAME, fires(limited_to(Some(2))).row(&manual));
+        accepts(NAME, fires(limited_to(None)));
+        not_applicable(NAME, limited_to(Some(1)));
+        refuses(NAME, limited_to(Some(1)).real().final_run(&fired(5, 10)).final_run(&fired(6, 20)));
     }
 }

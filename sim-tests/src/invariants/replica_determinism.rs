@@ -3,31 +3,31 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Facts, Shown};
+use super::index::{Facts, ReplicaEvent};
 use super::report::Report;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("replica_determinism");
     let (mut hashes, mut digests) = (BTreeMap::new(), BTreeMap::new());
-    for (node, shown) in &facts.replicas {
-        for seen in shown {
-            match seen.it {
-                Shown::Apply { index, hash } => {
+    for (node, observations) in &facts.replicas {
+        for observation in observations {
+            match observation.value {
+                ReplicaEvent::Apply { index, hash } => {
                     let (other, first) = *hashes.entry(index).or_insert((*node, hash));
-                    report.hold(first == hash, seen.t, || {
+                    report.check(first == hash, observation.t, || {
                         format!(
                             "nodes {other} and {node} wrote different rows for entry {index}: {first:x} and {hash:x}"
                         )
                     });
                 }
-                Shown::Digest { index, digest } => {
+                ReplicaEvent::Digest { index, digest } => {
                     let (other, first) = *digests.entry(index).or_insert((*node, digest));
-                    report.hold(first == digest, seen.t, || {
+                    report.check(first == digest, observation.t, || {
                         format!("nodes {other} and {node} have different states at entry {index}: {first} and {digest}")
                     });
                 }
-                Shown::Life | Shown::Raft(_) => {}
+                ReplicaEvent::StartOrStop | ReplicaEvent::Raft(_) => {}
             }
         }
     }
@@ -41,7 +41,7 @@ mod tests {
     const NAME: &str = "replica_determinism";
 
     #[test]
-    fn nodes_that_differ() {
+    fn diverging_replicas_are_a_violation() {
         accepts(NAME, Script::new().apply(1, 5, 7).apply(2, 5, 7).apply(1, 6, 8));
         refuses(NAME, Script::new().apply(1, 5, 7).apply(2, 5, 8));
         refuses(NAME, Script::new().apply(1, 5, 7).killed(1).started(1).apply(1, 5, 8));

@@ -5,43 +5,43 @@ use std::fmt::Display;
 use crate::verdict::{Finding, Violation};
 
 /// Violations kept of one invariant: a broken promise is broken a thousand times, and the first tell as much as all.
-const KEPT: usize = 50;
+const MAX_VIOLATIONS: usize = 50;
 
 pub(super) struct Report {
     invariant: &'static str,
     checked: u64,
     violations: Vec<Violation>,
-    more: u64,
+    omitted: u64,
 }
 
 impl Report {
     pub fn new(invariant: &'static str) -> Self {
-        Self { invariant, checked: 0, violations: Vec::new(), more: 0 }
+        Self { invariant, checked: 0, violations: Vec::new(), omitted: 0 }
     }
 
     /// Something was looked at.
-    pub fn looked(&mut self) {
+    pub fn count_check(&mut self) {
         self.checked += 1;
     }
 
     /// So many things were, by somebody else.
-    pub fn looked_at(&mut self, count: u64) {
+    pub fn count_checks(&mut self, count: u64) {
         self.checked += count;
     }
 
     /// Something was looked at, and must hold; `what` is made only if it does not.
-    pub fn hold<W: Display>(&mut self, held: bool, t: u64, what: impl FnOnce() -> W) {
+    pub fn check<W: Display>(&mut self, passed: bool, t: u64, message: impl FnOnce() -> W) {
         self.checked += 1;
-        if !held {
-            self.violated(t, what());
+        if !passed {
+            self.violated(t, message());
         }
     }
 
-    pub fn violated(&mut self, t: u64, what: impl Display) {
-        if self.violations.len() < KEPT {
-            self.violations.push(Violation { invariant: self.invariant.into(), t, what: what.to_string() });
+    pub fn violated(&mut self, t: u64, message: impl Display) {
+        if self.violations.len() < MAX_VIOLATIONS {
+            self.violations.push(Violation { invariant: self.invariant.into(), t, what: message.to_string() });
         } else {
-            self.more += 1;
+            self.omitted += 1;
         }
     }
 
@@ -51,10 +51,10 @@ impl Report {
             return Finding::Held { checked: self.checked };
         }
         self.violations.sort_by_key(|violation| violation.t);
-        if self.more > 0
+        if self.omitted > 0
             && let Some(last) = self.violations.last_mut()
         {
-            last.what.push_str(&format!(" (and {} more)", self.more));
+            last.what.push_str(&format!(" (and {} more)", self.omitted));
         }
         Finding::Violated(self.violations)
     }

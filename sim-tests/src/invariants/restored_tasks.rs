@@ -2,14 +2,14 @@
 
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, Work};
+use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("restored_tasks");
     for timed in &facts.history.events {
-        if let Event::Work(Work::Restored { runs }) = &timed.event {
-            report.hold(*runs == 0, timed.t, || {
+        if let Event::Work(WorkEvent::Restored { runs }) = &timed.event {
+            report.check(*runs == 0, timed.t, || {
                 format!("a task was written back, and what had been decided of it has fired {runs} times more")
             });
         }
@@ -20,14 +20,14 @@ pub fn check(facts: &Facts) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use crate::history::Work;
+    use crate::history::WorkEvent;
 
     const NAME: &str = "restored_tasks";
 
     #[test]
-    fn what_was_decided_does_not_fire_again() {
-        accepts(NAME, Script::new().work(Work::Restored { runs: 0 }));
-        refuses(NAME, Script::new().work(Work::Restored { runs: 1 }));
+    fn decided_occurrences_do_not_fire_again() {
+        accepts(NAME, Script::new().work(WorkEvent::Restored { runs: 0 }));
+        refuses(NAME, Script::new().work(WorkEvent::Restored { runs: 1 }));
         not_applicable(NAME, Script::new());
     }
 }

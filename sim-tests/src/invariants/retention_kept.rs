@@ -20,29 +20,29 @@ pub fn check(facts: &Facts) -> Finding {
         |event: &Event| matches!(event, Event::FinalTask { .. } | Event::FinalRun { .. } | Event::FinalLedger { .. });
     let first = facts.history.events.iter().find(|timed| is_final(&timed.event)).map(|timed| timed.t);
     let first = facts.final_begun.or(first);
-    let mut of_task: BTreeMap<TaskId, Vec<(RunId, &RunFacts)>> = BTreeMap::new();
+    let mut runs_by_task: BTreeMap<TaskId, Vec<(RunId, &RunFacts)>> = BTreeMap::new();
     for (id, run) in &facts.runs {
         if let Some(fire) = run.rows.first().filter(|_| first.is_some()) {
-            of_task.entry(fire.it.occurrence.task).or_default().push((*id, run));
+            runs_by_task.entry(fire.value.occurrence.task).or_default().push((*id, run));
         }
     }
     let tables = Tables::new(facts);
-    for (id, mut runs) in of_task {
+    for (id, mut runs) in runs_by_task {
         let Some(task) = facts.tasks.get(&id) else { continue };
         // What went before it was written anew is not retention's.
-        if tables.may_have_begun_to_go(task, u64::MAX) {
+        if tables.removal_may_have_started(task, u64::MAX) {
             continue;
         }
-        let (Some(ledger), Some(least)) = (task.ledger, least_kept(facts, id, task)) else { continue };
-        runs.sort_by_key(|(_, run)| place(run));
-        judge(facts, ledger, &runs, least, &mut report);
+        let (Some(ledger), Some(retention)) = (task.ledger, min_retention(facts, id, task)) else { continue };
+        runs.sort_by_key(|(_, run)| ledger_key(run));
+        check_task(facts, ledger, &runs, retention, &mut report);
     }
     report.finish_if_any("ledgers in the end, and fires of definitions that clients saw")
 }
 
 /// Its place in the ledger.
-fn place(run: &RunFacts) -> (Timestamp, u32) {
-    let occurrence = run.rows[0].it.occurrence;
+fn ledger_key(run: &RunFacts) -> (Timestamp, u32) {
+    let occurrence = run.rows[0].value.occurrence;
     let origin = match occurrence.origin {
         Origin::Schedule => 0,
         Origin::Manual(nth) => nth,
@@ -51,49 +51,55 @@ fn place(run: &RunFacts) -> (Timestamp, u32) {
 }
 
 /// The least that any of the task's versions keeps: each of them has had its time. None, if nobody saw one of them.
-pub(super) fn least_kept(facts: &Facts, id: TaskId, task: &TaskFacts) -> Option<Retention> {
-    let versions: BTreeSet<u32> = task.rows.iter().map(|row| row.it.version).collect();
-    let mut least = Retention { runs: u32::MAX, age: Millis(u64::MAX) };
+pub(super) fn min_retention(facts: &Facts, id: TaskId, task: &TaskFacts) -> Option<Retention> {
+    let versions: BTreeSet<u32> = task.rows.iter().map(|row| row.value.version).collect();
+    let mut retention = Retention { runs: u32::MAX, age: Millis(u64::MAX) };
     for version in versions {
         let Retention { runs, age } = facts.spec(id, version)?.retention;
-        least = Retention { runs: least.runs.min(runs), age: least.age.min(age) };
+        retention = Retention { runs: retention.runs.min(runs), age: retention.age.min(age) };
     }
-    Some(least)
+    Some(retention)
 }
 
 /// The task's runs in the order of its ledger.
-fn judge(facts: &Facts, ledger: At<&LedgerView>, runs: &[(RunId, &RunFacts)], least: Retention, report: &mut Report) {
-    let kept: BTreeSet<RunId> = ledger.it.items.iter().filter_map(|line| line.run).collect();
+fn check_task(
+    facts: &Facts,
+    ledger: At<&LedgerView>,
+    runs: &[(RunId, &RunFacts)],
+    retention: Retention,
+    report: &mut Report,
+) {
+    let in_ledger: BTreeSet<RunId> = ledger.value.items.iter().filter_map(|entry| entry.run).collect();
     let now = facts.latest_clock(facts.history.end());
     // Beyond this many lines they go, whatever the definition says.
     let header = &facts.history.header;
-    let most = header.bound(Bound::LedgerLines, limits::LEDGER_LINES.into());
+    let ledger_limit = header.bound(Bound::LedgerEntries, limits::LEDGER_LINES.into());
     // A bound that is drawn small is reached by lines of other kinds as well.
-    let is_full = ledger.it.items.len() as u64 >= most || most < u64::from(limits::LEDGER_LINES);
-    let mut behind_a_live_one = false;
+    let is_full = ledger.value.items.len() as u64 >= ledger_limit || ledger_limit < u64::from(limits::LEDGER_LINES);
+    let mut after_live_run = false;
     for (nth, (id, run)) in runs.iter().enumerate() {
-        behind_a_live_one |= run.rows.last().is_some_and(|row| !row.it.state.is_finished());
+        after_live_run |= run.rows.last().is_some_and(|row| !row.value.state.is_finished());
         // What has come while the final state was read is told by neither, but may have taken the place of others.
         if run.rows[0].t >= ledger.t {
             continue;
         }
-        let (after, scheduled_at) = (runs.len() - nth - 1, place(run).0);
-        let is_one_of_the_last = after < least.runs as usize;
-        let is_young = scheduled_at.saturating_add(least.age) > now;
-        if !behind_a_live_one && (is_full || !(is_one_of_the_last || is_young)) {
+        let (newer_runs, scheduled_at) = (runs.len() - nth - 1, ledger_key(run).0);
+        let is_among_newest = newer_runs < retention.runs as usize;
+        let is_young = scheduled_at.saturating_add(retention.age) > now;
+        if !after_live_run && (is_full || !(is_among_newest || is_young)) {
             continue;
         }
-        let is_there = kept.contains(id);
-        report.hold(is_there, ledger.t, || {
-            let Retention { runs, age } = least;
+        let is_in_ledger = in_ledger.contains(id);
+        report.check(is_in_ledger, ledger.t, || {
+            let Retention { runs, age } = retention;
             format!(
-                "run {id} of {scheduled_at}, after which {after} came, is gone from the ledger of task {}, which keeps \
+                "run {id} of {scheduled_at}, after which {newer_runs} came, is gone from the ledger of task {}, which keeps \
                  {runs} or {age}",
-                ledger.it.task_id
+                ledger.value.task_id
             )
         });
-        report.hold(!is_there || run.in_the_end.is_some(), ledger.t, || {
-            format!("run {id} stands in the ledger of task {} and is not listed", ledger.it.task_id)
+        report.check(!is_in_ledger || run.final_view.is_some(), ledger.t, || {
+            format!("run {id} stands in the ledger of task {} and is not listed", ledger.value.task_id)
         });
     }
 }
@@ -110,12 +116,17 @@ mod tests {
     const NAME: &str = "retention_kept";
 
     /// Runs at seconds 1, 2, ..., which have ended, and a ledger read at second 1000 that has those of `kept`.
-    fn read(runs: i64, retention: Retention, kept: std::ops::Range<i64>) -> Script {
-        read_of(runs, retention, kept, |_| {})
+    fn final_ledger(runs: i64, retention: Retention, kept: std::ops::Range<i64>) -> Script {
+        final_ledger_with(runs, retention, kept, |_| {})
     }
 
     /// The same, with a change in the last row of the first run.
-    fn read_of(runs: i64, retention: Retention, kept: std::ops::Range<i64>, first: impl Fn(&mut RunRow)) -> Script {
+    fn final_ledger_with(
+        runs: i64,
+        retention: Retention,
+        kept: std::ops::Range<i64>,
+        first: impl Fn(&mut RunRow),
+    ) -> Script {
         let put = put_with(|spec| spec.retention = retention);
         let mut script = Script::new().invoke(1, put).wrote(1, Change::Created, 1).task(3, 1, 0);
         let run = |nth: i64| fired(2 * nth as u64 + 10, nth + 1);
@@ -141,16 +152,16 @@ mod tests {
 
     #[test]
     fn the_last_runs_are_kept() {
-        accepts(NAME, read(5, keeps(3, 0), 2..5));
-        accepts(NAME, read(5, keeps(3, 0), 0..5));
-        refuses(NAME, read(5, keeps(3, 0), 3..5));
+        accepts(NAME, final_ledger(5, keeps(3, 0), 2..5));
+        accepts(NAME, final_ledger(5, keeps(3, 0), 0..5));
+        refuses(NAME, final_ledger(5, keeps(3, 0), 3..5));
     }
 
     #[test]
-    fn what_went_with_a_finished_task_is_not_missed() {
+    fn runs_may_be_removed_with_their_finished_task() {
         let gone_after = |kept_ms| {
             let put = put_with(|spec| spec.on_finish = OnFinish::Delete);
-            let script = Script::new().small(Bound::FinishedKept, kept_ms).at(100).invoke(1, put).entry(3);
+            let script = Script::new().with_bound(Bound::FinishedKept, kept_ms).at(100).invoke(1, put).entry(3);
             let script = script.task_is(3, 1, TaskStatus::Finished).wrote(1, Change::Created, 1).at(1000).entry(4);
             let run = fired(4, 1);
             script.row(&run).row(&ended(&run, 4, RunState::Succeeded)).at(2000).entry(5).ledger(&[])
@@ -161,21 +172,21 @@ mod tests {
 
     #[test]
     fn young_runs_are_kept() {
-        accepts(NAME, read(5, keeps(1, 995), 4..5));
-        refuses(NAME, read(5, keeps(1, 997), 4..5));
-        accepts(NAME, read(5, keeps(1, 997), 3..5));
+        accepts(NAME, final_ledger(5, keeps(1, 995), 4..5));
+        refuses(NAME, final_ledger(5, keeps(1, 997), 4..5));
+        accepts(NAME, final_ledger(5, keeps(1, 997), 3..5));
     }
 
     #[test]
-    fn live_runs_and_what_follows_them_are_kept() {
-        let live = |kept| read_of(5, keeps(1, 0), kept, |row| row.state = RunState::Running);
+    fn live_runs_and_later_runs_are_kept() {
+        let live = |kept| final_ledger_with(5, keeps(1, 0), kept, |row| row.state = RunState::Running);
         accepts(NAME, live(0..5));
         refuses(NAME, live(1..5));
     }
 
     #[test]
-    fn a_line_without_its_run() {
-        let whole = read(2, keeps(3, 0), 0..2).done();
+    fn ledger_entry_without_its_run_is_a_violation() {
+        let whole = final_ledger(2, keeps(3, 0), 0..2).done();
         let mut script = Script::new();
         for timed in whole.events {
             if !matches!(timed.event, Event::FinalRun { .. }) {

@@ -12,50 +12,50 @@ use campanile_model::{
 
 use super::index::{At, Facts, RunFacts};
 use super::report::Report;
-use crate::drive::draw::ROOM;
 use crate::history::RunRow;
 use crate::verdict::Finding;
+use crate::workload::generate::DISPATCHER_BOUNDS;
 
 /// An answer given so long before the time-out is there before it: messages take a few milliseconds.
-const ON_ITS_WAY: u64 = 100_000;
+const RESPONSE_LATENCY: u64 = 100_000;
 /// Where nothing is wrong, an attempt starts, and its end is in the log, within this beside its time-out.
-const CALM: u64 = 1_000_000;
+const CALM_SLACK: u64 = 1_000_000;
 /// The shares by which a drifting clock may measure a time-out wrongly, at most: 2 of 100.
-const DRIFT: u64 = 50;
+const DRIFT_DIVISOR: u64 = 50;
 /// Between what the conductor decides and its entry's stamp.
-const STAMPED: Millis = Millis::from_secs(1);
+const PROPOSAL_DELAY: Millis = Millis::from_secs(1);
 /// So long an attempt that nobody had waits for the feature level from which on it does not count.
-const LEVEL_RISES: Millis = Millis::from_secs(5);
+const LEVEL_RAISE_WAIT: Millis = Millis::from_secs(5);
 /// The longest that a receiver may ask to wait.
-const ASKED_MAX: Millis = Millis::from_hours(24);
+const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("run_ends");
     // Histories of earlier builds say nothing of how an attempt ended.
-    let has_records = facts.runs.values().any(|run| run.rows.iter().any(|row| row.it.last.is_some()));
+    let has_records = facts.runs.values().any(|run| run.rows.iter().any(|row| row.value.last.is_some()));
     for run in facts.runs.values() {
         if has_records {
             for pair in run.rows.windows(2) {
                 let (before, after) = (&pair[0], &pair[1]);
-                match before.it.state {
-                    RunState::Running => attempt_ended(facts, run, before, after, &mut report),
-                    RunState::Retrying => wait_ended(facts, before, after, &mut report),
+                match before.value.state {
+                    RunState::Running => check_attempt_end(facts, run, before, after, &mut report),
+                    RunState::Retrying => check_backoff_end(facts, before, after, &mut report),
                     _ => {}
                 }
             }
         }
-        for (nth, row) in run.rows.iter().enumerate().filter(|(_, row)| row.it.state == RunState::Running) {
+        for (nth, row) in run.rows.iter().enumerate().filter(|(_, row)| row.value.state == RunState::Running) {
             let ended = run.rows.get(nth + 1).map(|next| next.t);
-            lasts_no_longer(facts, run, row, ended, &mut report);
-            waits_no_longer(facts, run, row, ended, &mut report);
+            check_attempt_duration(facts, run, row, ended, &mut report);
+            check_connection_wait(facts, run, row, ended, &mut report);
         }
-        if let Some(view) = run.in_the_end {
-            for record in &view.it.attempts {
-                answered_so(run, record, facts.history.end(), &mut report);
+        if let Some(view) = run.final_view {
+            for record in &view.value.attempts {
+                check_recorded_status(run, record, facts.history.end(), &mut report);
             }
-            let last = view.it.attempts.last().map(|record| record.result);
-            report.hold(last.is_none_or(|last| ends_as(last, view.it.state)), view.t, || {
-                format!("run {} is {} and its last attempt {last:?}", view.it.id, view.it.state.as_str())
+            let last = view.value.attempts.last().map(|record| record.result);
+            report.check(last.is_none_or(|last| state_fits_result(last, view.value.state)), view.t, || {
+                format!("run {} is {} and its last attempt {last:?}", view.value.id, view.value.state.as_str())
             });
         }
     }
@@ -63,7 +63,7 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 /// Whether a run may stand so after an attempt that ended like that.
-fn ends_as(last: AttemptResult, state: RunState) -> bool {
+fn state_fits_result(last: AttemptResult, state: RunState) -> bool {
     match last {
         AttemptResult::Succeeded => state == RunState::Succeeded,
         AttemptResult::Cancelled => state == RunState::Cancelled,
@@ -72,82 +72,80 @@ fn ends_as(last: AttemptResult, state: RunState) -> bool {
 }
 
 /// The rows before and after the end of an attempt.
-fn attempt_ended(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
-    let (held, left) = (before.it, after.it);
-    let (t, attempt, id) = (after.t, held.attempt, held.run);
-    let stamp = facts.stamp(left.index);
-    let may_count = stamp.is_some_and(|stamp| has_passed(facts, LEVEL_RISES, held, stamp));
-    if held.is_nobodys() && left.state == RunState::Running && !(may_count && left.attempt > attempt) {
-        report.hold(left.attempt == attempt && left.last == held.last, t, || {
-            format!("entry {} counted attempt {attempt} of run {id}, which nobody had", left.index)
+fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
+    let (old, new) = (before.value, after.value);
+    let (t, attempt, id) = (after.t, old.attempt, old.run);
+    let stamp = facts.entry_time(new.index);
+    let may_count = stamp.is_some_and(|stamp| may_have_elapsed(facts, LEVEL_RAISE_WAIT, old, stamp));
+    if old.is_unowned() && new.state == RunState::Running && !(may_count && new.attempt > attempt) {
+        report.check(new.attempt == attempt && new.last == old.last, t, || {
+            format!("entry {} counted attempt {attempt} of run {id}, which nobody had", new.index)
         });
         return;
     }
-    let own = left.last.as_ref().filter(|record| {
-        (record.token, record.number, record.node) == (held.token, held.attempt, held.owner)
+    let own_record = new.last.as_ref().filter(|record| {
+        (record.token, record.number, record.node) == (old.token, old.attempt, old.owner)
             && stamp.is_none_or(|stamp| stamp == record.ended_at)
     });
-    report.hold(own.is_some(), t, || {
-        format!("entry {} ended attempt {attempt} of run {id} and recorded {:?}", left.index, left.last)
+    report.check(own_record.is_some(), t, || {
+        format!("entry {} ended attempt {attempt} of run {id} and recorded {:?}", new.index, new.last)
     });
-    let Some(record) = own else { return };
-    answered_so(run, record, t, report);
-    if left.state == RunState::Missed {
-        let start_by = facts.spec(held.occurrence.task, held.version).and_then(|spec| spec.start_by);
+    let Some(record) = own_record else { return };
+    check_recorded_status(run, record, t, report);
+    if new.state == RunState::Missed {
+        let start_by = facts.spec(old.occurrence.task, old.version).and_then(|spec| spec.start_by);
         let error = u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0);
-        let passed = stamp.map_or(0, |stamp| stamp.since(held.due_at).0.saturating_add(error));
+        let elapsed = stamp.map_or(0, |stamp| stamp.since(old.due_at).0.saturating_add(error));
         let has_begun = attempt > 1 || !run.deliveries.is_empty();
-        report.hold(start_by.is_some_and(|start_by| passed >= start_by.0) && !has_begun, t, || {
+        report.check(start_by.is_some_and(|start_by| elapsed >= start_by.0) && !has_begun, t, || {
             format!(
-                "run {id} was missed {passed} ms after it was due; its start_by is {start_by:?}, begun: {has_begun}"
+                "run {id} was missed {elapsed} ms after it was due; its start_by is {start_by:?}, begun: {has_begun}"
             )
         });
         return;
     }
     if matches!(record.result, AttemptResult::TimedOut | AttemptResult::Failed) && record.status.is_none() {
-        heard_in_time(facts, run, before, after, report);
+        check_no_ignored_response(facts, run, before, after, report);
     }
     let expected = match record.result {
         AttemptResult::Succeeded => Some(RunState::Succeeded),
         AttemptResult::Cancelled => Some(RunState::Cancelled),
         AttemptResult::OutcomeUnknown => {
-            report.hold(facts.void_at(held.owner, held.token, left.index), t, || {
-                format!(
-                    "entry {} gave attempt {attempt} of run {id} up, which node {} still had",
-                    left.index, held.owner
-                )
+            report.check(facts.is_fenced_at(old.owner, old.token, new.index), t, || {
+                format!("entry {} gave attempt {attempt} of run {id} up, which node {} still had", new.index, old.owner)
             });
-            let spec = facts.spec(held.occurrence.task, held.version);
-            let is_late = spec.zip(stamp).is_none_or(|(spec, stamp)| is_too_late(facts, spec, held, stamp));
-            report.hold(!held.is_nobodys() || is_late || may_count, t, || {
-                format!("entry {} gave up run {id} for attempt {attempt}, which nobody had", left.index)
+            let spec = facts.spec(old.occurrence.task, old.version);
+            let is_late = spec.zip(stamp).is_none_or(|(spec, stamp)| may_be_past_deadline(facts, spec, old, stamp));
+            report.check(!old.is_unowned() || is_late || may_count, t, || {
+                format!("entry {} gave up run {id} for attempt {attempt}, which nobody had", new.index)
             });
             // That more attempts are not made than allowed is judged by `bounded_retries`.
-            let may_end = is_late || spec.is_none_or(|spec| is_last(spec, record));
-            Some(if may_end && left.state == RunState::Failed { RunState::Failed } else { RunState::Running })
+            let may_end = is_late || spec.is_none_or(|spec| is_last_attempt(spec, record));
+            Some(if may_end && new.state == RunState::Failed { RunState::Failed } else { RunState::Running })
         }
-        AttemptResult::Failed if record.status.is_some_and(|status| !may_pass(status)) => Some(RunState::Failed),
+        AttemptResult::Failed if record.status.is_some_and(|status| !is_retryable(status)) => Some(RunState::Failed),
         AttemptResult::Failed | AttemptResult::TimedOut => {
-            let Some(spec) = facts.spec(held.occurrence.task, held.version) else { return };
-            waits_within_deadline(facts, spec, run, before, after, report);
-            again_or_over(spec, record, run, after, facts)
+            let Some(spec) = facts.spec(old.occurrence.task, old.version) else { return };
+            check_backoff_within_deadline(facts, spec, run, before, after, report);
+            state_after_failure(spec, record, run, after, facts)
         }
     };
     // Its wait may have been ended in the entry in which it began.
-    let goes_on = expected == Some(RunState::Retrying) && left.state == RunState::Running && run.was_hurried(t);
-    report.hold(expected == Some(left.state) || goes_on, t, || {
-        let (result, status, state) = (record.result, record.status, left.state.as_str());
+    let retried_at_once =
+        expected == Some(RunState::Retrying) && new.state == RunState::Running && run.had_retry_now(t);
+    report.check(expected == Some(new.state) || retried_at_once, t, || {
+        let (result, status, state) = (record.result, record.status, new.state.as_str());
         format!("run {id} is {state} after attempt {attempt} ended as {result:?} {status:?}; it should be {expected:?}")
     });
     if record.status == Some(410) {
-        pauses(facts, after, report);
+        check_410_pauses(facts, after, report);
     }
     if record.result == AttemptResult::TimedOut
-        && let Some(spec) = facts.spec(held.occurrence.task, held.version)
+        && let Some(spec) = facts.spec(old.occurrence.task, old.version)
     {
-        let timeout = facts.times_out(spec, held, before.t).0 - before.t;
-        let measured = if facts.is_link_sound(before.t, t) { timeout } else { timeout - timeout / DRIFT };
-        report.hold(t >= before.t.saturating_add(measured), t, || {
+        let timeout = facts.timeout_range(spec, old, before.t).0 - before.t;
+        let measured = if facts.is_link_healthy(before.t, t) { timeout } else { timeout - timeout / DRIFT_DIVISOR };
+        report.check(t >= before.t.saturating_add(measured), t, || {
             format!(
                 "attempt {attempt} of run {id} timed out after {} ms; its time-out is {}",
                 (t - before.t) / 1000,
@@ -158,43 +156,46 @@ fn attempt_ended(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At
 }
 
 /// Statuses after which the same request may succeed later.
-fn may_pass(status: i32) -> bool {
+fn is_retryable(status: i32) -> bool {
     matches!(status, 408 | 425 | 429 | 500..=599)
 }
 
 /// Whether the task's policies allow no other attempt after this one.
-fn is_last(spec: &TaskSpec, record: &AttemptRecord) -> bool {
+fn is_last_attempt(spec: &TaskSpec, record: &AttemptRecord) -> bool {
     spec.delivery == Delivery::AtMostOnce || record.number >= spec.retry.max_attempts
 }
 
 /// What becomes of a run whose attempt failed in a way that may pass.
-fn again_or_over(
+fn state_after_failure(
     spec: &TaskSpec,
     record: &AttemptRecord,
     run: &RunFacts,
     after: &At<&RunRow>,
     facts: &Facts,
 ) -> Option<RunState> {
-    let over = if record.result == AttemptResult::TimedOut { RunState::TimedOut } else { RunState::Failed };
-    if is_last(spec, record) {
-        return Some(over);
+    let final_state = if record.result == AttemptResult::TimedOut { RunState::TimedOut } else { RunState::Failed };
+    if is_last_attempt(spec, record) {
+        return Some(final_state);
     }
     // The deadline ends it if the wait could reach beyond it.
-    let asked = run.delivery(record.token).is_some_and(|delivered| delivered.retry_after.is_some());
+    let has_retry_after = run.delivery(record.token).is_some_and(|delivered| delivered.retry_after.is_some());
     let longest = spec.retry.max.0.saturating_add(spec.retry.max.0.saturating_mul(spec.retry.jitter.0.into()) / 1000);
-    let longest = if asked { ASKED_MAX } else { Millis(longest.saturating_add(1)) };
-    let reaches = spec.deadline.is_some_and(|deadline| {
+    let longest = if has_retry_after { RETRY_AFTER_MAX } else { Millis(longest.saturating_add(1)) };
+    let may_exceed_deadline = spec.deadline.is_some_and(|deadline| {
         let slack = Millis(u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0));
-        let until =
-            facts.stamp(after.it.index).unwrap_or(record.ended_at).saturating_add(longest).saturating_add(slack);
-        until > after.it.fired_at.saturating_add(deadline)
+        let until = facts
+            .entry_time(after.value.index)
+            .unwrap_or(record.ended_at)
+            .saturating_add(longest)
+            .saturating_add(slack);
+        until > after.value.fired_at.saturating_add(deadline)
     });
-    if reaches && after.it.state == over { Some(over) } else { Some(RunState::Retrying) }
+    if may_exceed_deadline && after.value.state == final_state { Some(final_state) } else { Some(RunState::Retrying) }
 }
 
 /// Nobody waits for an attempt that would begin after the run's deadline. The node decides that by its own clock, when it
 /// has the answer, or at some time since the attempt was handed out.
-fn waits_within_deadline(
+fn check_backoff_within_deadline(
     facts: &Facts,
     spec: &TaskSpec,
     run: &RunFacts,
@@ -202,80 +203,82 @@ fn waits_within_deadline(
     after: &At<&RunRow>,
     report: &mut Report,
 ) {
-    let (held, left) = (before.it, after.it);
-    let (Some(deadline), Some(retry_at), Some(stamp)) = (spec.deadline, left.retry_at, facts.stamp(left.index)) else {
+    let (old, new) = (before.value, after.value);
+    let (Some(deadline), Some(retry_at), Some(stamp)) = (spec.deadline, new.retry_at, facts.entry_time(new.index))
+    else {
         return;
     };
-    let is_answered = left.last.as_ref().is_some_and(|record| record.status.is_some());
-    let answer = run.delivery(held.token).and_then(|delivered| delivered.answer).filter(|_| is_answered);
-    let decided = answer.map_or(before.t, |(t, _)| t);
-    let error = facts.history.header.clock_error_ms + 1 + facts.wrong_by(held.owner, decided, after.t).cast_signed();
-    let earliest = Timestamp::from_millis(facts.history.wall_ms(decided) - error);
-    let (waits, until) = (retry_at.since(stamp), held.fired_at.saturating_add(deadline));
-    report.hold(earliest.saturating_add(waits) <= until, after.t, || {
-        format!("run {} waits {waits} after attempt {}, beyond its deadline of {deadline}", held.run, held.attempt)
+    let is_answered = new.last.as_ref().is_some_and(|record| record.status.is_some());
+    let answer = run.delivery(old.token).and_then(|delivered| delivered.answer).filter(|_| is_answered);
+    let decided_at = answer.map_or(before.t, |(t, _)| t);
+    let error =
+        facts.history.header.clock_error_ms + 1 + facts.clock_skew_ms(old.owner, decided_at, after.t).cast_signed();
+    let earliest = Timestamp::from_millis(facts.history.wall_ms(decided_at) - error);
+    let (backoff, until) = (retry_at.since(stamp), old.fired_at.saturating_add(deadline));
+    report.check(earliest.saturating_add(backoff) <= until, after.t, || {
+        format!("run {} waits {backoff} after attempt {}, beyond its deadline of {deadline}", old.run, old.attempt)
     });
 }
 
 /// Whether the deadline of a run may have passed at that time.
-fn is_too_late(facts: &Facts, spec: &TaskSpec, run: &RunRow, at: Timestamp) -> bool {
-    spec.deadline.is_some_and(|deadline| has_passed(facts, deadline, run, at))
+fn may_be_past_deadline(facts: &Facts, spec: &TaskSpec, run: &RunRow, at: Timestamp) -> bool {
+    spec.deadline.is_some_and(|deadline| may_have_elapsed(facts, deadline, run, at))
 }
 
 /// Whether more than this time may have passed since a run fired.
-fn has_passed(facts: &Facts, span: Millis, run: &RunRow, at: Timestamp) -> bool {
+fn may_have_elapsed(facts: &Facts, span: Millis, run: &RunRow, at: Timestamp) -> bool {
     let error = u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0);
     Millis(at.since(run.fired_at).0.saturating_add(error)) > span
 }
 
 /// The rows before and after the end of a wait for the next attempt.
-fn wait_ended(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
-    let (waits, left) = (before.it, after.it);
-    let (Some(spec), Some(stamp)) = (facts.spec(waits.occurrence.task, waits.version), facts.stamp(left.index)) else {
+fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
+    let (old, new) = (before.value, after.value);
+    let (Some(spec), Some(stamp)) = (facts.spec(old.occurrence.task, old.version), facts.entry_time(new.index)) else {
         return;
     };
     let error = Millis(u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0));
-    let passed = stamp.since(waits.fired_at);
-    match left.state {
+    let elapsed = stamp.since(old.fired_at);
+    match new.state {
         RunState::Running => {
-            let slack = STAMPED.0.saturating_add(error.0);
+            let slack = PROPOSAL_DELAY.0.saturating_add(error.0);
             let allowed = spec.deadline.map(|deadline| Millis(deadline.0.saturating_add(slack)));
-            report.hold(allowed.is_none_or(|allowed| passed <= allowed), after.t, || {
+            report.check(allowed.is_none_or(|allowed| elapsed <= allowed), after.t, || {
                 let deadline = spec.deadline.unwrap_or_default();
                 format!(
-                    "attempt {} of run {} started {passed} after its fire, beyond {deadline}",
-                    left.attempt, left.run
+                    "attempt {} of run {} started {elapsed} after its fire, beyond {deadline}",
+                    new.attempt, new.run
                 )
             });
         }
         RunState::Failed => {
-            report.hold(is_too_late(facts, spec, waits, stamp) && left.last == waits.last, after.t, || {
+            report.check(may_be_past_deadline(facts, spec, old, stamp) && new.last == old.last, after.t, || {
                 format!(
-                    "run {} failed {passed} after its fire, while it waited; its deadline is {:?}",
-                    left.run, spec.deadline
+                    "run {} failed {elapsed} after its fire, while it waited; its deadline is {:?}",
+                    new.run, spec.deadline
                 )
             });
         }
-        state => report.hold(state == RunState::Cancelled, after.t, || {
-            format!("run {} became {} while it waited for its next attempt", left.run, state.as_str())
+        state => report.check(state == RunState::Cancelled, after.t, || {
+            format!("run {} became {} while it waited for its next attempt", new.run, state.as_str())
         }),
     }
 }
 
 /// A status in a record is the receiver's, and a success is an answer of 2xx.
-fn answered_so(run: &RunFacts, record: &AttemptRecord, t: u64, report: &mut Report) {
+fn check_recorded_status(run: &RunFacts, record: &AttemptRecord, t: u64, report: &mut Report) {
     let Some(status) = record.status else {
-        report.hold(record.result != AttemptResult::Succeeded, t, || {
+        report.check(record.result != AttemptResult::Succeeded, t, || {
             format!("attempt {} of a run succeeded without an answer", record.number)
         });
         return;
     };
     let success = (200..300).contains(&status);
-    report.hold(success == (record.result == AttemptResult::Succeeded), t, || {
+    report.check(success == (record.result == AttemptResult::Succeeded), t, || {
         format!("attempt {} was answered {status} and recorded as {:?}", record.number, record.result)
     });
-    let mut answers = answers(run, record.token).filter(|(at, _)| *at <= t);
-    report.hold(answers.any(|(_, answered)| answered == status), t, || {
+    let mut sent = responses(run, record.token).filter(|(at, _)| *at <= t);
+    report.check(sent.any(|(_, answered)| answered == status), t, || {
         format!(
             "attempt {} with token {} is recorded with status {status}, which no receiver gave",
             record.number, record.token
@@ -283,48 +286,54 @@ fn answered_so(run: &RunFacts, record: &AttemptRecord, t: u64, report: &mut Repo
     });
 }
 
-fn answers<'r>(run: &'r RunFacts, token: Token) -> impl Iterator<Item = (u64, i32)> + 'r {
+fn responses<'r>(run: &'r RunFacts, token: Token) -> impl Iterator<Item = (u64, i32)> + 'r {
     run.deliveries
         .iter()
-        .filter(move |delivered| delivered.it.token == token)
+        .filter(move |delivered| delivered.event.token == token)
         .filter_map(|delivered| delivered.answer)
         .map(|(at, status)| (at, i32::from(status)))
 }
 
 /// What a receiver answered well before the time-out, over links with nothing wrong, has been heard.
-fn heard_in_time(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
-    let Some(spec) = facts.spec(before.it.occurrence.task, before.it.version) else { return };
-    if !facts.is_link_sound(before.t, after.t) {
+fn check_no_ignored_response(
+    facts: &Facts,
+    run: &RunFacts,
+    before: &At<&RunRow>,
+    after: &At<&RunRow>,
+    report: &mut Report,
+) {
+    let Some(spec) = facts.spec(before.value.occurrence.task, before.value.version) else { return };
+    if !facts.is_link_healthy(before.t, after.t) {
         return;
     }
-    let until = facts.times_out(spec, before.it, before.t).0.saturating_sub(ON_ITS_WAY);
-    let heard = answers(run, before.it.token).find(|(at, _)| *at < until && *at + ON_ITS_WAY < after.t);
-    report.hold(heard.is_none(), after.t, || {
-        let (attempt, id) = (before.it.attempt, before.it.run);
-        format!("attempt {attempt} of run {id} was answered {heard:?} in time and counts as not answered")
+    let until = facts.timeout_range(spec, before.value, before.t).0.saturating_sub(RESPONSE_LATENCY);
+    let response = responses(run, before.value.token).find(|(at, _)| *at < until && *at + RESPONSE_LATENCY < after.t);
+    report.check(response.is_none(), after.t, || {
+        let (attempt, id) = (before.value.attempt, before.value.run);
+        format!("attempt {attempt} of run {id} was answered {response:?} in time and counts as not answered")
     });
 }
 
 /// The receiver wants no more: the entry that says so pauses the task, unless it has another version or was not active.
-fn pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
-    let RunRow { index, run, version, occurrence, .. } = after.it;
+fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
+    let RunRow { index, run, version, occurrence, .. } = after.value;
     let Some(task) = facts.tasks.get(&occurrence.task) else { return };
     let Some(before) = task.before(*index) else { return };
     if (before.version, before.status) != (*version, TaskStatus::Active) {
         return;
     }
     // Commands before it in its entry may have changed the task.
-    let mut in_entry = task.rows.iter().filter(|row| row.it.index == *index);
-    let paused = in_entry.any(|row| row.it.status != TaskStatus::Active || row.it.version != *version);
-    report.hold(paused, after.t, || {
+    let mut in_entry = task.rows.iter().filter(|row| row.value.index == *index);
+    let paused = in_entry.any(|row| row.value.status != TaskStatus::Active || row.value.version != *version);
+    report.check(paused, after.t, || {
         format!("run {run} was answered 410 and entry {index} left its task {} active", occurrence.task)
     });
 }
 
 /// An attempt ends with its time-out; where something is wrong, once that is over.
-fn lasts_no_longer(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
-    let Some(spec) = facts.spec(began.it.occurrence.task, began.it.version) else { return };
-    let since = match (facts.turn(), run.delivery(began.it.token)) {
+fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
+    let Some(spec) = facts.spec(began.value.occurrence.task, began.value.version) else { return };
+    let since = match (facts.connection_wait(), run.delivery(began.value.token)) {
         // Its node may have waited for the lease that it lost in a fault: it counts from when it is sent.
         (0, Some(delivered)) if !facts.is_calm(began.t, delivered.t) => delivered.t,
         (0, _) => began.t,
@@ -332,12 +341,12 @@ fn lasts_no_longer(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Op
         (_, Some(delivered)) => delivered.t,
         (turn, None) => facts.healed.map_or(u64::MAX, |healed| healed.max(began.t).saturating_add(turn)),
     };
-    let over = facts.times_out(spec, began.it, since).1;
-    let calm_until = over.saturating_add(CALM);
-    let until = if facts.is_calm(began.t, calm_until) { calm_until } else { facts.deadline(over) };
+    let timeout_at = facts.timeout_range(spec, began.value, since).1;
+    let calm_until = timeout_at.saturating_add(CALM_SLACK);
+    let until = if facts.is_calm(began.t, calm_until) { calm_until } else { facts.deadline(timeout_at) };
     let last_seen = ended.unwrap_or_else(|| facts.history.end());
-    report.hold(last_seen <= until, last_seen, || {
-        let RunRow { run, attempt, .. } = began.it;
+    report.check(last_seen <= until, last_seen, || {
+        let RunRow { run, attempt, .. } = began.value;
         let (lasted, timeout) = ((last_seen - began.t) / 1000, spec.timeout);
         let deadline = spec.deadline.unwrap_or_default();
         format!("attempt {attempt} of run {run} lasted {lasted} ms by the log; its time-out is {timeout}, its deadline {deadline}")
@@ -346,25 +355,26 @@ fn lasts_no_longer(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Op
 
 /// An attempt that waits for a connection is sent or given up while its run has time. Judged in calm, whatever receivers do, and where
 /// a node has all that waits in memory.
-fn waits_no_longer(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
-    let RunRow { run: id, attempt, due_at, fired_at, occurrence, version, .. } = began.it;
+fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
+    let RunRow { run: id, attempt, due_at, fired_at, occurrence, version, .. } = began.value;
     let Some(spec) = facts.spec(occurrence.task, *version) else { return };
-    if ROOM.iter().any(|bound| facts.history.header.bounds.contains_key(bound.name())) {
+    if DISPATCHER_BOUNDS.iter().any(|bound| facts.history.header.bounds.contains_key(bound.name())) {
         return;
     }
     let ends_by = spec.deadline.map(|deadline| fired_at.saturating_add(deadline));
     let starts_by = spec.start_by.filter(|_| *attempt == 1).map(|start_by| due_at.saturating_add(start_by));
-    let sent = run.delivery(began.it.token).map(|delivered| delivered.t);
+    let sent = run.delivery(began.value.token).map(|delivered| delivered.t);
     // One that has been sent may be on its way to nobody.
-    let sent_or_over = sent.or(ended).unwrap_or_else(|| facts.history.end());
-    for (until, seen) in [(ends_by, Some(sent_or_over)), (starts_by, sent)] {
+    let sent_or_ended = sent.or(ended).unwrap_or_else(|| facts.history.end());
+    for (until, seen) in [(ends_by, Some(sent_or_ended)), (starts_by, sent)] {
         let (Some(until), Some(seen)) = (until, seen) else { continue };
-        let latest = facts.since_start(until).saturating_add(facts.clock_error()).max(began.t).saturating_add(CALM);
+        let latest =
+            facts.since_start(until).saturating_add(facts.clock_error()).max(began.t).saturating_add(CALM_SLACK);
         if facts.is_calm(began.t, latest) {
-            report.hold(seen <= latest, seen, || {
+            report.check(seen <= latest, seen, || {
                 format!(
                     "attempt {attempt} of run {id} waited until {until}, and {} ms longer",
-                    (seen - latest + CALM) / 1000
+                    (seen - latest + CALM_SLACK) / 1000
                 )
             });
         }
@@ -378,12 +388,12 @@ mod tests {
 
     use super::super::testing::*;
     use crate::history::{Action, RunRow};
-    use crate::plan::{Fault, Who};
+    use crate::plan::{Fault, NodeSelector};
     use campanile_model::api::Change;
 
     const NAME: &str = "run_ends";
 
-    fn known_with(change: impl FnOnce(&mut TaskSpec)) -> Script {
+    fn running_with(change: impl FnOnce(&mut TaskSpec)) -> Script {
         let put = put_with(|spec| {
             spec.timeout = Millis::from_secs(5);
             spec.retry = Retry { max_attempts: 2, ..Retry::default() };
@@ -392,12 +402,12 @@ mod tests {
         Script::new().invoke(1, put).wrote(1, Change::Created, 1).at(10_000).entry(5).row(&fired(5, 10))
     }
 
-    fn known() -> Script {
-        known_with(|_| {})
+    fn running() -> Script {
+        running_with(|_| {})
     }
 
     /// The row after entry `index`, at that second, ended the attempt of `row` so.
-    fn over(
+    fn attempt_end(
         row: &RunRow,
         index: u64,
         at_ms: i64,
@@ -419,56 +429,60 @@ mod tests {
         script.deliver(1, &fired(5, 10)).at(11_000).answer(1, status).entry(6).row(&row)
     }
 
-    fn says(status: u16, state: RunState, result: AttemptResult) -> Script {
-        answered(known(), status, over(&fired(5, 10), 6, 11_000, state, result, Some(status)))
+    fn with_status(status: u16, state: RunState, result: AttemptResult) -> Script {
+        answered(running(), status, attempt_end(&fired(5, 10), 6, 11_000, state, result, Some(status)))
     }
 
     #[test]
-    fn a_wait_may_end_in_the_entry_in_which_it_begins() {
-        let waits = over(&fired(5, 10), 6, 11_000, RunState::Retrying, AttemptResult::Failed, Some(500));
+    fn backoff_may_end_in_the_entry_that_begins_it() {
+        let waits = attempt_end(&fired(5, 10), 6, 11_000, RunState::Retrying, AttemptResult::Failed, Some(500));
         let again = attempt(&waits, 2, 6);
-        let asked = known().invoke(2, Action::RetryNow { run: again.run });
+        let asked = running().invoke(2, Action::RetryNow { run: again.run });
         accepts(NAME, answered(asked, 500, again.clone()));
-        refuses(NAME, answered(known(), 500, again));
+        refuses(NAME, answered(running(), 500, again));
     }
 
     #[test]
     fn only_2xx_succeeds() {
         use AttemptResult::{Failed, Succeeded};
-        accepts(NAME, says(200, RunState::Succeeded, Succeeded));
-        accepts(NAME, says(204, RunState::Succeeded, Succeeded));
-        refuses(NAME, says(302, RunState::Succeeded, Succeeded));
-        refuses(NAME, says(200, RunState::Failed, Failed));
-        let other = over(&fired(5, 10), 6, 11_000, RunState::Succeeded, Succeeded, Some(200));
-        refuses(NAME, answered(known(), 500, other.clone()));
-        refuses(NAME, known().at(11_000).entry(6).row(&other));
+        accepts(NAME, with_status(200, RunState::Succeeded, Succeeded));
+        accepts(NAME, with_status(204, RunState::Succeeded, Succeeded));
+        refuses(NAME, with_status(302, RunState::Succeeded, Succeeded));
+        refuses(NAME, with_status(200, RunState::Failed, Failed));
+        let other = attempt_end(&fired(5, 10), 6, 11_000, RunState::Succeeded, Succeeded, Some(200));
+        refuses(NAME, answered(running(), 500, other.clone()));
+        refuses(NAME, running().at(11_000).entry(6).row(&other));
     }
 
     #[test]
-    fn what_may_pass_is_tried_again_and_nothing_else() {
+    fn only_retryable_statuses_are_retried() {
         use AttemptResult::Failed;
         for status in [500, 503, 429, 408, 425] {
-            accepts(NAME, says(status, RunState::Retrying, Failed));
-            refuses(NAME, says(status, RunState::Failed, Failed));
+            accepts(NAME, with_status(status, RunState::Retrying, Failed));
+            refuses(NAME, with_status(status, RunState::Failed, Failed));
         }
         for status in [400, 302, 410] {
-            refuses(NAME, says(status, RunState::Retrying, Failed));
-            accepts(NAME, says(status, RunState::Failed, Failed));
+            refuses(NAME, with_status(status, RunState::Retrying, Failed));
+            accepts(NAME, with_status(status, RunState::Failed, Failed));
         }
         let second = attempt(&fired(5, 10), 2, 5);
-        let last = over(&second, 6, 11_000, RunState::Retrying, Failed, Some(500));
-        let known = Script::new().invoke(1, put_with(|spec| spec.retry.max_attempts = 2)).wrote(1, Change::Created, 1);
-        let seen = known.at(10_000).entry(5).row(&second).deliver(1, &second).at(11_000).answer(1, 500).entry(6);
+        let last = attempt_end(&second, 6, 11_000, RunState::Retrying, Failed, Some(500));
+        let created =
+            Script::new().invoke(1, put_with(|spec| spec.retry.max_attempts = 2)).wrote(1, Change::Created, 1);
+        let seen = created.at(10_000).entry(5).row(&second).deliver(1, &second).at(11_000).answer(1, 500).entry(6);
         refuses(NAME, seen.row(&last));
-        let once = known_with(|spec| spec.delivery = campanile_model::Delivery::AtMostOnce);
-        refuses(NAME, answered(once, 500, over(&fired(5, 10), 6, 11_000, RunState::Retrying, Failed, Some(500))));
+        let once = running_with(|spec| spec.delivery = campanile_model::Delivery::AtMostOnce);
+        refuses(
+            NAME,
+            answered(once, 500, attempt_end(&fired(5, 10), 6, 11_000, RunState::Retrying, Failed, Some(500))),
+        );
     }
 
     #[test]
-    fn a_record_is_of_the_attempt_that_ended() {
-        let good = over(&fired(5, 10), 6, 11_000, RunState::Succeeded, AttemptResult::Succeeded, Some(200));
+    fn record_must_match_the_attempt_that_ended() {
+        let good = attempt_end(&fired(5, 10), 6, 11_000, RunState::Succeeded, AttemptResult::Succeeded, Some(200));
         let wrong = |change: fn(&mut campanile_model::AttemptRecord)| {
-            answered(known(), 200, changed(&good, |row| change(row.last.as_mut().expect("a record"))))
+            answered(running(), 200, changed(&good, |row| change(row.last.as_mut().expect("a record"))))
         };
         refuses(NAME, wrong(|record| record.number = 2));
         refuses(NAME, wrong(|record| record.node = NodeId(2)));
@@ -476,47 +490,47 @@ mod tests {
     }
 
     #[test]
-    fn a_time_out_takes_its_time_and_no_longer() {
+    fn timeout_is_neither_early_nor_late() {
         let silent = |at_ms: u64, state| {
-            let row = over(&fired(5, 10), 6, at_ms as i64, state, AttemptResult::TimedOut, None);
-            known().deliver(1, &fired(5, 10)).at(at_ms).entry(6).row(&row)
+            let row = attempt_end(&fired(5, 10), 6, at_ms as i64, state, AttemptResult::TimedOut, None);
+            running().deliver(1, &fired(5, 10)).at(at_ms).entry(6).row(&row)
         };
         accepts(NAME, silent(15_000, RunState::Retrying));
         refuses(NAME, silent(14_999, RunState::Retrying));
         refuses(NAME, silent(15_000, RunState::TimedOut));
         accepts(NAME, silent(16_000, RunState::Retrying));
         refuses(NAME, silent(16_001, RunState::Retrying));
-        refuses(NAME, known().at(16_001).healed());
-        accepts(NAME, known().begin(0, Fault::LeaderInMinority).at(16_001).converged());
+        refuses(NAME, running().at(16_001).healed());
+        accepts(NAME, running().begin(0, Fault::LeaderInMinority).at(16_001).converged());
     }
 
     #[test]
-    fn with_few_connections_it_counts_from_when_it_is_sent() {
-        let narrow = || known().small(Bound::ConnectionsPerHost, 2).at(20_000);
+    fn timeout_counts_from_the_send_with_few_connections() {
+        let few_connections = || running().with_bound(Bound::ConnectionsPerHost, 2).at(20_000);
         let ended = |script: Script, at_ms: u64| {
-            let row = over(&fired(5, 10), 6, at_ms as i64, RunState::Retrying, AttemptResult::TimedOut, None);
+            let row = attempt_end(&fired(5, 10), 6, at_ms as i64, RunState::Retrying, AttemptResult::TimedOut, None);
             script.at(at_ms).entry(6).row(&row)
         };
-        accepts(NAME, ended(narrow().deliver(1, &fired(5, 10)), 26_000));
-        refuses(NAME, ended(narrow().deliver(1, &fired(5, 10)), 26_001));
-        accepts(NAME, ended(narrow(), 60_000));
+        accepts(NAME, ended(few_connections().deliver(1, &fired(5, 10)), 26_000));
+        refuses(NAME, ended(few_connections().deliver(1, &fired(5, 10)), 26_001));
+        accepts(NAME, ended(few_connections(), 60_000));
         // When all is well its turn comes once the others have timed out, of which it is itself one here.
-        accepts(NAME, ended(narrow().healed(), 31_000));
-        refuses(NAME, ended(narrow().healed(), 31_001));
+        accepts(NAME, ended(few_connections().healed(), 31_000));
+        refuses(NAME, ended(few_connections().healed(), 31_001));
     }
 
     #[test]
-    fn nobody_waits_for_a_connection_when_his_time_is_over() {
-        let narrow = |change: fn(&mut TaskSpec)| known_with(change).small(Bound::ConnectionsPerHost, 2);
-        let until = || narrow(|spec| spec.deadline = Some(Millis::from_secs(2)));
-        let soon = || narrow(|spec| spec.start_by = Some(Millis::from_secs(2)));
+    fn connection_wait_ends_at_deadline_or_start_by() {
+        let few_connections = |change: fn(&mut TaskSpec)| running_with(change).with_bound(Bound::ConnectionsPerHost, 2);
+        let until = || few_connections(|spec| spec.deadline = Some(Millis::from_secs(2)));
+        let soon = || few_connections(|spec| spec.start_by = Some(Millis::from_secs(2)));
         let given_up = |script: Script, at_ms: u64, state| {
-            let row = over(&fired(5, 10), 6, at_ms as i64, state, AttemptResult::Failed, None);
+            let row = attempt_end(&fired(5, 10), 6, at_ms as i64, state, AttemptResult::Failed, None);
             script.at(at_ms).entry(6).row(&row)
         };
         accepts(NAME, given_up(until(), 13_000, RunState::Failed));
         refuses(NAME, given_up(until(), 13_001, RunState::Failed));
-        accepts(NAME, given_up(until().small(Bound::DispatcherQueue, 2), 13_001, RunState::Failed));
+        accepts(NAME, given_up(until().with_bound(Bound::DispatcherQueue, 2), 13_001, RunState::Failed));
         refuses(NAME, given_up(until(), 12_000, RunState::Missed));
         accepts(NAME, given_up(soon(), 12_000, RunState::Missed));
         refuses(NAME, given_up(soon(), 11_999, RunState::Missed));
@@ -526,56 +540,56 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_in_time_is_heard() {
-        let deaf = |answered_ms: u64| {
-            let row = over(&fired(5, 10), 6, 15_000, RunState::Retrying, AttemptResult::TimedOut, None);
-            known().deliver(1, &fired(5, 10)).at(answered_ms).answer(1, 200).at(15_000).entry(6).row(&row)
+    fn timely_response_must_be_recorded() {
+        let ignored = |answered_ms: u64| {
+            let row = attempt_end(&fired(5, 10), 6, 15_000, RunState::Retrying, AttemptResult::TimedOut, None);
+            running().deliver(1, &fired(5, 10)).at(answered_ms).answer(1, 200).at(15_000).entry(6).row(&row)
         };
-        accepts(NAME, deaf(14_950));
-        refuses(NAME, deaf(14_000));
+        accepts(NAME, ignored(14_950));
+        refuses(NAME, ignored(14_000));
     }
 
     #[test]
-    fn gone_pauses_the_task() {
+    fn status_410_pauses_the_task() {
         let gone = |status| {
-            let row = over(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(410));
-            answered(known().task(5, 1, 10), 410, row).task_is(6, 1, status)
+            let row = attempt_end(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(410));
+            answered(running().task(5, 1, 10), 410, row).task_is(6, 1, status)
         };
         accepts(NAME, gone(TaskStatus::Paused));
         refuses(NAME, gone(TaskStatus::Active));
     }
 
     /// The first attempt was answered 500. That is written at `at_ms`, and the next one is to begin then.
-    fn waits_until(at_ms: i64, retry_ms: i64) -> RunRow {
-        let waits = over(&fired(5, 10), 6, at_ms, RunState::Retrying, AttemptResult::Failed, Some(500));
+    fn backing_off(at_ms: i64, retry_ms: i64) -> RunRow {
+        let waits = attempt_end(&fired(5, 10), 6, at_ms, RunState::Retrying, AttemptResult::Failed, Some(500));
         changed(&waits, |row| row.retry_at = Some(millis(retry_ms)))
     }
 
     #[test]
-    fn no_wait_reaches_beyond_the_deadline() {
-        let known = || known_with(|spec| spec.deadline = Some(Millis::from_secs(10)));
-        let told = |script: Script, retry_ms| answered(script, 500, waits_until(11_000, retry_ms));
-        accepts(NAME, told(known(), 20_001));
-        refuses(NAME, told(known(), 20_002));
-        accepts(NAME, told(known().clock_error(500), 20_501));
-        refuses(NAME, told(known().clock_error(500), 20_502));
+    fn backoff_must_not_pass_the_deadline() {
+        let with_deadline = || running_with(|spec| spec.deadline = Some(Millis::from_secs(10)));
+        let retry_at = |script: Script, retry_ms| answered(script, 500, backing_off(11_000, retry_ms));
+        accepts(NAME, retry_at(with_deadline(), 20_001));
+        refuses(NAME, retry_at(with_deadline(), 20_002));
+        accepts(NAME, retry_at(with_deadline().clock_error(500), 20_501));
+        refuses(NAME, retry_at(with_deadline().clock_error(500), 20_502));
         // Of one who does not lead the clock may be off by more.
-        let jump = |node| Fault::ClockJump { node: Who::Node(NodeId(node)), by_ms: -3000 };
-        accepts(NAME, told(known().begin_at(1, 0, jump(1)), 23_001));
-        refuses(NAME, told(known().begin_at(2, 0, jump(2)), 23_001));
+        let jump = |node| Fault::ClockJump { node: NodeSelector::Node(NodeId(node)), by_ms: -3000 };
+        accepts(NAME, retry_at(with_deadline().begin_at(1, 0, jump(1)), 23_001));
+        refuses(NAME, retry_at(with_deadline().begin_at(2, 0, jump(2)), 23_001));
         // What was decided in time may be written late.
         let late = |retry_ms| {
-            let answered = known().deliver(1, &fired(5, 10)).at(11_000).answer(1, 500);
-            answered.at(14_000).entry(6).row(&waits_until(14_000, retry_ms))
+            let answered = with_deadline().deliver(1, &fired(5, 10)).at(11_000).answer(1, 500);
+            answered.at(14_000).entry(6).row(&backing_off(14_000, retry_ms))
         };
         accepts(NAME, late(23_001));
         refuses(NAME, late(23_002));
     }
 
     #[test]
-    fn a_deadline_leaves_no_retry() {
-        let until = |deadline_s| known_with(|spec| spec.deadline = Some(Millis::from_secs(deadline_s)));
-        let waits = waits_until(11_000, 30_000);
+    fn no_retry_starts_after_the_deadline() {
+        let until = |deadline_s| running_with(|spec| spec.deadline = Some(Millis::from_secs(deadline_s)));
+        let waits = backing_off(11_000, 30_000);
         let again = |row: &RunRow| changed(&attempt(row, 2, 7), |again| again.last = row.last.clone());
         let then = |script: Script, at, row: &RunRow| answered(script, 500, waits.clone()).at(at).entry(7).row(row);
         accepts(NAME, then(until(20), 31_000, &again(&waits)));
@@ -583,28 +597,28 @@ mod tests {
         let expired = changed(&waits, |row| (row.index, row.state, row.retry_at) = (7, RunState::Failed, None));
         accepts(NAME, then(until(20), 30_001, &expired));
         refuses(NAME, then(until(20), 30_000, &expired));
-        refuses(NAME, then(known(), 30_001, &expired));
-        let over = over(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(500));
+        refuses(NAME, then(running(), 30_001, &expired));
+        let over = attempt_end(&fired(5, 10), 6, 11_000, RunState::Failed, AttemptResult::Failed, Some(500));
         accepts(NAME, answered(until(3), 500, over.clone()));
         refuses(NAME, answered(until(3600), 500, over));
     }
 
     #[test]
-    fn what_is_unknown_was_lost() {
+    fn unknown_outcome_needs_a_lost_node() {
         let lost = |script: Script| {
-            let row = over(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
+            let row = attempt_end(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
             script.at(11_000).entry(7).row(&row)
         };
-        let once = || known_with(|spec| spec.delivery = campanile_model::Delivery::AtMostOnce);
+        let once = || running_with(|spec| spec.delivery = campanile_model::Delivery::AtMostOnce);
         accepts(NAME, lost(once().node_row(6, 1, 2, 6, true)));
         refuses(NAME, lost(once()));
     }
 
     #[test]
-    fn what_was_lost_is_given_up_only_where_no_other_attempt_is_allowed() {
+    fn lost_attempt_ends_the_run_only_if_no_retry_is_allowed() {
         let lost = |change: fn(&mut TaskSpec)| {
-            let row = over(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
-            known_with(change).node_row(6, 1, 2, 6, true).at(11_000).entry(7).row(&row)
+            let row = attempt_end(&fired(5, 10), 7, 11_000, RunState::Failed, AttemptResult::OutcomeUnknown, None);
+            running_with(change).node_row(6, 1, 2, 6, true).at(11_000).entry(7).row(&row)
         };
         refuses(NAME, lost(|_| {}));
         accepts(NAME, lost(|spec| spec.retry.max_attempts = 1));
@@ -613,39 +627,39 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_had_does_not_count() {
+    fn attempt_without_an_owner_does_not_count() {
         use AttemptResult::{OutcomeUnknown, Succeeded};
-        let nobodys = changed(&fired(5, 10), |row| row.owner = NodeId(0));
-        let known = |deadline| {
+        let unowned = changed(&fired(5, 10), |row| row.owner = NodeId(0));
+        let created = |deadline| {
             let put = put_with(|spec| (spec.deadline, spec.retry.max_attempts) = (deadline, 1));
-            let known = Script::new().invoke(1, put).wrote(1, Change::Created, 1);
-            known.at(10_000).entry(5).row(&nobodys).at(11_000).entry(6)
+            let created = Script::new().invoke(1, put).wrote(1, Change::Created, 1);
+            created.at(10_000).entry(5).row(&unowned).at(11_000).entry(6)
         };
         let done = |row: &RunRow| {
-            let end = over(row, 7, 12_000, RunState::Succeeded, Succeeded, Some(200));
-            known(None).row(row).deliver(1, row).at(12_000).answer(1, 200).entry(7).row(&end)
+            let end = attempt_end(row, 7, 12_000, RunState::Succeeded, Succeeded, Some(200));
+            created(None).row(row).deliver(1, row).at(12_000).answer(1, 200).entry(7).row(&end)
         };
-        let anew = attempt(&fired(5, 10), 1, 6);
-        accepts(NAME, done(&anew));
-        refuses(NAME, done(&attempt(&anew, 2, 6)));
-        refuses(NAME, done(&changed(&anew, |row| row.last = Some(record(&nobodys, OutcomeUnknown)))));
-        let given_up = over(&nobodys, 6, 11_000, RunState::Failed, OutcomeUnknown, None);
-        refuses(NAME, known(None).row(&given_up));
-        refuses(NAME, known(Some(Millis(1000))).row(&given_up));
-        accepts(NAME, known(Some(Millis(999))).row(&given_up));
-        let late = known(None).at(16_000).entry(7);
-        accepts(NAME, late.row(&over(&nobodys, 7, 16_000, RunState::Failed, OutcomeUnknown, None)));
+        let restarted = attempt(&fired(5, 10), 1, 6);
+        accepts(NAME, done(&restarted));
+        refuses(NAME, done(&attempt(&restarted, 2, 6)));
+        refuses(NAME, done(&changed(&restarted, |row| row.last = Some(record(&unowned, OutcomeUnknown)))));
+        let given_up = attempt_end(&unowned, 6, 11_000, RunState::Failed, OutcomeUnknown, None);
+        refuses(NAME, created(None).row(&given_up));
+        refuses(NAME, created(Some(Millis(1000))).row(&given_up));
+        accepts(NAME, created(Some(Millis(999))).row(&given_up));
+        let late = created(None).at(16_000).entry(7);
+        accepts(NAME, late.row(&attempt_end(&unowned, 7, 16_000, RunState::Failed, OutcomeUnknown, None)));
     }
 
     #[test]
-    fn the_final_state_of_real_processes() {
+    fn final_state_of_real_processes_is_checked() {
         let end = ended(&fired(5, 10), 6, RunState::Succeeded);
-        let told = |status| {
+        let with_recorded_status = |status| {
             let seen = Script::new().real().at(10_000).deliver(1, &fired(5, 10)).answer(1, 200);
             seen.final_view(&end, |view| view.attempts[0].status = status)
         };
-        accepts(NAME, told(Some(200)));
-        refuses(NAME, told(Some(201)));
-        refuses(NAME, told(None));
+        accepts(NAME, with_recorded_status(Some(200)));
+        refuses(NAME, with_recorded_status(Some(201)));
+        refuses(NAME, with_recorded_status(None));
     }
 }

@@ -13,26 +13,27 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("run_states");
     for (id, run) in &facts.runs {
         if let Some(fire) = run.rows.first() {
-            let (state, attempt, index) = (fire.it.state, fire.it.attempt, fire.it.index);
-            report.hold(index == id.place().index(), fire.t, || {
+            let (state, attempt, index) = (fire.value.state, fire.value.attempt, fire.value.index);
+            report.check(index == id.place().index(), fire.t, || {
                 format!("run {id} is named after entry {} and first seen in entry {index}", id.place().index())
             });
-            let begins = match state {
+            let is_valid_start = match state {
                 RunState::Pending => attempt == 0,
                 RunState::Running => attempt == 1,
                 RunState::Cancelled => attempt <= 1,
                 _ => false,
             };
-            report.hold(begins, fire.t, || format!("run {id} began as {} in attempt {attempt}", state.as_str()));
+            report
+                .check(is_valid_start, fire.t, || format!("run {id} began as {} in attempt {attempt}", state.as_str()));
         }
         for row in &run.rows {
-            times_fit(facts, row, &mut report);
+            check_timestamps(facts, row, &mut report);
         }
         for pair in run.rows.windows(2) {
-            let (before, after) = (pair[0].it, pair[1].it);
+            let (before, after) = (pair[0].value, pair[1].value);
             report
-                .hold(same_run(before, after), pair[1].t, || format!("run {id} was changed by entry {}", after.index));
-            report.hold(before.state.is_finished() || follows(before, after), pair[1].t, || {
+                .check(same_run(before, after), pair[1].t, || format!("run {id} was changed by entry {}", after.index));
+            report.check(before.state.is_finished() || is_valid_transition(before, after), pair[1].t, || {
                 format!(
                     "entry {} took run {id} from {} in attempt {} to {} in attempt {}",
                     after.index,
@@ -43,29 +44,31 @@ pub fn check(facts: &Facts) -> Finding {
                 )
             });
         }
-        if let Some(At { t, it: view }) = run.in_the_end {
-            report.hold(view.finished_at.is_some() == view.state.is_finished(), t, || {
+        if let Some(At { t, value: view }) = run.final_view {
+            report.check(view.finished_at.is_some() == view.state.is_finished(), t, || {
                 format!("run {id} is {} and finished at {:?}", view.state.as_str(), view.finished_at)
             });
             if view.state == RunState::Succeeded {
                 let last = view.attempts.last();
-                let held =
+                let last_succeeded =
                     last.is_some_and(|last| last.result == AttemptResult::Succeeded && last.number == view.attempt);
-                report.hold(held, t, || format!("run {id} has succeeded, but its last attempt has not: {last:?}"));
+                report.check(last_succeeded, t, || {
+                    format!("run {id} has succeeded, but its last attempt has not: {last:?}")
+                });
             }
         }
     }
     report.finish_if_any("rows of runs, or final runs")
 }
 
-fn times_fit(facts: &Facts, row: &At<&RunRow>, report: &mut Report) {
-    let RunRow { run, index, state, retry_at, finished_at, .. } = row.it;
+fn check_timestamps(facts: &Facts, row: &At<&RunRow>, report: &mut Report) {
+    let RunRow { run, index, state, retry_at, finished_at, .. } = row.value;
     let fits = finished_at.is_some() == state.is_finished() && retry_at.is_some() == (*state == RunState::Retrying);
-    report.hold(fits, row.t, || {
+    report.check(fits, row.t, || {
         format!("run {run} is {} with retry_at {retry_at:?} and finished_at {finished_at:?}", state.as_str())
     });
     if let (Some(finished_at), Some(entry)) = (finished_at, facts.entry(*index)) {
-        report.hold(*finished_at == entry.time, row.t, || {
+        report.check(*finished_at == entry.time, row.t, || {
             format!("run {run} finished at {finished_at} in entry {index} of {}", entry.time)
         });
     }
@@ -76,7 +79,7 @@ fn same_run(a: &RunRow, b: &RunRow) -> bool {
 }
 
 /// Whether one entry can take an unfinished run there. An attempt may begin and be cancelled in one entry.
-fn follows(before: &RunRow, after: &RunRow) -> bool {
+fn is_valid_transition(before: &RunRow, after: &RunRow) -> bool {
     use RunState::*;
     let same = after.attempt == before.attempt;
     let next = after.attempt == before.attempt + 1;
@@ -85,7 +88,7 @@ fn follows(before: &RunRow, after: &RunRow) -> bool {
         (Pending | Retrying, Running) => next,
         // A repeat of an attempt whose owner was lost; one that nobody had begins anew; or the row was written again as
         // it was.
-        (Running, Running) => next || (same && (after.token == before.token || before.is_nobodys())),
+        (Running, Running) => next || (same && (after.token == before.token || before.is_unowned())),
         (Running, Retrying | Succeeded | Failed | TimedOut | Missed) => same,
         // Its deadline has passed.
         (Retrying, Failed) => same,
@@ -102,7 +105,7 @@ mod tests {
     const NAME: &str = "run_states";
 
     #[test]
-    fn the_ways_of_a_run() {
+    fn only_legal_transitions_are_accepted() {
         let run = fired(5, 10);
         let retrying = retrying(&run, 6, 20);
         let second = attempt(&retrying, 2, 7);
@@ -115,14 +118,14 @@ mod tests {
         refuses(NAME, Script::new().row(&ended(&run, 5, RunState::Succeeded)));
         refuses(NAME, Script::new().row(&run).row(&attempt(&run, 3, 6)));
         refuses(NAME, Script::new().row(&run).row(&attempt(&run, 1, 6)));
-        let nobodys = changed(&run, |row| row.owner = NodeId(0));
-        accepts(NAME, Script::new().row(&nobodys).row(&attempt(&run, 1, 6)));
+        let unowned = changed(&run, |row| row.owner = NodeId(0));
+        accepts(NAME, Script::new().row(&unowned).row(&attempt(&run, 1, 6)));
         refuses(NAME, Script::new().row(&run).row(&retrying).row(&ended(&retrying, 8, RunState::Succeeded)));
         refuses(NAME, Script::new().row(&run).row(&retrying).row(&pending(&attempt(&run, 1, 7))));
     }
 
     #[test]
-    fn what_a_run_is_of_never_changes() {
+    fn run_identity_never_changes() {
         let run = fired(5, 10);
         let end = ended(&run, 6, RunState::Succeeded);
         refuses(NAME, Script::new().row(&run).row(&changed(&end, |row| row.version = 2)));
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_that_no_attempt_had() {
+    fn succeeded_run_needs_a_successful_attempt() {
         let end = ended(&fired(5, 10), 6, RunState::Succeeded);
         accepts(NAME, Script::new().real().final_run(&end));
         refuses(NAME, Script::new().real().final_view(&end, |view| view.attempts.clear()));

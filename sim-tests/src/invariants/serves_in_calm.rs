@@ -11,34 +11,36 @@ use crate::verdict::Finding;
 
 const NAME: &str = "serves_in_calm";
 /// By when it is answered: a request that is forwarded, proposed, synced by a quorum and read back takes a few round trips.
-const ANSWERED: u64 = 150_000;
+const RESPONSE_TIMEOUT: u64 = 150_000;
 /// Refusals for want of room, which a world with small bounds may lack in calm too.
-const NO_ROOM: [&str; 2] = ["quota_exceeded", "overloaded"];
+const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 
 pub fn check(facts: &Facts) -> Finding {
-    let Some(closing) = facts.closing else { return Finding::NotApplicable { needs: "a closing round" } };
+    let Some(final_phase) = facts.final_phase else { return Finding::NotApplicable { needs: "a closing round" } };
     let mut report = Report::new(NAME);
     let end = facts.history.end();
-    let there = facts.history.events.iter().find_map(|timed| match &timed.event {
+    let remaining_nodes = facts.history.events.iter().find_map(|timed| match &timed.event {
         Event::Healed { nodes } => Some(nodes),
         _ => None,
     });
-    let is_there = |node| there.is_none_or(|nodes| nodes.contains(&node));
-    for operation in facts.operations.iter().filter(|asked| asked.invoked >= closing && is_there(asked.node)) {
-        let by = operation.invoked + ANSWERED;
-        let what = || operation.action.task_name().unwrap_or("a run or a batch").to_owned();
+    let is_remaining = |node| remaining_nodes.is_none_or(|nodes| nodes.contains(&node));
+    for operation in
+        facts.operations.iter().filter(|operation| operation.invoked >= final_phase && is_remaining(operation.node))
+    {
+        let deadline = operation.invoked + RESPONSE_TIMEOUT;
+        let subject = || operation.action.task_name().unwrap_or("a run or a batch").to_owned();
         let answered = operation.returned.map(|(t, _)| t);
-        report.hold(answered.unwrap_or(end) <= by, by, || {
-            format!("a request about {} was not answered within {} ms", what(), ANSWERED / 1000)
+        report.check(answered.unwrap_or(end) <= deadline, deadline, || {
+            format!("a request about {} was not answered within {} ms", subject(), RESPONSE_TIMEOUT / 1000)
         });
         match operation.returned {
             Some((t, Outcome::Unknown { reason })) => {
-                report.violated(t, format!("a request about {} was not served: {reason}", what()));
+                report.violated(t, format!("a request about {} was not served: {reason}", subject()));
             }
             Some((t, Outcome::Refused { status, code }))
-                if !(400..500).contains(status) && !NO_ROOM.contains(&code.as_str()) =>
+                if !(400..500).contains(status) && !CAPACITY_CODES.contains(&code.as_str()) =>
             {
-                report.violated(t, format!("a request about {} was not served: {status} {code}", what()));
+                report.violated(t, format!("a request about {} was not served: {status} {code}", subject()));
             }
             _ => {}
         }
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     fn calm() -> Script {
-        Script::new().at(1_000).event(Event::Closing)
+        Script::new().at(1_000).event(Event::FinalPhase)
     }
 
     fn answered(outcome: Outcome) -> Script {
@@ -68,17 +70,17 @@ mod tests {
     #[test]
     fn requests_are_served_in_calm() {
         accepts(NAME, answered(refused(409, "version_conflict")));
-        accepts(NAME, answered(refused(503, NO_ROOM[1])));
+        accepts(NAME, answered(refused(503, CAPACITY_CODES[1])));
         refuses(NAME, answered(refused(503, "no_leader")));
         refuses(NAME, answered(refused(0, "unreachable")));
         refuses(NAME, answered(Outcome::Unknown { reason: "time".into() }));
     }
 
     #[test]
-    fn nothing_is_asked_of_those_that_are_gone() {
+    fn requests_to_nodes_that_are_gone_are_ignored() {
         let healed = |nodes: &[u64]| {
             let nodes = nodes.iter().copied().map(NodeId).collect();
-            let script = Script::new().event(Event::Healed { nodes }).at(1_000).event(Event::Closing);
+            let script = Script::new().event(Event::Healed { nodes }).at(1_000).event(Event::FinalPhase);
             script.at(2_000).invoke(1, put()).at(2_100).returned(1, refused(0, "unreachable"))
         };
         refuses(NAME, healed(&[1, 2, 3]));
@@ -95,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_promises_so_before_it_is_calm() {
+    fn requests_before_the_final_phase_are_ignored() {
         not_applicable(NAME, Script::new().invoke(1, put()).at(9_000).converged());
         let before =
-            Script::new().invoke(1, put()).at(9_000).event(Event::Closing).returned(1, refused(503, "no_leader"));
+            Script::new().invoke(1, put()).at(9_000).event(Event::FinalPhase).returned(1, refused(503, "no_leader"));
         not_applicable(NAME, before);
     }
 }

@@ -18,20 +18,20 @@ pub fn check(facts: &Facts) -> Finding {
         .runs
         .values()
         .flat_map(|run| &run.rows)
-        .filter(|row| matches!(row.it.state, RunState::Failed | RunState::TimedOut))
-        .map(|row| (row.it.occurrence.task, row.it.index))
+        .filter(|row| matches!(row.value.state, RunState::Failed | RunState::TimedOut))
+        .map(|row| (row.value.occurrence.task, row.value.index))
         .collect();
     for (id, task) in &facts.tasks {
         for change in task.rows.windows(2) {
-            let [before, after] = [change[0].it, change[1].it];
+            let [before, after] = [change[0].value, change[1].value];
             let is_change = (before.version, before.status) != (after.version, after.status);
-            let by_itself = before.version == after.version
+            let is_automatic = before.version == after.version
                 && (after.status == TaskStatus::Finished || failures.contains(&(*id, after.index)));
-            let (Some(next), Some(time)) = (before.next, facts.stamp(after.index)) else { continue };
+            let (Some(next), Some(time)) = (before.next, facts.entry_time(after.index)) else { continue };
             // A paused one-shot is held.
             let is_held = before.status == TaskStatus::Paused
                 && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
-            report.hold(!is_change || by_itself || is_held || next.due_at > time, change[1].t, || {
+            report.check(!is_change || is_automatic || is_held || next.due_at > time, change[1].t, || {
                 format!("task {id} was changed at {time}, and {} was due at {}", next.scheduled_at, next.due_at)
             });
         }
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_is_decided_before_a_change() {
+    fn due_occurrence_is_decided_before_a_change() {
         for (version, status) in [(2, TaskStatus::Active), (1, TaskStatus::Paused), (1, TaskStatus::Deleted)] {
             accepts(NAME, changed_at(9, version, status));
             refuses(NAME, changed_at(10, version, status));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_pauses_whenever_it_comes() {
+    fn pause_on_failure_may_happen_at_any_time() {
         let run = ended(&fired(3, 5), 4, RunState::Failed);
         accepts(NAME, changed_at(10, 1, TaskStatus::Paused).row(&run));
     }

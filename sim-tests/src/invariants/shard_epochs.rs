@@ -11,15 +11,15 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("shard_epochs");
-    let given = facts.runs.values().flat_map(|run| &run.rows).filter(|row| row.it.state == RunState::Running);
-    let mut given: Vec<_> = given.collect();
+    let started = facts.runs.values().flat_map(|run| &run.rows).filter(|row| row.value.state == RunState::Running);
+    let mut started: Vec<_> = started.collect();
     // Tokens are places in the log.
-    given.sort_by_key(|row| row.it.token);
+    started.sort_by_key(|row| row.value.token);
     let mut owners: BTreeMap<ShardId, (u64, _)> = BTreeMap::new();
-    for row in given {
-        let (shard, now) = (ShardId::of(row.it.occurrence.task), (row.it.epoch, row.it.owner));
+    for row in started {
+        let (shard, now) = (ShardId::of(row.value.occurrence.task), (row.value.epoch, row.value.owner));
         let before = *owners.get(&shard).unwrap_or(&now);
-        report.hold(now == before || now.0 > before.0, row.t, || {
+        report.check(now == before || now.0 > before.0, row.t, || {
             let (now, before) = ((now.1, now.0), (before.1, before.0));
             format!("shard {} went from node {} (epoch {}) to {} ({})", shard.0, before.0, before.1, now.0, now.1)
         });
@@ -36,10 +36,10 @@ mod tests {
 
     #[test]
     fn another_owner_has_a_later_epoch() {
-        let given = |index, owner, epoch| {
+        let started = |index, owner, epoch| {
             changed(&fired(index, index as i64), |row| (row.owner, row.epoch) = (NodeId(owner), epoch))
         };
-        let script = |owner, epoch| Script::new().row(&given(4, 1, 2)).row(&given(6, owner, epoch));
+        let script = |owner, epoch| Script::new().row(&started(4, 1, 2)).row(&started(6, owner, epoch));
         accepts("shard_epochs", script(1, 2));
         accepts("shard_epochs", script(2, 3));
         refuses("shard_epochs", script(2, 2));

@@ -13,16 +13,16 @@ use crate::plan::Fault;
 use crate::verdict::Finding;
 
 /// Nodes are told apart, fenced and given shards within so long, one after the other.
-const WITHIN: u64 = 8_000_000;
+const REBALANCE_TIME: u64 = 8_000_000;
 /// What a node has more than its due, or less, moves nothing up to this part of it.
-const CLEARLY: u64 = 8;
+const TOLERANCE_DIVISOR: u64 = 8;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("shards_spread");
     let bounds = &facts.history.header.bounds;
-    let small = bounds.get(Bound::DeliveryWeight.name()).copied();
-    let offers = |node: NodeId| small.filter(|_| !node.0.is_multiple_of(2)).unwrap_or(100);
-    let may_be_short = bounds.contains_key(Bound::Connections.name());
+    let lowered_weight = bounds.get(Bound::DeliveryWeight.name()).copied();
+    let weight_of = |node: NodeId| lowered_weight.filter(|_| !node.0.is_multiple_of(2)).unwrap_or(100);
+    let has_few_connections = bounds.contains_key(Bound::Connections.name());
     // Builds of before do not say what they offer.
     let upgrade = facts.history.events.iter().find_map(|timed| match &timed.event {
         Event::FaultBegins { id, planned, .. } if planned.fault.name() == "rolling_upgrade" => Some(*id),
@@ -32,10 +32,10 @@ pub fn check(facts: &Facts) -> Finding {
         Event::FaultEnds { id } => Some(*id) == upgrade,
         _ => false,
     });
-    let known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
+    let weights_known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
     // Nor does any, if a member that was lost for good keeps the cluster at the level of such a build: then any share is fair.
-    let stays_below = facts.history.events.iter().any(|timed| match &timed.event {
-        Event::Commanded { command, count } if command == "RaiseLevel" => {
+    let stays_at_old_level = facts.history.events.iter().any(|timed| match &timed.event {
+        Event::CommandCount { command, count } if command == "RaiseLevel" => {
             upgrade.is_some() && u64::from(Level::FIRST.0) + count < u64::from(Level::COMMANDS.0)
         }
         _ => false,
@@ -55,15 +55,20 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
         let Event::Rows(rows) = &timed.event else { continue };
-        let quiet = facts.troubles.quiet_since(timed.t).is_some_and(|since| since + WITHIN <= timed.t);
+        let quiet = facts.disruptions.quiet_since(timed.t).is_some_and(|since| since + REBALANCE_TIME <= timed.t);
         let changed = facts.fences.values().flatten().filter(|row| row.index <= rows.index).map(|row| row.t).max();
-        let is_known = small.is_none() || timed.t >= known_from;
-        if !is_known || !draining.is_empty() || !quiet || changed.is_none_or(|changed| changed + WITHIN > timed.t) {
+        let weights_are_known = lowered_weight.is_none() || timed.t >= weights_known_from;
+        if !weights_are_known
+            || !draining.is_empty()
+            || !quiet
+            || changed.is_none_or(|changed| changed + REBALANCE_TIME > timed.t)
+        {
             continue;
         }
         // Some may have been silent when a node came or went amid trouble. They got nothing then, and others what was due to them.
-        let troubled = changed.is_some_and(|changed| facts.troubles.touch(changed.saturating_sub(WITHIN), changed));
-        let spare = |due: u64| if troubled { due / CLEARLY } else { 0 };
+        let changed_during_fault =
+            changed.is_some_and(|changed| facts.disruptions.overlaps(changed.saturating_sub(REBALANCE_TIME), changed));
+        let tolerance = |share: u64| if changed_during_fault { share / TOLERANCE_DIVISOR } else { 0 };
         let up = facts.fences.iter().filter_map(|(node, changes)| {
             let latest = changes.iter().rfind(|row| row.index <= rows.index)?;
             latest.up.then_some(*node)
@@ -71,36 +76,36 @@ pub fn check(facts: &Facts) -> Finding {
         let up: Vec<NodeId> = up.collect();
         let shards: BTreeMap<NodeId, u64> = rows.shards.iter().copied().collect();
         let all = u64::from(ShardId::COUNT);
-        let offered: u64 = up.iter().map(|node| offers(*node)).sum();
+        let total_weight: u64 = up.iter().map(|node| weight_of(*node)).sum();
         // Where all offer nothing, all take the same.
-        let offer = |node: &NodeId| if offered == 0 { 1 } else { offers(*node) };
-        let sum = if offered == 0 { up.len() as u64 } else { offered };
+        let effective_weight = |node: &NodeId| if total_weight == 0 { 1 } else { weight_of(*node) };
+        let sum = if total_weight == 0 { up.len() as u64 } else { total_weight };
         let is_fair = |node: &NodeId| {
-            let (owned, due) = (shards.get(node).copied().unwrap_or(0), all * offer(node));
+            let (owned, share) = (shards.get(node).copied().unwrap_or(0), all * effective_weight(node));
             // One that has few connections may not keep up, and be relieved.
-            let is_relieved = may_be_short && (owned > 0) == (due >= sum);
-            let (least, most) = (due / sum, due.div_ceil(sum));
-            (least - spare(least)..=most + spare(most)).contains(&owned)
-                || is_relieved
-                || small.is_some() && stays_below
+            let may_have_shed = has_few_connections && (owned > 0) == (share >= sum);
+            let (least, most) = (share / sum, share.div_ceil(sum));
+            (least - tolerance(least)..=most + tolerance(most)).contains(&owned)
+                || may_have_shed
+                || lowered_weight.is_some() && stays_at_old_level
         };
-        report.hold(up.iter().all(is_fair) && shards.keys().all(|node| up.contains(node)), timed.t, || {
+        report.check(up.iter().all(is_fair) && shards.keys().all(|node| up.contains(node)), timed.t, || {
             format!("at entry {} nodes {up:?} are up, and shards belong to {:?}", rows.index, rows.shards)
         });
     }
-    unreachable_node_is_fenced(facts, &mut report);
+    check_unreachable_node_is_fenced(facts, &mut report);
     report.finish_if_any("a leader's rows in a quiet time")
 }
 
 /// A node that can send but not receive does not keep its shards. Judged where that is the only fault.
-fn unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
+fn check_unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
     let mut faults = facts.history.events.iter().filter_map(|timed| match &timed.event {
         Event::FaultBegins { planned, nodes, .. } => Some((timed.t, planned, nodes)),
         _ => None,
     });
     let (Some((began, planned, nodes)), None) = (faults.next(), faults.next()) else { return };
-    let by = began + facts.bound();
-    let lasts = planned.lasts.is_some_and(|lasts| lasts.0 * 1000 > facts.bound());
+    let deadline = began + facts.lateness_bound();
+    let lasts = planned.duration.is_some_and(|lasts| lasts.0 * 1000 > facts.lateness_bound());
     if !lasts
         || !matches!(planned.fault, Fault::PeerPortClosed { .. } | Fault::InboundCut { .. })
         || facts.fences.len() < 3
@@ -108,9 +113,14 @@ fn unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
         return;
     }
     for node in nodes {
-        let is_up =
-            facts.fences.get(node).and_then(|rows| rows.iter().rfind(|row| row.t <= by)).is_some_and(|row| row.up);
-        report.hold(!is_up, by, || format!("node {node} has not received the log for long, and still has its shards"));
+        let is_up = facts
+            .fences
+            .get(node)
+            .and_then(|rows| rows.iter().rfind(|row| row.t <= deadline))
+            .is_some_and(|row| row.up);
+        report.check(!is_up, deadline, || {
+            format!("node {node} has not received the log for long, and still has its shards")
+        });
     }
 }
 
@@ -118,7 +128,7 @@ fn unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
 mod tests {
     use super::super::testing::*;
     use super::*;
-    use crate::plan::{RoleOf, Who};
+    use crate::plan::{NodeRole, NodeSelector};
 
     const NAME: &str = "shards_spread";
 
@@ -138,36 +148,37 @@ mod tests {
     }
 
     #[test]
-    fn offers_count_when_an_upgrade_has_raised_the_level() {
-        let alike = |count| {
+    fn weights_count_once_an_upgrade_has_raised_the_level() {
+        let equal_shares = |count| {
             let upgrade = Fault::RollingUpgrade { every: campanile_model::Millis(1000), back: false };
-            let script = Script::new().small(Bound::DeliveryWeight, 24).begin(0, upgrade).end(0);
+            let script = Script::new().with_bound(Bound::DeliveryWeight, 24).begin(0, upgrade).end(0);
             let script = script.node_row(1, 1, 7, 1, true).node_row(2, 2, 7, 2, true).at(9_000);
             let script = script.rows(4, |rows| rows.shards = vec![(NodeId(1), 128), (NodeId(2), 128)]);
-            script.event(Event::Commanded { command: "RaiseLevel".into(), count })
+            script.event(Event::CommandCount { command: "RaiseLevel".into(), count })
         };
-        refuses(NAME, alike(4));
-        accepts(NAME, alike(3));
+        refuses(NAME, equal_shares(4));
+        accepts(NAME, equal_shares(3));
     }
 
     #[test]
-    fn what_hardly_matters_stays_after_trouble() {
+    fn small_imbalance_is_tolerated_after_a_fault() {
         let half = u64::from(ShardId::COUNT) / 2;
-        let troubled = |first: u64| {
+        let changed_during_fault = |first: u64| {
             let nodes = Script::new().begin(0, Fault::AddNode).node_row(1, 1, 7, 1, true).node_row(2, 2, 7, 2, true);
             let shards = vec![(NodeId(1), first), (NodeId(2), 2 * half - first)];
             nodes.at(1_000).end(0).at(60_000).rows(2, |rows| rows.shards = shards)
         };
-        accepts(NAME, troubled(half + half / CLEARLY));
-        refuses(NAME, troubled(half + half / CLEARLY + 1));
+        accepts(NAME, changed_during_fault(half + half / TOLERANCE_DIVISOR));
+        refuses(NAME, changed_during_fault(half + half / TOLERANCE_DIVISOR + 1));
     }
 
     #[test]
-    fn a_change_takes_its_time() {
+    fn balance_is_not_checked_during_a_change() {
         not_applicable(NAME, owned(7_999, &[(1, 7)]));
-        let troubled = Script::new().node_row(1, 1, 7, 1, true).at(50_000).begin(0, Fault::AddNode).at(60_000);
-        not_applicable(NAME, troubled.rows(4, |rows| rows.shards.clear()));
-        let fault = Fault::Terminate { node: Who::Role(RoleOf::Any) };
+        let changed_during_fault =
+            Script::new().node_row(1, 1, 7, 1, true).at(50_000).begin(0, Fault::AddNode).at(60_000);
+        not_applicable(NAME, changed_during_fault.rows(4, |rows| rows.shards.clear()));
+        let fault = Fault::Terminate { node: NodeSelector::Role(NodeRole::Any) };
         let drains = Script::new().node_row(1, 1, 7, 1, true).begin_at(1, 0, fault).end(0).at(60_000);
         not_applicable(NAME, drains.rows(4, |rows| rows.shards.clear()));
     }

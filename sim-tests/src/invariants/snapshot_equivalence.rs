@@ -7,54 +7,61 @@ use std::collections::BTreeMap;
 
 use campanile_model::NodeId;
 
-use super::index::{At, Facts, Shown};
+use super::index::{At, Facts, ReplicaEvent};
 use super::report::Report;
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("snapshot_equivalence");
     let installs: Vec<Install> =
-        facts.replicas.iter().filter_map(|(node, shown)| first_install(*node, shown)).collect();
+        facts.replicas.iter().filter_map(|(node, observations)| first_install(*node, observations)).collect();
     // What nodes without a snapshot of another wrote and were, and those with one before they had it.
     let (mut hashes, mut digests) = (BTreeMap::new(), BTreeMap::new());
-    for (node, shown) in &facts.replicas {
-        let own = installs.iter().find(|install| install.node == *node).map_or(shown.len(), |install| install.place);
-        for seen in &shown[..own] {
-            match seen.it {
-                Shown::Apply { index, hash } => {
+    for (node, observations) in &facts.replicas {
+        let before_install = installs
+            .iter()
+            .find(|install| install.node == *node)
+            .map_or(observations.len(), |install| install.position);
+        for observation in &observations[..before_install] {
+            match observation.value {
+                ReplicaEvent::Apply { index, hash } => {
                     hashes.entry(index).or_insert(hash);
                 }
-                Shown::Digest { index, digest } => {
+                ReplicaEvent::Digest { index, digest } => {
                     digests.entry(index).or_insert(digest);
                 }
-                Shown::Life | Shown::Raft(_) => {}
+                ReplicaEvent::StartOrStop | ReplicaEvent::Raft(_) => {}
             }
         }
     }
-    for Install { node, place, snapshot } in installs {
-        report.looked();
-        let mut same_life = true;
-        for seen in &facts.replicas[&node][place..] {
-            match seen.it {
-                Shown::Life => same_life = false,
-                Shown::Apply { index, hash } => {
-                    report.hold(!same_life || index > snapshot, seen.t, || {
+    for Install { node, position, snapshot } in installs {
+        report.count_check();
+        let mut same_process = true;
+        for observation in &facts.replicas[&node][position..] {
+            match observation.value {
+                ReplicaEvent::StartOrStop => same_process = false,
+                ReplicaEvent::Apply { index, hash } => {
+                    report.check(!same_process || index > snapshot, observation.t, || {
                         format!("node {node} took in a snapshot of entry {snapshot} and then applied entry {index}")
                     });
-                    report.hold(hashes.get(&index).is_none_or(|whole| *whole == hash), seen.t, || {
+                    report.check(hashes.get(&index).is_none_or(|reference| *reference == hash), observation.t, || {
                         format!(
                             "node {node}, with the snapshot of entry {snapshot}, wrote other rows for entry {index}"
                         )
                     });
                 }
-                Shown::Digest { index, digest } => {
-                    report.hold(digests.get(&index).is_none_or(|whole| *whole == digest), seen.t, || {
-                        format!(
-                            "node {node}, with the snapshot of entry {snapshot}, has another state at entry {index}"
-                        )
-                    });
+                ReplicaEvent::Digest { index, digest } => {
+                    report.check(
+                        digests.get(&index).is_none_or(|reference| *reference == digest),
+                        observation.t,
+                        || {
+                            format!(
+                                "node {node}, with the snapshot of entry {snapshot}, has another state at entry {index}"
+                            )
+                        },
+                    );
                 }
-                Shown::Raft(_) => {}
+                ReplicaEvent::Raft(_) => {}
             }
         }
     }
@@ -64,18 +71,18 @@ pub fn check(facts: &Facts) -> Finding {
 struct Install {
     node: NodeId,
     /// Among what the node showed.
-    place: usize,
+    position: usize,
     snapshot: u64,
 }
 
-fn first_install(node: NodeId, shown: &[At<Shown>]) -> Option<Install> {
+fn first_install(node: NodeId, observations: &[At<ReplicaEvent>]) -> Option<Install> {
     let mut applied = 0;
-    for (place, seen) in shown.iter().enumerate() {
-        match seen.it {
-            Shown::Apply { index, .. } => applied = applied.max(index),
+    for (position, observation) in observations.iter().enumerate() {
+        match observation.value {
+            ReplicaEvent::Apply { index, .. } => applied = applied.max(index),
             // Blank entries are applied without a trace; a node that has applied nothing yet may just have started.
-            Shown::Raft(state) if state.snapshot > applied + BLANK => {
-                return Some(Install { node, place, snapshot: state.snapshot });
+            ReplicaEvent::Raft(state) if state.snapshot > applied + MAX_BLANK_ENTRIES => {
+                return Some(Install { node, position, snapshot: state.snapshot });
             }
             _ => {}
         }
@@ -84,7 +91,7 @@ fn first_install(node: NodeId, shown: &[At<Shown>]) -> Option<Install> {
 }
 
 /// Entries without content that may stand before a snapshot a node made of its own state.
-const BLANK: u64 = 4;
+const MAX_BLANK_ENTRIES: u64 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -97,21 +104,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_a_snapshot_is_like_the_others() {
+    fn node_with_a_snapshot_must_match_the_others() {
         accepts(NAME, installed().apply(2, 21, 21).digest(1, 30, "a").digest(2, 30, "a"));
         refuses(NAME, installed().digest(1, 30, "a").digest(2, 30, "b"));
         refuses(NAME, installed().apply(2, 21, 22));
     }
 
     #[test]
-    fn it_goes_on_after_the_snapshot() {
+    fn node_continues_after_the_snapshot_index() {
         refuses(NAME, installed().apply(2, 20, 20));
         // After a restart it may replay from whatever was flushed.
         accepts(NAME, installed().killed(2).started(2).apply(2, 20, 20));
     }
 
     #[test]
-    fn nothing_is_said_without_a_snapshot() {
+    fn not_applicable_without_a_snapshot() {
         not_applicable(NAME, Script::new().apply(1, 5, 5).digest(1, 5, "a"));
     }
 }

@@ -7,7 +7,7 @@ pub struct Span {
     pub to: u64,
 }
 
-/// Spans that do not overlap, in order, once [`Spans::settle`] has been called.
+/// Spans that do not overlap, in order, once [`Spans::normalize`] has been called.
 #[derive(Debug, Default)]
 pub struct Spans(Vec<Span>);
 
@@ -17,7 +17,7 @@ impl Spans {
     }
 
     /// Cuts off what lies after `t`.
-    pub fn end_by(&mut self, t: u64) {
+    pub fn truncate_at(&mut self, t: u64) {
         self.0.retain(|span| span.from <= t);
         for span in &mut self.0 {
             span.to = span.to.min(t);
@@ -25,24 +25,24 @@ impl Spans {
     }
 
     /// Puts them in order and joins those that overlap.
-    pub fn settle(&mut self) {
+    pub fn normalize(&mut self) {
         self.0.sort_unstable();
-        let mut joined: Vec<Span> = Vec::with_capacity(self.0.len());
+        let mut merged: Vec<Span> = Vec::with_capacity(self.0.len());
         for span in self.0.drain(..) {
-            match joined.last_mut() {
+            match merged.last_mut() {
                 Some(last) if span.from <= last.to => last.to = last.to.max(span.to),
-                _ => joined.push(span),
+                _ => merged.push(span),
             }
         }
-        self.0 = joined;
+        self.0 = merged;
     }
 
     /// The first instant from `t` on after which nothing is wrong for `long`.
-    pub fn first_quiet(&self, t: u64, long: u64) -> u64 {
+    pub fn first_quiet(&self, t: u64, duration: u64) -> u64 {
         let first = self.0.partition_point(|span| span.to < t);
         let mut quiet = t;
         for span in &self.0[first..] {
-            if span.from > quiet.saturating_add(long) {
+            if span.from > quiet.saturating_add(duration) {
                 break;
             }
             quiet = span.to;
@@ -58,7 +58,7 @@ impl Spans {
     }
 
     /// Whether anything is wrong at any time from `from` to `to`.
-    pub fn touch(&self, from: u64, to: u64) -> bool {
+    pub fn overlaps(&self, from: u64, to: u64) -> bool {
         let first = self.0.partition_point(|span| span.to < from);
         self.0.get(first).is_some_and(|span| span.from <= to)
     }
@@ -73,27 +73,27 @@ mod tests {
         for (from, to) in [(50, 60), (10, 20), (15, 30), (90, u64::MAX)] {
             spans.add(Span { from, to });
         }
-        spans.settle();
+        spans.normalize();
         spans
     }
 
     #[test]
-    fn overlapping_spans_are_one() {
+    fn overlapping_spans_are_merged() {
         assert_eq!(spans().0, [Span { from: 10, to: 30 }, Span { from: 50, to: 60 }, Span { from: 90, to: u64::MAX }]);
     }
 
     #[test]
-    fn quiet_is_what_stays_quiet_for_long_enough() {
+    fn first_quiet_finds_a_long_enough_gap() {
         let spans = spans();
-        for (t, long, quiet) in
+        for (t, duration, quiet) in
             [(0, 5, 0), (0, 10, 30), (12, 5, 30), (12, 20, 60), (31, 10, 31), (60, 5, 60), (61, 30, u64::MAX)]
         {
-            assert_eq!(spans.first_quiet(t, long), quiet, "from {t} for {long}");
+            assert_eq!(spans.first_quiet(t, duration), quiet, "from {t} for {duration}");
         }
     }
 
     #[test]
-    fn quiet_has_a_beginning() {
+    fn quiet_since_returns_the_start_of_the_gap() {
         let spans = spans();
         for (t, since) in [(5, Some(0)), (10, None), (30, None), (31, Some(30)), (70, Some(60)), (95, None)] {
             assert_eq!(spans.quiet_since(t), since, "at {t}");
@@ -101,16 +101,16 @@ mod tests {
     }
 
     #[test]
-    fn touching_includes_the_edges() {
+    fn overlap_includes_the_endpoints() {
         let spans = spans();
-        assert!(spans.touch(30, 40) && spans.touch(0, 10) && spans.touch(1000, 1000));
-        assert!(!spans.touch(31, 49));
+        assert!(spans.overlaps(30, 40) && spans.overlaps(0, 10) && spans.overlaps(1000, 1000));
+        assert!(!spans.overlaps(31, 49));
     }
 
     #[test]
-    fn nothing_is_wrong_after_the_end() {
+    fn truncation_drops_later_spans() {
         let mut spans = spans();
-        spans.end_by(55);
+        spans.truncate_at(55);
         assert_eq!(spans.0, [Span { from: 10, to: 30 }, Span { from: 50, to: 55 }]);
     }
 }

@@ -1,27 +1,27 @@
 //! Only a worker, or node, that has what a task wants gets its runs.
 
 use super::index::Facts;
+use super::lease_intervals::WorkerRuns;
 use super::report::Report;
-use super::tenures::Tenures;
-use crate::drive::workshop::{EAST, TURNING, wing};
-use crate::history::{Event, Work};
+use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
+use crate::workload::workers::{EAST, LABELED_TASK, zone};
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("suited_workers");
-    let tenures = Tenures::new(facts);
-    for (run, _, tenure) in tenures.all() {
-        let claimed = tenure.first();
-        if claimed.it.task == TURNING {
-            let worker = &claimed.it.worker;
-            report.hold(tenures.equipped.contains(worker.as_str()), claimed.t, || {
+    let worker_runs = WorkerRuns::new(facts);
+    for (run, _, lease) in worker_runs.all() {
+        let claimed = lease.first();
+        if claimed.value.task == LABELED_TASK {
+            let worker = &claimed.value.worker;
+            report.check(worker_runs.labelled_workers.contains(worker.as_str()), claimed.t, || {
                 format!("worker {worker} has no lathe, and was given run {run}")
             });
         }
     }
     for timed in &facts.history.events {
-        if let Event::Work(Work::Stood { run, node }) = &timed.event {
-            report.hold(wing(*node) == EAST, timed.t, || {
+        if let Event::Work(WorkEvent::ZoneAttempt { run, node }) = &timed.event {
+            report.check(zone(*node) == EAST, timed.t, || {
                 format!("node {node} stood sentry in the other wing, for run {run}")
             });
         }
@@ -34,23 +34,23 @@ mod tests {
     use campanile_model::NodeId;
 
     use super::super::testing::*;
-    use crate::drive::workshop::TURNING;
-    use crate::history::Work;
+    use crate::history::WorkEvent;
+    use crate::workload::workers::LABELED_TASK;
 
     const NAME: &str = "suited_workers";
 
     #[test]
-    fn who_has_no_lathe_gets_nothing_to_turn() {
-        let equipped = || Script::new().work(Work::Equipped { worker: "x".into() });
-        accepts(NAME, equipped().claimed_of(TURNING, "x", 3, 4, 1, 0));
-        refuses(NAME, equipped().claimed_of(TURNING, "y", 3, 4, 1, 0));
+    fn worker_without_the_label_gets_no_run() {
+        let equipped = || Script::new().work(WorkEvent::HasRequiredLabel { worker: "x".into() });
+        accepts(NAME, equipped().claimed_of(LABELED_TASK, "x", 3, 4, 1, 0));
+        refuses(NAME, equipped().claimed_of(LABELED_TASK, "y", 3, 4, 1, 0));
         not_applicable(NAME, equipped().claimed("y", 3, 4, 1, 0));
     }
 
     #[test]
-    fn nobody_stands_sentry_in_the_other_wing() {
-        let stood = |node| Script::new().work(Work::Stood { run: run(3), node: NodeId(node) });
-        accepts(NAME, stood(3));
-        refuses(NAME, stood(2));
+    fn node_without_the_label_executes_no_run() {
+        let executed = |node| Script::new().work(WorkEvent::ZoneAttempt { run: run(3), node: NodeId(node) });
+        accepts(NAME, executed(3));
+        refuses(NAME, executed(2));
     }
 }

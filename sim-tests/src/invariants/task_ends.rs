@@ -9,64 +9,66 @@ use std::collections::BTreeMap;
 use campanile_model::{FINISHED_KEPT, Millis, OnFinish, RunId, RunState, TaskId, TaskSpec, TaskStatus, Timestamp};
 use campanile_seam::sim::Bound;
 
-use super::coverage::{keeps_times, leaves_over};
+use super::coverage::{keeps_one_time_schedule, keeps_schedule};
 use super::index::Facts;
 use super::report::Report;
-use crate::expect::{self, Anchors};
 use crate::history::{Action, Event, RunRow, TaskRow};
+use crate::oracle::{self, Anchors};
 use crate::verdict::Finding;
 
 /// How far ahead the second opinion looks for an occurrence that a finished task still has.
-const AHEAD: Millis = Millis::from_hours(1);
+const HORIZON: Millis = Millis::from_hours(1);
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("task_ends");
-    let pauses = asked(facts, |action| matches!(action, Action::Pause { .. }));
-    let restored = asked(facts, |action| matches!(action, Action::Put { begins: Some(TaskStatus::Finished), .. }));
-    let mut walk = Walk { facts, pauses, restored, tasks: BTreeMap::new(), owed: Vec::new() };
+    let pauses = request_windows(facts, |action| matches!(action, Action::Pause { .. }));
+    let restored = request_windows(facts, |action| {
+        matches!(action, Action::Put { initial_state: Some(TaskStatus::Finished), .. })
+    });
+    let mut replay = Replay { facts, pauses, restored, tasks: BTreeMap::new(), pending_pauses: Vec::new() };
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Entry { .. } => walk.entry_ended(&mut report),
-            Event::Run(row) => walk.run(timed.t, row),
-            Event::Task(row) => walk.task(timed.t, row, &mut report),
+            Event::Entry { .. } => replay.finish_entry(&mut report),
+            Event::Run(row) => replay.on_run_row(timed.t, row),
+            Event::Task(row) => replay.on_task_row(timed.t, row, &mut report),
             _ => {}
         }
     }
-    walk.entry_ended(&mut report);
-    in_the_end(facts, &walk, &mut report);
+    replay.finish_entry(&mut report);
+    check_final_state(facts, &replay, &mut report);
     report.finish_if_any("rows of tasks")
 }
 
 /// When clients may have done something to a task, by its name: from and to.
-type Asked<'h> = BTreeMap<&'h str, Vec<(u64, u64)>>;
+type RequestWindows<'h> = BTreeMap<&'h str, Vec<(u64, u64)>>;
 
-fn asked<'h>(facts: &Facts<'h>, is_it: impl Fn(&Action) -> bool) -> Asked<'h> {
-    let mut found: Asked = BTreeMap::new();
+fn request_windows<'h>(facts: &Facts<'h>, is_match: impl Fn(&Action) -> bool) -> RequestWindows<'h> {
+    let mut found: RequestWindows = BTreeMap::new();
     for operation in facts.operations.iter().filter(|operation| operation.may_have_happened()) {
-        if let Some(name) = operation.action.task_name().filter(|_| is_it(operation.action)) {
-            found.entry(name).or_default().push((operation.invoked, operation.over_at()));
+        if let Some(name) = operation.action.task_name().filter(|_| is_match(operation.action)) {
+            found.entry(name).or_default().push((operation.invoked, operation.latest_effect()));
         }
     }
     found
 }
 
-fn may_be_then(asked: &Asked, name: &str, t: u64) -> bool {
-    asked.get(name).into_iter().flatten().any(|(from, to)| *from <= t && t <= *to)
+fn may_apply_at(windows: &RequestWindows, name: &str, t: u64) -> bool {
+    windows.get(name).into_iter().flatten().any(|(from, to)| *from <= t && t <= *to)
 }
 
 /// The log from its beginning, entry by entry.
-struct Walk<'f, 'h> {
+struct Replay<'f, 'h> {
     facts: &'f Facts<'h>,
-    pauses: Asked<'h>,
+    pauses: RequestWindows<'h>,
     /// Created as finished ones.
-    restored: Asked<'h>,
-    tasks: BTreeMap<TaskId, Standing<'h>>,
+    restored: RequestWindows<'h>,
+    tasks: BTreeMap<TaskId, TaskState<'h>>,
     /// Tasks that the entry must pause, and why.
-    owed: Vec<(u64, TaskId, String)>,
+    pending_pauses: Vec<(u64, TaskId, String)>,
 }
 
 /// A task after what has been read.
-struct Standing<'h> {
+struct TaskState<'h> {
     row: &'h TaskRow,
     t: u64,
     created_at: Timestamp,
@@ -74,34 +76,34 @@ struct Standing<'h> {
     /// See [`Anchors::since`]. Where it may be either, the earlier one.
     since: Timestamp,
     /// What remained when the current version was written; the definition's number where a client saw it.
-    begins_with: Option<u32>,
+    initial_remaining: Option<u32>,
     /// Its scheduled fires.
     fires: u32,
     /// Its runs in a row that failed.
     failures: u32,
     /// The entry in which a run of it was answered 410, or failed as the last that is allowed.
-    stopped_by: Option<u64>,
+    auto_paused_at: Option<u64>,
     live: BTreeMap<RunId, ()>,
     last_end: Timestamp,
     finished_at: Option<Timestamp>,
 }
 
-impl<'h> Walk<'_, 'h> {
+impl<'h> Replay<'_, 'h> {
     fn spec(&self, task: TaskId, version: u32) -> Option<&'h TaskSpec> {
         self.facts.spec(task, version)
     }
 
     /// What the entry had to do and has not done.
-    fn entry_ended(&mut self, report: &mut Report) {
-        for (t, task, why) in std::mem::take(&mut self.owed) {
+    fn finish_entry(&mut self, report: &mut Report) {
+        for (t, task, why) in std::mem::take(&mut self.pending_pauses) {
             report.violated(t, format!("task {task} stays active, and {why}"));
         }
     }
 
-    fn run(&mut self, t: u64, row: &'h RunRow) {
+    fn on_run_row(&mut self, t: u64, row: &'h RunRow) {
         let id = row.occurrence.task;
         let limit = self.spec(id, row.version).and_then(|spec| spec.pause_on_failure);
-        let stamp = self.facts.stamp(row.index);
+        let stamp = self.facts.entry_time(row.index);
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let is_first = row.index == row.run.place().index();
         let is_new = is_first && !task.live.contains_key(&row.run);
@@ -124,13 +126,13 @@ impl<'h> Walk<'_, 'h> {
             RunState::Failed | RunState::TimedOut => task.failures += 1,
             _ => return,
         }
-        let gone = row.state == RunState::Failed && row.last.as_ref().is_some_and(|last| last.status == Some(410));
+        let got_410 = row.state == RunState::Failed && row.last.as_ref().is_some_and(|last| last.status == Some(410));
         let limit_met = limit.is_some_and(|limit| task.failures >= limit);
-        if gone || limit_met {
-            task.stopped_by = Some(row.index);
+        if got_410 || limit_met {
+            task.auto_paused_at = Some(row.index);
             if task.row.status == TaskStatus::Active {
                 let failures = task.failures;
-                self.owed.push((
+                self.pending_pauses.push((
                     t,
                     id,
                     format!("entry {} recorded failure {failures} in a row ({limit:?} pause it) or a 410", row.index),
@@ -139,70 +141,70 @@ impl<'h> Walk<'_, 'h> {
         }
     }
 
-    fn task(&mut self, t: u64, row: &'h TaskRow, report: &mut Report) {
+    fn on_task_row(&mut self, t: u64, row: &'h TaskRow, report: &mut Report) {
         let stamp =
-            self.facts.stamp(row.index).unwrap_or_else(|| Timestamp::from_millis(self.facts.history.wall_ms(t)));
+            self.facts.entry_time(row.index).unwrap_or_else(|| Timestamp::from_millis(self.facts.history.wall_ms(t)));
         let spec = self.spec(row.task, row.version);
         let before = self.tasks.get(&row.task).map(|task| task.row);
         let is_new = before.is_none_or(|before| before.version != row.version);
-        let stays_over = before.filter(|_| is_new).is_some_and(|before| {
-            let has_come = before.next.is_none_or(|next| next.due_at <= stamp);
+        let stays_finished = before.filter(|_| is_new).is_some_and(|before| {
+            let was_due = before.next.is_none_or(|next| next.due_at <= stamp);
             let specs = self.spec(row.task, before.version).zip(spec);
-            has_come && specs.is_none_or(|(old, new)| leaves_over(old, new))
+            was_due && specs.is_none_or(|(old, new)| keeps_one_time_schedule(old, new))
         });
-        let goes_on = before.filter(|_| is_new).is_some_and(|before| {
+        let keeps_schedule = before.filter(|_| is_new).is_some_and(|before| {
             let specs = self.spec(row.task, before.version).zip(spec);
-            before.remaining != Some(0) && specs.is_none_or(|(old, new)| keeps_times(old, new))
+            before.remaining != Some(0) && specs.is_none_or(|(old, new)| keeps_schedule(old, new))
         });
-        let task = self.tasks.entry(row.task).or_insert_with(|| Standing {
+        let task = self.tasks.entry(row.task).or_insert_with(|| TaskState {
             row,
             t,
             created_at: stamp,
             version_at: stamp,
             since: stamp,
-            begins_with: None,
+            initial_remaining: None,
             fires: 0,
             failures: 0,
-            stopped_by: None,
+            auto_paused_at: None,
             live: BTreeMap::new(),
             last_end: stamp,
             finished_at: None,
         });
         if is_new {
-            (task.version_at, task.fires, task.failures, task.stopped_by) = (stamp, 0, 0, None);
-            task.since = if goes_on { task.since } else { stamp };
-            task.begins_with = spec.map_or(row.remaining, |spec| spec.remaining);
+            (task.version_at, task.fires, task.failures, task.auto_paused_at) = (stamp, 0, 0, None);
+            task.since = if keeps_schedule { task.since } else { stamp };
+            task.initial_remaining = spec.map_or(row.remaining, |spec| spec.remaining);
         }
         let resumed = !is_new && before.is_some_and(|before| before.status == TaskStatus::Paused);
         if resumed && row.status == TaskStatus::Active {
             task.failures = 0;
         }
         if row.status != TaskStatus::Active {
-            self.owed.retain(|(_, owes, _)| *owes != row.task);
+            self.pending_pauses.retain(|(_, pending, _)| *pending != row.task);
         }
-        let left = task.begins_with.map(|begins| i64::from(begins) - i64::from(task.fires));
-        report.hold(row.remaining.map(i64::from) == left, t, || {
+        let expected_remaining = task.initial_remaining.map(|initial| i64::from(initial) - i64::from(task.fires));
+        report.check(row.remaining.map(i64::from) == expected_remaining, t, || {
             format!(
                 "entry {} leaves task {} with {:?} fires remaining; of {:?} its version {} had {} fires",
-                row.index, row.task, row.remaining, task.begins_with, row.version, task.fires
+                row.index, row.task, row.remaining, task.initial_remaining, row.version, task.fires
             )
         });
         let ended = matches!(row.status, TaskStatus::Finished | TaskStatus::Deleted);
-        report.hold(row.remaining != Some(0) || ended, t, || {
+        report.check(row.remaining != Some(0) || ended, t, || {
             format!("entry {} left task {} {:?} with no fire remaining", row.index, row.task, row.status)
         });
-        let serves = row.status == TaskStatus::Active && row.next.is_none();
-        report.hold(!serves || spec.is_none_or(|spec| spec.schedules.is_empty()), t, || {
+        let is_idle = row.status == TaskStatus::Active && row.next.is_none();
+        report.check(!is_idle || spec.is_none_or(|spec| spec.schedules.is_empty()), t, || {
             format!("entry {} left task {} active, with schedules and no next occurrence", row.index, row.task)
         });
         let was = before.map(|before| before.status);
         if row.status == TaskStatus::Paused && was == Some(TaskStatus::Active) {
-            let stopped = task.stopped_by == Some(row.index);
+            let stopped = task.auto_paused_at == Some(row.index);
             let name = if row.name.is_empty() { row.task.to_string() } else { row.name.clone() };
-            let by_hand = may_be_then(&self.pauses, &name, t);
+            let by_client = may_apply_at(&self.pauses, &name, t);
             // A version that nobody has seen may say that a failure pauses it.
-            let may_say_so = spec.is_none() && task.failures > 0;
-            report.hold(stopped || by_hand || may_say_so, t, || {
+            let may_pause_on_failure = spec.is_none() && task.failures > 0;
+            report.check(stopped || by_client || may_pause_on_failure, t, || {
                 format!(
                     "entry {} paused task {}, of which {} runs in a row had failed, and no client asked for it",
                     row.index, row.task, task.failures
@@ -211,23 +213,23 @@ impl<'h> Walk<'_, 'h> {
         }
         if row.status == TaskStatus::Finished && (is_new || was != Some(TaskStatus::Finished)) {
             task.finished_at = Some(stamp);
-            let is_restored = before.is_none() && may_be_then(&self.restored, &row.name, t);
+            let is_restored = before.is_none() && may_apply_at(&self.restored, &row.name, t);
             if row.remaining != Some(0)
                 && !is_restored
-                && !stays_over
+                && !stays_finished
                 && let Some(spec) = spec
             {
                 let anchors = Anchors {
                     created_at: task.created_at,
                     version_at: task.version_at,
                     since: task.since,
-                    spread: expect::spread_of(&self.facts.history.header.namespace, &row.name),
+                    spread: oracle::spread_of(&self.facts.history.header.namespace, &row.name),
                 };
-                let until = row.decided_until.max(stamp).saturating_add(AHEAD);
-                let expected = expect::occurrences(spec, anchors, row.decided_until, until);
-                let left = expected.ok().and_then(|expected| expected.first().copied());
-                report.hold(left.is_none(), t, || {
-                    format!("entry {} finished task {}, which is still due at {left:?}", row.index, row.task)
+                let until = row.decided_until.max(stamp).saturating_add(HORIZON);
+                let expected = oracle::occurrences(spec, anchors, row.decided_until, until);
+                let next = expected.ok().and_then(|expected| expected.first().copied());
+                report.check(next.is_none(), t, || {
+                    format!("entry {} finished task {}, which is still due at {next:?}", row.index, row.task)
                 });
             }
         }
@@ -239,25 +241,25 @@ impl<'h> Walk<'_, 'h> {
 }
 
 /// What has finished stays as long as it says.
-fn in_the_end(facts: &Facts, walk: &Walk, report: &mut Report) {
+fn check_final_state(facts: &Facts, replay: &Replay, report: &mut Report) {
     let reads = facts.history.events.iter().filter(|timed| matches!(timed.event, Event::FinalTask { .. }));
     let reads: Vec<u64> = reads.map(|timed| timed.t).collect();
     let (Some(&first), Some(&last)) = (reads.first(), reads.last()) else { return };
     let first = facts.final_begun.unwrap_or(first);
-    let kept = facts.history.header.time(Bound::FinishedKept, FINISHED_KEPT);
+    let retention = facts.history.header.time(Bound::FinishedKept, FINISHED_KEPT);
     let now = facts.latest_clock(last);
-    for (id, task) in &walk.tasks {
-        let (Some(finished_at), Some(spec)) = (task.finished_at, walk.spec(*id, task.row.version)) else { continue };
+    for (id, task) in &replay.tasks {
+        let (Some(finished_at), Some(spec)) = (task.finished_at, replay.spec(*id, task.row.version)) else { continue };
         // What has changed while the final state was read is told by neither.
         if task.t >= first {
             continue;
         }
         // A one-shot is counted from its decision, any other from the end of its last run.
         let since = if spec.is_one_shot() { finished_at } else { finished_at.max(task.last_end) };
-        let goes = spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
-        let stays = !goes || since.saturating_add(kept) > now || !task.live.is_empty();
-        let is_there = facts.tasks.get(id).is_some_and(|facts| facts.in_the_end.is_some());
-        report.hold(!stays || is_there, last, || {
+        let expires = spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
+        let must_exist = !expires || since.saturating_add(retention) > now || !task.live.is_empty();
+        let exists = facts.tasks.get(id).is_some_and(|facts| facts.final_view.is_some());
+        report.check(!must_exist || exists, last, || {
             let on_finish = spec.on_finish;
             format!("task {id} finished at {finished_at} and is gone at {now}; on_finish is {on_finish:?}")
         });
@@ -275,7 +277,7 @@ mod tests {
 
     const NAME: &str = "task_ends";
 
-    fn known(change: impl FnOnce(&mut TaskSpec)) -> Script {
+    fn created(change: impl FnOnce(&mut TaskSpec)) -> Script {
         Script::new().invoke(1, put_with(change)).wrote(1, Change::Created, 1)
     }
 
@@ -294,7 +296,7 @@ mod tests {
         }
     }
 
-    fn stands(script: Script, index: u64, status: TaskStatus, remaining: Option<u32>) -> Script {
+    fn with_task_row(script: Script, index: u64, status: TaskStatus, remaining: Option<u32>) -> Script {
         script.event(Event::Task(row(index, status, remaining)))
     }
 
@@ -302,45 +304,45 @@ mod tests {
 
     #[test]
     fn remaining_is_used_up_by_scheduled_fires_alone() {
-        let limited = || stands(known(|spec| spec.remaining = Some(2)).entry(3), 3, Active, Some(2));
+        let limited = || with_task_row(created(|spec| spec.remaining = Some(2)).entry(3), 3, Active, Some(2));
         let fires = |nth: u64| fired(4 + nth, 10);
-        let by_hand = changed(&fires(0), |row| row.occurrence.origin = Origin::Manual(1));
-        accepts(NAME, stands(limited().entry(4).row(&fires(0)), 4, Active, Some(1)));
-        refuses(NAME, stands(limited().entry(4).row(&fires(0)), 4, Active, Some(2)));
-        refuses(NAME, stands(limited().entry(4).row(&fires(0)), 4, Active, Some(0)));
-        accepts(NAME, stands(limited().entry(4).row(&by_hand), 4, Active, Some(2)));
-        refuses(NAME, stands(limited().entry(4).row(&by_hand), 4, Active, Some(1)));
-        let once = || stands(limited().entry(4).row(&fires(0)), 4, Active, Some(1)).entry(5).row(&fires(1));
-        accepts(NAME, stands(once(), 5, Finished, Some(0)));
-        refuses(NAME, stands(once(), 5, Active, Some(0)));
-        refuses(NAME, stands(known(|spec| spec.remaining = Some(2)).entry(3), 3, Active, Some(3)));
-        refuses(NAME, stands(known(|spec| spec.remaining = Some(2)).entry(3), 3, Active, None));
+        let by_client = changed(&fires(0), |row| row.occurrence.origin = Origin::Manual(1));
+        accepts(NAME, with_task_row(limited().entry(4).row(&fires(0)), 4, Active, Some(1)));
+        refuses(NAME, with_task_row(limited().entry(4).row(&fires(0)), 4, Active, Some(2)));
+        refuses(NAME, with_task_row(limited().entry(4).row(&fires(0)), 4, Active, Some(0)));
+        accepts(NAME, with_task_row(limited().entry(4).row(&by_client), 4, Active, Some(2)));
+        refuses(NAME, with_task_row(limited().entry(4).row(&by_client), 4, Active, Some(1)));
+        let once = || with_task_row(limited().entry(4).row(&fires(0)), 4, Active, Some(1)).entry(5).row(&fires(1));
+        accepts(NAME, with_task_row(once(), 5, Finished, Some(0)));
+        refuses(NAME, with_task_row(once(), 5, Active, Some(0)));
+        refuses(NAME, with_task_row(created(|spec| spec.remaining = Some(2)).entry(3), 3, Active, Some(3)));
+        refuses(NAME, with_task_row(created(|spec| spec.remaining = Some(2)).entry(3), 3, Active, None));
     }
 
     #[test]
-    fn a_task_is_finished_when_nothing_is_left() {
+    fn task_finishes_only_when_no_occurrence_is_left() {
         let at = |at_s: i64| move |spec: &mut TaskSpec| spec.schedules = vec![Schedule::At(second(at_s))];
         let ends = |script: Script| {
             let decided = TaskRow { decided_until: second(10), ..row(4, Finished, None) };
-            stands(script.entry(3), 3, Active, None).entry(4).row(&fired(4, 10)).event(Event::Task(decided))
+            with_task_row(script.entry(3), 3, Active, None).entry(4).row(&fired(4, 10)).event(Event::Task(decided))
         };
-        accepts(NAME, ends(known(at(10))));
-        refuses(NAME, ends(known(at(20))));
-        refuses(NAME, ends(known(|_| {})));
-        accepts(NAME, ends(known(|spec| spec.end_at = Some(second(20)))));
+        accepts(NAME, ends(created(at(10))));
+        refuses(NAME, ends(created(at(20))));
+        refuses(NAME, ends(created(|_| {})));
+        accepts(NAME, ends(created(|spec| spec.end_at = Some(second(20)))));
         let idle = TaskRow { next: None, ..row(4, Active, None) };
-        refuses(NAME, known(|_| {}).entry(4).event(Event::Task(idle.clone())));
-        accepts(NAME, known(|spec| spec.schedules.clear()).entry(4).event(Event::Task(idle)));
+        refuses(NAME, created(|_| {}).entry(4).event(Event::Task(idle.clone())));
+        accepts(NAME, created(|spec| spec.schedules.clear()).entry(4).event(Event::Task(idle)));
     }
 
     #[test]
-    fn only_one_that_is_restored_as_finished_begins_so() {
+    fn only_a_restored_task_may_start_finished() {
         let begun = |begins| {
             let mut action = put();
-            if let Action::Put { begins: to, .. } = &mut action {
+            if let Action::Put { initial_state: to, .. } = &mut action {
                 *to = begins;
             }
-            stands(Script::new().invoke(1, action).entry(3), 3, Finished, None).wrote(1, Change::Created, 1)
+            with_task_row(Script::new().invoke(1, action).entry(3), 3, Finished, None).wrote(1, Change::Created, 1)
         };
         accepts(NAME, begun(Some(Finished)));
         refuses(NAME, begun(None));
@@ -349,21 +351,21 @@ mod tests {
 
     /// Fires and fails so many times, each in entries of its own, the task standing so after each.
     fn failing(script: Script, states: &[(RunState, TaskStatus)]) -> Script {
-        let mut script = stands(script.entry(3), 3, Active, None);
+        let mut script = with_task_row(script.entry(3), 3, Active, None);
         for (nth, (state, status)) in states.iter().enumerate() {
             let index = 10 + 2 * nth as u64;
             let run = fired(index, 10);
             let end = ended(&run, index + 1, *state);
-            script = stands(script.entry(index).row(&run), index, Active, None).entry(index + 1).row(&end);
-            script = stands(script, index + 1, *status, None);
+            script = with_task_row(script.entry(index).row(&run), index, Active, None).entry(index + 1).row(&end);
+            script = with_task_row(script, index + 1, *status, None);
         }
         script.entry(1000)
     }
 
     #[test]
-    fn so_many_failures_in_a_row_pause() {
+    fn consecutive_failures_pause_the_task() {
         use RunState::{Cancelled, Failed, Succeeded, TimedOut};
-        let twice = || known(|spec| spec.pause_on_failure = Some(2));
+        let twice = || created(|spec| spec.pause_on_failure = Some(2));
         accepts(NAME, failing(twice(), &[(Failed, Active), (TimedOut, Paused)]));
         accepts(NAME, failing(twice(), &[(Failed, Active), (Succeeded, Active), (Failed, Active)]));
         accepts(NAME, failing(twice(), &[(Failed, Active), (Cancelled, Active), (Failed, Paused)]));
@@ -374,31 +376,31 @@ mod tests {
         let resumed = |then| failing(twice(), &[(Failed, Active), (Failed, Paused), (Failed, then)]);
         accepts(NAME, resumed(Active));
         refuses(NAME, resumed(Paused));
-        refuses(NAME, failing(known(|_| {}), &[(Failed, Paused)]));
-        let by_hand = || twice().invoke(2, Action::Pause { name: "a".into(), if_version: None });
-        accepts(NAME, failing(by_hand(), &[(Failed, Paused)]));
-        refuses(NAME, failing(by_hand().refused(2), &[(Failed, Paused)]));
+        refuses(NAME, failing(created(|_| {}), &[(Failed, Paused)]));
+        let by_client = || twice().invoke(2, Action::Pause { name: "a".into(), if_version: None });
+        accepts(NAME, failing(by_client(), &[(Failed, Paused)]));
+        refuses(NAME, failing(by_client().refused(2), &[(Failed, Paused)]));
         // Nobody knows what it says; that a success pauses it says nothing.
         accepts(NAME, failing(Script::new(), &[(Failed, Paused)]));
         refuses(NAME, failing(Script::new(), &[(Succeeded, Paused)]));
     }
 
     #[test]
-    fn gone_pauses() {
+    fn status_410_pauses_the_task() {
         let gone = |status| {
             let run = fired(5, 10);
             let end = changed(&ended(&run, 6, RunState::Failed), |row| {
                 row.last = Some(AttemptRecord { status: Some(410), ..record(&run, AttemptResult::Failed) });
             });
-            let seen = stands(known(|_| {}).entry(3), 3, Active, None).entry(5).row(&run).entry(6).row(&end);
-            stands(seen, 6, status, None).entry(7)
+            let seen = with_task_row(created(|_| {}).entry(3), 3, Active, None).entry(5).row(&run).entry(6).row(&end);
+            with_task_row(seen, 6, status, None).entry(7)
         };
         accepts(NAME, gone(Paused));
         refuses(NAME, gone(Active));
     }
 
     #[test]
-    fn a_finished_task_stays_or_goes() {
+    fn finished_task_is_kept_until_it_expires() {
         let day_s = 86_400;
         let finished = |one_shot: bool, on_finish| {
             let define = move |spec: &mut TaskSpec| {
@@ -409,7 +411,7 @@ mod tests {
                 }
             };
             let left = |left| (!one_shot).then_some(left);
-            let script = stands(known(define).entry(3), 3, Active, left(1)).at(1000).entry(4);
+            let script = with_task_row(created(define).entry(3), 3, Active, left(1)).at(1000).entry(4);
             let decided = TaskRow { decided_until: second(1), ..row(4, Finished, left(0)) };
             let script = script.row(&fired(4, 1)).event(Event::Task(decided)).at(2000).entry(5);
             script.row(&ended(&fired(4, 1), 5, RunState::Succeeded)).converged()

@@ -5,8 +5,8 @@ use campanile_model::api::{
     Change, LedgerLineView, LedgerView, NextView, RunView, TaskView, TaskWritten, Triggered, WorkResult,
 };
 use campanile_model::{
-    AttemptRecord, AttemptResult, HttpTarget, Kind, LogPlace, Millis, NodeId, OccurrenceId, Origin, Partition, Reason,
-    RunId, RunState, Schedule, ShardId, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
+    AttemptRecord, AttemptResult, HttpTarget, Kind, LogPosition, Millis, NodeId, OccurrenceId, Origin, Partition,
+    Reason, RunId, RunState, Schedule, ShardId, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
 };
 use campanile_seam::sim::Bound;
 
@@ -26,27 +26,27 @@ pub fn second(since: i64) -> Timestamp {
     millis(since * 1000)
 }
 
-pub fn place(index: u64) -> u64 {
-    LogPlace::new(Partition::FIRST, index, 0).0
+pub fn log_position(index: u64) -> u64 {
+    LogPosition::new(Partition::FIRST, index, 0).0
 }
 
 /// The run that entry `index` fired.
 pub fn run(index: u64) -> RunId {
-    RunId(place(index))
+    RunId(log_position(index))
 }
 
 /// A run that entry `index` fired on time, in its first attempt.
 pub fn fired(index: u64, due_s: i64) -> RunRow {
     RunRow {
         index,
-        run: RunId(place(index)),
+        run: RunId(log_position(index)),
         occurrence: OccurrenceId { task: TASK, scheduled_at: second(due_s), origin: Origin::Schedule },
         version: 1,
         due_at: second(due_s),
         fired_at: second(due_s),
         state: RunState::Running,
         attempt: 1,
-        token: Token(place(index)),
+        token: Token(log_position(index)),
         owner: NodeId(1),
         epoch: 1,
         retry_at: None,
@@ -67,7 +67,14 @@ pub fn changed(row: &RunRow, change: impl FnOnce(&mut RunRow)) -> RunRow {
 }
 
 pub fn attempt(row: &RunRow, attempt: u32, index: u64) -> RunRow {
-    RunRow { index, attempt, token: Token(place(index)), state: RunState::Running, retry_at: None, ..row.clone() }
+    RunRow {
+        index,
+        attempt,
+        token: Token(log_position(index)),
+        state: RunState::Running,
+        retry_at: None,
+        ..row.clone()
+    }
 }
 
 pub fn pending(row: &RunRow) -> RunRow {
@@ -147,7 +154,7 @@ pub fn put_with(change: impl FnOnce(&mut TaskSpec)) -> Action {
         if_version: None,
         create_only: false,
         idempotency_key: None,
-        begins: None,
+        initial_state: None,
     }
 }
 
@@ -222,7 +229,7 @@ impl Script {
         Self { t: 0, history: History { header, events: Vec::new() } }
     }
 
-    pub fn headed(header: Header) -> Self {
+    pub fn with_header(header: Header) -> Self {
         Self { t: 0, history: History { header, events: Vec::new() } }
     }
 
@@ -237,7 +244,7 @@ impl Script {
     }
 
     /// The bound was this small.
-    pub fn small(mut self, bound: Bound, amount: u64) -> Self {
+    pub fn with_bound(mut self, bound: Bound, amount: u64) -> Self {
         self.history.header.bounds.insert(bound.name().to_owned(), amount);
         self
     }
@@ -321,10 +328,10 @@ impl Script {
     }
 
     /// A task as its last row is read.
-    pub fn seen(&self, name: &str) -> TaskView {
+    pub fn task_view(&self, name: &str) -> TaskView {
         let stamp = |index: u64| {
             let mut stamps = self.history.events.iter().filter_map(|timed| match &timed.event {
-                Event::Entry { index: of, time, .. } if *of == index => Some(*time),
+                Event::Entry { index: entry_index, time, .. } if *entry_index == index => Some(*time),
                 _ => None,
             });
             stamps.next_back().expect("an entry of a task's row")
@@ -355,7 +362,7 @@ impl Script {
 
     /// An operation is answered with the task as its last row is.
     pub fn read(self, op: u64, change: impl FnOnce(&mut TaskView)) -> Self {
-        let mut task = self.seen("a");
+        let mut task = self.task_view("a");
         change(&mut task);
         self.returned(op, Outcome::Read { task: Box::new(task) })
     }
@@ -364,13 +371,13 @@ impl Script {
         self.event(Event::Run(row.clone()))
     }
 
-    pub fn lapse(self, index: u64, first_s: i64, last_s: i64, reason: Reason) -> Self {
+    pub fn skip(self, index: u64, first_s: i64, last_s: i64, reason: Reason) -> Self {
         let (first, last) = (second(first_s), second(last_s));
-        self.event(Event::Lapse { index, task: TASK, version: 1, first, last, count: 1, reason })
+        self.event(Event::Skipped { index, task: TASK, version: 1, first, last, count: 1, reason })
     }
 
     pub fn node_row(self, index: u64, node: u64, incarnation: u64, fence: u64, up: bool) -> Self {
-        let fence = Token(place(fence));
+        let fence = Token(log_position(fence));
         self.event(Event::NodeRow { index, node: NodeId(node), incarnation, fence, up })
     }
 
@@ -435,7 +442,7 @@ impl Script {
     }
 
     pub fn delivery(self, delivery: u64, row: &RunRow, change: impl FnOnce(&mut Delivery)) -> Self {
-        let mut it = Delivery {
+        let mut event = Delivery {
             delivery,
             node: row.owner,
             task: row.occurrence.task,
@@ -447,8 +454,8 @@ impl Script {
             signed: None,
             request: None,
         };
-        change(&mut it);
-        self.event(Event::Deliver(it))
+        change(&mut event);
+        self.event(Event::Deliver(event))
     }
 
     pub fn answer(self, delivery: u64, status: u16) -> Self {
@@ -456,13 +463,13 @@ impl Script {
     }
 
     pub fn begin(self, id: usize, fault: Fault) -> Self {
-        let planned = PlannedFault { at: Millis(self.t / 1000), lasts: None, fault };
+        let planned = PlannedFault { at: Millis(self.t / 1000), duration: None, fault };
         self.event(Event::FaultBegins { id, planned, nodes: Vec::new() })
     }
 
     /// As [`Self::begin`], at one node.
     pub fn begin_at(self, node: u64, id: usize, fault: Fault) -> Self {
-        let planned = PlannedFault { at: Millis(self.t / 1000), lasts: None, fault };
+        let planned = PlannedFault { at: Millis(self.t / 1000), duration: None, fault };
         self.event(Event::FaultBegins { id, planned, nodes: vec![NodeId(node)] })
     }
 
@@ -513,12 +520,12 @@ impl Script {
     }
 
     /// An operator asks a node for a change.
-    pub fn ask(self, call: u64, change: u64, node: u64, wanted: Wanted) -> Self {
-        self.event(Event::Ask { call, change, node: NodeId(node), wanted })
+    pub fn operator_request(self, call: u64, change: u64, node: u64, wanted: ClusterChange) -> Self {
+        self.event(Event::ChangeRequested { call, change, node: NodeId(node), request: wanted })
     }
 
-    pub fn told(self, call: u64, answer: Told) -> Self {
-        self.event(Event::Told { call, answer })
+    pub fn operator_response(self, call: u64, answer: ChangeOutcome) -> Self {
+        self.event(Event::ChangeReturned { call, outcome: answer })
     }
 
     /// A node knows of the voters that the entry `index` of term 1 made.
@@ -573,7 +580,7 @@ impl Script {
     }
 
     /// The task's ledger in the end, of which so many fires were folded.
-    pub fn folded(self, fired: u64) -> Self {
+    pub fn compacted_ledger(self, fired: u64) -> Self {
         let folded = Tally { fired, ..Tally::default() };
         let items = Vec::new();
         let ledger =
@@ -595,7 +602,7 @@ impl Script {
 
     /// The task's ledger in the end, with a line for each of these runs, which have succeeded.
     pub fn ledger(self, runs: &[RunRow]) -> Self {
-        let line = |run: &RunRow| LedgerLineView {
+        let entry = |run: &RunRow| LedgerLineView {
             kind: Kind::Fired,
             reason: None,
             origin: run.occurrence.origin.into(),
@@ -608,17 +615,17 @@ impl Script {
             run_state: Some(RunState::Succeeded),
         };
         let tally = Tally { fired: runs.len() as u64, ..Tally::default() };
-        let (items, folded) = (runs.iter().map(line).collect(), Tally::default());
+        let (items, folded) = (runs.iter().map(entry).collect(), Tally::default());
         let ledger = LedgerView { task_id: TASK, decided_until: None, tally, folded, items, next_page_token: None };
         self.event(Event::FinalLedger { ledger })
     }
 
-    pub fn work(self, work: Work) -> Self {
+    pub fn work(self, work: WorkEvent) -> Self {
         self.event(Event::Work(work))
     }
 
     /// Changes what was written last.
-    pub fn but(mut self, change: impl FnOnce(&mut Work)) -> Self {
+    pub fn edit_last(mut self, change: impl FnOnce(&mut WorkEvent)) -> Self {
         if let Some(Timed { event: Event::Work(work), .. }) = self.history.events.last_mut() {
             change(work);
         }
@@ -631,15 +638,15 @@ impl Script {
     }
 
     pub fn claimed_of(self, task: &str, worker: &str, fire: u64, index: u64, attempt: u32, asked_ms: u64) -> Self {
-        self.work(Work::Claimed(Claimed {
+        self.work(WorkEvent::Claimed(Claimed {
             worker: worker.into(),
             claim: "1".into(),
             run: run(fire),
-            token: Token(place(index)),
+            token: Token(log_position(index)),
             attempt,
             task: task.into(),
             queue: "mail".into(),
-            asked: asked_ms * 1000,
+            sent_at: asked_ms * 1000,
             lasts_ms: 1000,
             part_of: None,
             checkpoint: None,
@@ -647,20 +654,27 @@ impl Script {
     }
 
     /// A run for the queue `mail` comes somewhere else, by an entry of now.
-    pub fn moved(self, fire: u64, priority: i8, to: Stop) -> Self {
+    pub fn moved(self, fire: u64, priority: i8, to: RunStage) -> Self {
         let (run, queue, at) = (run(fire), "mail".into(), millis((self.t / 1000) as i64));
-        let since = (to == Stop::Queue).then_some(at);
-        self.work(Work::Moved(Moved { run, queue, priority, at, to, since }))
+        let since = (to == RunStage::Queue).then_some(at);
+        self.work(WorkEvent::StageChanged(StageChange { run, queue, priority, at, to, since }))
     }
 
-    pub fn beaten(self, fire: u64, index: u64, asked_ms: u64, told: Heard) -> Self {
-        let (run, token, asked) = (run(fire), Token(place(index)), asked_ms * 1000);
-        self.work(Work::Beat { run, token, asked, told, saves: false })
+    pub fn heartbeat(self, fire: u64, index: u64, asked_ms: u64, response: HeartbeatOutcome) -> Self {
+        let (run, token, asked) = (run(fire), Token(log_position(index)), asked_ms * 1000);
+        self.work(WorkEvent::Heartbeat { run, token, sent_at: asked, outcome: response, saves: false })
     }
 
-    pub fn completed(self, fire: u64, index: u64, asked_ms: u64, said: WorkResult, told: Taken) -> Self {
-        let (run, token, asked) = (run(fire), Token(place(index)), asked_ms * 1000);
-        self.work(Work::Completed { run, token, asked, said, told, output: None })
+    pub fn completed(
+        self,
+        fire: u64,
+        index: u64,
+        asked_ms: u64,
+        result: WorkResult,
+        response: CompletionOutcome,
+    ) -> Self {
+        let (run, token, asked) = (run(fire), Token(log_position(index)), asked_ms * 1000);
+        self.work(WorkEvent::Completed { run, token, sent_at: asked, result, outcome: response, output: None })
     }
 
     pub fn bound(self, name: &str, most: u64, limit: u64) -> Self {
@@ -674,7 +688,8 @@ pub fn calm() -> History {
     let runs = [fired(4, 10), attempt(&fired(6, 20), 2, 8)];
     let asked = Action::Get { name: "nobody".into() };
     let unknown = Outcome::Refused { status: 404, code: "task_not_found".into() };
-    let mut script = Script { t: history.end(), history }.event(Event::Closing).invoke(90, asked).returned(90, unknown);
+    let mut script =
+        Script { t: history.end(), history }.event(Event::FinalPhase).invoke(90, asked).returned(90, unknown);
     for (run, index) in runs.iter().zip([5, 9]) {
         script = script.final_view(&ended(run, index, RunState::Succeeded), |view| {
             view.attempts[0].status = Some(200);
@@ -720,7 +735,7 @@ pub fn long(fires: u64) -> History {
                 spec: Box::new(spec()),
                 if_version: None,
                 idempotency_key: None,
-                begins: None,
+                initial_state: None,
             },
         )
         .returned(3, Outcome::Refused { status: 409, code: "task_exists".into() });
@@ -773,9 +788,11 @@ pub fn long(fires: u64) -> History {
     script = script.node_row(last, 3, 1, last, false);
     script = script.snapshot(1, last).snapshot(3, last).digest(1, last, "d").digest(3, last, "d");
     script = script.rows(last, |rows| rows.tasks[0].fired = fires);
-    let whole = Event::FinalState { node: NodeId(1), read: FinalRead::Whole };
+    let whole = Event::FinalState { node: NodeId(1), read: FinalRead::Complete };
     // It leads already.
-    script = script.ask(1, 1, 2, Wanted::TransferLeader { to: NodeId(1) }).told(1, Told::Done);
+    script = script
+        .operator_request(1, 1, 2, ClusterChange::TransferLeader { to: NodeId(1) })
+        .operator_response(1, ChangeOutcome::Done);
     script.bound("queue", 1, 10).healed().converged().final_task(1, |_| {}).event(whole).done()
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Facts, fired_as};
+use super::index::{Facts, run_occurrences};
 use super::report::Report;
 use crate::verdict::Finding;
 
@@ -12,22 +12,24 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("unique_fire");
     let mut run_of = BTreeMap::new();
     let mut occurrence_of = BTreeMap::new();
-    for (t, run, occurrence) in fired_as(facts) {
+    for (t, run, occurrence) in run_occurrences(facts) {
         let first = *run_of.entry(occurrence).or_insert(run);
         report
-            .hold(first == run, t, || format!("occurrence {occurrence} fired twice, as run {first} and as run {run}"));
-        let was = *occurrence_of.entry(run).or_insert(occurrence);
-        report.hold(was == occurrence, t, || format!("run {run} is of occurrence {was} and of {occurrence}"));
+            .check(first == run, t, || format!("occurrence {occurrence} fired twice, as run {first} and as run {run}"));
+        let first_occurrence = *occurrence_of.entry(run).or_insert(occurrence);
+        report.check(first_occurrence == occurrence, t, || {
+            format!("run {run} is of occurrence {first_occurrence} and of {occurrence}")
+        });
     }
     for (id, run) in &facts.runs {
         let mut arrived = BTreeMap::new();
         for delivered in &run.deliveries {
-            let attempt = delivered.it.attempt;
-            let first = *arrived.entry(attempt).or_insert(delivered.it.delivery);
-            report.hold(first == delivered.it.delivery, delivered.t, || {
+            let attempt = delivered.event.attempt;
+            let first = *arrived.entry(attempt).or_insert(delivered.event.delivery);
+            report.check(first == delivered.event.delivery, delivered.t, || {
                 format!(
                     "attempt {attempt} of run {id} arrived twice, as deliveries {first} and {}",
-                    delivered.it.delivery
+                    delivered.event.delivery
                 )
             });
         }
@@ -43,7 +45,7 @@ mod tests {
     const NAME: &str = "unique_fire";
 
     #[test]
-    fn two_runs_of_one_occurrence() {
+    fn two_runs_of_one_occurrence_are_a_violation() {
         let (one, two) = (fired(5, 10), fired(6, 10));
         refuses(NAME, Script::new().entry(5).row(&one).entry(6).row(&two));
         // Receivers see it too, and so does who reads the final state of real processes.
@@ -53,14 +55,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_id_used_again() {
+    fn reused_run_id_is_a_violation() {
         let other = changed(&fired(5, 10), |row| row.occurrence = fired(6, 20).occurrence);
         refuses(NAME, Script::new().row(&fired(5, 10)).row(&other));
         assert_eq!(other.run, RunId(5 << 16));
     }
 
     #[test]
-    fn an_attempt_that_arrives_twice() {
+    fn attempt_delivered_twice_is_a_violation() {
         let run = fired(5, 10);
         refuses(NAME, Script::new().deliver(1, &run).deliver(2, &run));
         accepts(NAME, Script::new().deliver(1, &run).deliver(2, &attempt(&run, 2, 7)));

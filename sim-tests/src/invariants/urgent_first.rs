@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::RunId;
 
-use super::fair_lines::as_if_since;
+use super::fair_lines::effective_since;
 use super::index::Facts;
 use super::report::Report;
-use crate::history::{Event, Moved, Stop, Work};
+use crate::history::{Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -17,8 +17,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut queues: BTreeMap<&str, Queue> = BTreeMap::new();
     for timed in &facts.history.events {
         match &timed.event {
-            Event::Entry { .. } => queues.values_mut().for_each(|queue| queue.judge(timed.t, &mut report)),
-            Event::Work(Work::Moved(moved)) => queues.entry(&moved.queue).or_default().take(moved),
+            Event::Entry { .. } => queues.values_mut().for_each(|queue| queue.finish_entry(timed.t, &mut report)),
+            Event::Work(WorkEvent::StageChanged(moved)) => queues.entry(&moved.queue).or_default().on_move(moved),
             _ => {}
         }
     }
@@ -32,44 +32,45 @@ type Urgency = (i8, i64);
 struct Queue {
     waiting: BTreeMap<RunId, Urgency>,
     /// Since the last entry: who came, who went anywhere, and who of those to a worker.
-    came: BTreeSet<RunId>,
-    gone: Vec<Urgency>,
-    taken: Vec<(RunId, Urgency)>,
+    entered: BTreeSet<RunId>,
+    departed: Vec<Urgency>,
+    claimed: Vec<(RunId, Urgency)>,
 }
 
 impl Queue {
-    fn take(&mut self, moved: &Moved) {
-        let now = (moved.priority, as_if_since(moved.priority, moved.at));
+    fn on_move(&mut self, moved: &StageChange) {
+        let now = (moved.priority, effective_since(moved.priority, moved.at));
         let before = self.waiting.remove(&moved.run);
-        self.gone.push(before.unwrap_or(now));
+        self.departed.push(before.unwrap_or(now));
         // If the same entry has changed its priority, that may have been before it went or after.
-        if let Some(before) = before.filter(|before| moved.to == Stop::Worker && before.0 == moved.priority) {
-            self.taken.push((moved.run, before));
+        if let Some(before) = before.filter(|before| moved.to == RunStage::Worker && before.0 == moved.priority) {
+            self.claimed.push((moved.run, before));
         }
-        if let (Stop::Queue, Some(since)) = (moved.to, moved.since) {
-            self.waiting.insert(moved.run, (moved.priority, as_if_since(moved.priority, since)));
-            self.came.insert(moved.run);
+        if let (RunStage::Queue, Some(since)) = (moved.to, moved.since) {
+            self.waiting.insert(moved.run, (moved.priority, effective_since(moved.priority, since)));
+            self.entered.insert(moved.run);
         }
     }
 
     /// An entry is over.
-    fn judge(&mut self, t: u64, report: &mut Report) {
-        let (came, gone) = (std::mem::take(&mut self.came), std::mem::take(&mut self.gone));
-        let taken = std::mem::take(&mut self.taken);
-        if taken.is_empty() {
+    fn finish_entry(&mut self, t: u64, report: &mut Report) {
+        let (entered, departed) = (std::mem::take(&mut self.entered), std::mem::take(&mut self.departed));
+        let claimed = std::mem::take(&mut self.claimed);
+        if claimed.is_empty() {
             return;
         }
         // The least urgent of each priority.
-        let mut last: BTreeMap<i8, i64> = BTreeMap::new();
-        for (priority, since) in self.waiting.values().chain(&gone) {
-            let last = last.entry(*priority).or_insert(*since);
-            *last = (*last).max(*since);
+        let mut least_urgent: BTreeMap<i8, i64> = BTreeMap::new();
+        for (priority, since) in self.waiting.values().chain(&departed) {
+            let least_urgent = least_urgent.entry(*priority).or_insert(*since);
+            *least_urgent = (*least_urgent).max(*since);
         }
-        for (run, (priority, since)) in taken {
-            let is_passed_over =
-                |(other, (of, _)): &(&RunId, &Urgency)| *of != priority && !came.contains(*other) && last[of] < since;
+        for (run, (priority, since)) in claimed {
+            let is_passed_over = |(other, (other_priority, _)): &(&RunId, &Urgency)| {
+                *other_priority != priority && !entered.contains(*other) && least_urgent[other_priority] < since
+            };
             let first = self.waiting.iter().find(is_passed_over).map(|(other, _)| *other);
-            report.hold(first.is_none(), t, || {
+            report.check(first.is_none(), t, || {
                 format!("run {run} went to a worker before run {}, which is more urgent", first.unwrap_or_default())
             });
         }
@@ -79,39 +80,39 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use crate::history::Stop;
+    use crate::history::RunStage;
 
     const NAME: &str = "urgent_first";
 
     /// Run 3 waits since the beginning, and run 4, with this priority, since then.
     fn queue(priority: i8, came_ms: u64) -> Script {
-        Script::new().moved(3, 0, Stop::Queue).entry(7).at(came_ms).moved(4, priority, Stop::Queue).entry(8)
+        Script::new().moved(3, 0, RunStage::Queue).entry(7).at(came_ms).moved(4, priority, RunStage::Queue).entry(8)
     }
 
     #[test]
-    fn five_seconds_are_worth_a_point() {
-        let goes = |came_ms, run, priority| queue(1, came_ms).moved(run, priority, Stop::Worker).entry(9);
-        accepts(NAME, goes(4_999, 4, 1));
-        refuses(NAME, goes(4_999, 3, 0));
-        accepts(NAME, goes(5_001, 3, 0));
-        refuses(NAME, goes(5_001, 4, 1));
+    fn five_seconds_of_waiting_equal_one_priority_point() {
+        let claimed = |came_ms, run, priority| queue(1, came_ms).moved(run, priority, RunStage::Worker).entry(9);
+        accepts(NAME, claimed(4_999, 4, 1));
+        refuses(NAME, claimed(4_999, 3, 0));
+        accepts(NAME, claimed(5_001, 3, 0));
+        refuses(NAME, claimed(5_001, 4, 1));
         not_applicable(NAME, queue(1, 0));
     }
 
     #[test]
-    fn of_one_priority_any_may_go() {
-        accepts(NAME, queue(0, 1000).moved(4, 0, Stop::Worker).entry(9));
+    fn runs_of_one_priority_may_be_claimed_in_any_order() {
+        accepts(NAME, queue(0, 1000).moved(4, 0, RunStage::Worker).entry(9));
         // It may have been the turn of run 5, which is the least urgent of all.
-        let third = || queue(1, 1000).at(8000).moved(5, 1, Stop::Queue).entry(9);
-        accepts(NAME, third().moved(3, 0, Stop::Worker).entry(10));
-        refuses(NAME, third().moved(5, 1, Stop::Away).entry(10).moved(3, 0, Stop::Worker).entry(11));
+        let third = || queue(1, 1000).at(8000).moved(5, 1, RunStage::Queue).entry(9);
+        accepts(NAME, third().moved(3, 0, RunStage::Worker).entry(10));
+        refuses(NAME, third().moved(5, 1, RunStage::Inactive).entry(10).moved(3, 0, RunStage::Worker).entry(11));
     }
 
     #[test]
-    fn what_one_entry_does_has_no_order() {
-        let first = || Script::new().moved(3, 0, Stop::Queue).entry(7);
-        accepts(NAME, first().moved(4, 9, Stop::Queue).moved(3, 0, Stop::Worker).entry(8));
-        refuses(NAME, first().moved(4, 9, Stop::Queue).entry(8).moved(3, 0, Stop::Worker).entry(9));
-        accepts(NAME, queue(9, 1000).moved(3, 0, Stop::Worker).moved(4, 9, Stop::Worker).entry(9));
+    fn moves_within_one_entry_are_unordered() {
+        let first = || Script::new().moved(3, 0, RunStage::Queue).entry(7);
+        accepts(NAME, first().moved(4, 9, RunStage::Queue).moved(3, 0, RunStage::Worker).entry(8));
+        refuses(NAME, first().moved(4, 9, RunStage::Queue).entry(8).moved(3, 0, RunStage::Worker).entry(9));
+        accepts(NAME, queue(9, 1000).moved(3, 0, RunStage::Worker).moved(4, 9, RunStage::Worker).entry(9));
     }
 }

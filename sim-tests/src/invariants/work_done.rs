@@ -7,53 +7,56 @@ use campanile_model::api::WorkResult;
 use campanile_seam::sim::Bound;
 
 use super::index::Facts;
+use super::lease_intervals::{Completion, WorkerLease, WorkerRuns};
 use super::report::Report;
-use super::tenures::{Ending, Tenure, Tenures};
-use crate::history::{Late, Served, Taken};
+use crate::history::{CompletionOutcome, LateCompletion, ProcessAttempt};
 use crate::verdict::Finding;
 
 /// Who does not answer for a day is called once an hour at least.
-const IN_A_DAY: u32 = 24;
+const MIN_CALLBACK_ATTEMPTS: u32 = 24;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("work_done");
-    let tenures = Tenures::new(facts);
-    for (run, token, tenure) in tenures.all() {
-        let next = tenures.runs[&run].range(token..).nth(1).map(|(_, next)| next.first().t);
-        let accepted = || tenure.endings.iter().filter(|ending| ending.is_accepted());
-        for ending in accepted() {
-            let said_before =
-                |before: &Ending| before.asked < ending.asked && before.said == ending.said && before.may_count();
-            let is_stale = next.is_some_and(|next| ending.asked > next);
-            let is_repeated = tenure.endings.iter().any(said_before);
-            report.hold(!is_stale || is_repeated, ending.t, || {
+    let worker_runs = WorkerRuns::new(facts);
+    for (run, token, lease) in worker_runs.all() {
+        let next = worker_runs.runs[&run].range(token..).nth(1).map(|(_, next)| next.first().t);
+        let accepted = || lease.completions.iter().filter(|completion| completion.is_accepted());
+        for completion in accepted() {
+            let is_earlier_duplicate = |before: &Completion| {
+                before.sent_at < completion.sent_at && before.result == completion.result && before.may_have_applied()
+            };
+            let is_stale = next.is_some_and(|next| completion.sent_at > next);
+            let is_repeated = lease.completions.iter().any(is_earlier_duplicate);
+            report.check(!is_stale || is_repeated, completion.t, || {
                 format!("run {run} was another worker's when what token {token} said of it was accepted")
             });
-            let is_last = ending.said != WorkResult::Succeed || next.is_none();
-            report
-                .hold(is_last, ending.t, || format!("run {run} has succeeded by token {token}, and was claimed again"));
+            let is_last = completion.result != WorkResult::Succeed || next.is_none();
+            report.check(is_last, completion.t, || {
+                format!("run {run} has succeeded by token {token}, and was claimed again")
+            });
         }
-        let mut said = accepted().filter(|ending| !ending.gives_back()).map(|ending| ending.said);
-        let first = said.next();
-        report.hold(said.all(|other| Some(other) == first), tenure.first().t, || {
+        let mut results = accepted().filter(|completion| !completion.is_release()).map(|completion| completion.result);
+        let first = results.next();
+        report.check(results.all(|other| Some(other) == first), lease.first().t, || {
             format!("run {run} has succeeded and failed by the one token {token}")
         });
     }
-    given_back_again(facts, &tenures, &mut report);
-    for late in &tenures.late {
-        let is_next = |next: &&Served| next.token > late.token && next.from < late.asked;
-        let is_anothers = tenures.served.get(&late.run).is_some_and(|served| served.iter().any(is_next));
-        report.hold(!late.accepted || !is_anothers, late.asked, || {
-            let Late { run, token, .. } = late;
+    check_repeated_releases(facts, &worker_runs, &mut report);
+    for late in &worker_runs.late_reports {
+        let is_next = |next: &&ProcessAttempt| next.token > late.token && next.from < late.sent_at;
+        let was_reassigned =
+            worker_runs.process_executions.get(&late.run).is_some_and(|served| served.iter().any(is_next));
+        report.check(!late.accepted || !was_reassigned, late.sent_at, || {
+            let LateCompletion { run, token, .. } = late;
             format!("run {run} was another worker's when one that had lost it said by token {token} that it had failed")
         });
     }
-    match tenures.closed {
-        Some(closed) => in_the_end(facts, &tenures, closed, &mut report),
+    match worker_runs.closed {
+        Some(closed) => check_final_state(facts, &worker_runs, closed, &mut report),
         // Else nobody could say that there was nothing to find.
         None => {
             let has_converged = facts.healed.is_some_and(|healed| facts.converged >= Some(healed));
-            if has_converged && !tenures.ordered.is_empty() {
+            if has_converged && !worker_runs.triggered.is_empty() {
                 report.violated(facts.history.end(), "nobody told what became of the runs that were ordered");
             }
         }
@@ -63,77 +66,93 @@ pub fn check(facts: &Facts) -> Finding {
 
 /// Who says again that it gives a run back is answered as the first time: while the run is there, and until another one
 /// gives it back.
-fn given_back_again(facts: &Facts, tenures: &Tenures, report: &mut Report) {
+fn check_repeated_releases(facts: &Facts, worker_runs: &WorkerRuns, report: &mut Report) {
     // What has ended may go soon, and nodes give back what an answer has no room for.
-    let small = [Bound::LedgerLines, Bound::FinishedKept, Bound::DeletedKept, Bound::PageBytes];
-    if small.iter().any(|bound| facts.history.header.bounds.contains_key(bound.name())) {
+    let relevant_bounds = [Bound::LedgerEntries, Bound::FinishedKept, Bound::DeletedKept, Bound::PageBytes];
+    if relevant_bounds.iter().any(|bound| facts.history.header.bounds.contains_key(bound.name())) {
         return;
     }
-    for (run, token, tenure) in tenures.all() {
-        let is_release = |ending: &&Ending| ending.gives_back();
-        for again in tenure.endings.iter().filter(is_release) {
-            let is_lost = matches!(again.told, Taken::Refused { code } if code == "lease_lost");
-            let mut before = tenure.endings.iter().filter(is_release);
-            let was_taken = before.any(|before| before.is_accepted() && before.t <= again.asked);
-            let next = tenures.runs[&run].range(token..).skip(1).flat_map(|(_, next)| &next.endings);
-            let is_others = next.filter(is_release).any(|next| next.may_count() && next.asked < again.t);
-            report.hold(!is_lost || !was_taken || is_others, again.t, || {
+    for (run, token, lease) in worker_runs.all() {
+        let is_release = |completion: &&Completion| completion.is_release();
+        for again in lease.completions.iter().filter(is_release) {
+            let is_lost = matches!(again.response, CompletionOutcome::Refused { code } if code == "lease_lost");
+            let mut before = lease.completions.iter().filter(is_release);
+            let was_accepted = before.any(|before| before.is_accepted() && before.t <= again.sent_at);
+            let next = worker_runs.runs[&run].range(token..).skip(1).flat_map(|(_, next)| &next.completions);
+            let released_by_other =
+                next.filter(is_release).any(|next| next.may_have_applied() && next.sent_at < again.t);
+            report.check(!is_lost || !was_accepted || released_by_other, again.t, || {
                 format!("run {run} was given back by token {token}, and who said so again was told that it was lost")
             });
         }
     }
 }
 
-fn in_the_end(facts: &Facts, tenures: &Tenures, closed: u64, report: &mut Report) {
+fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, report: &mut Report) {
     // Where few ledger lines are kept, runs go with the others.
-    let are_kept = !facts.history.header.bounds.contains_key(Bound::LedgerLines.name());
+    let runs_are_retained = !facts.history.header.bounds.contains_key(Bound::LedgerEntries.name());
     // A finished task goes with its runs after a while, which may be short.
-    let kept = facts.history.header.bounds.get(Bound::FinishedKept.name()).map_or(u64::MAX, |ms| ms * 1000);
-    let stays = |at: u64| closed.saturating_sub(at).saturating_add(facts.clock_error()) < kept;
-    for (run, _) in tenures.ordered.iter().filter(|(_, at)| are_kept && stays(**at)) {
-        let is_in_parts = tenures.joined.iter().any(|joined| joined.run == *run);
-        let is_there = is_in_parts || tenures.left.contains_key(run) || tenures.made.contains_key(run);
-        report.hold(is_there, closed, || format!("run {run} was ordered and is nowhere"));
+    let retention = facts.history.header.bounds.get(Bound::FinishedKept.name()).map_or(u64::MAX, |ms| ms * 1000);
+    let is_retained = |at: u64| closed.saturating_sub(at).saturating_add(facts.clock_error()) < retention;
+    for (run, _) in worker_runs.triggered.iter().filter(|(_, at)| runs_are_retained && is_retained(**at)) {
+        let is_fan_out = worker_runs.fan_outs.iter().any(|joined| joined.run == *run);
+        let exists =
+            is_fan_out || worker_runs.final_states.contains_key(run) || worker_runs.node_runs.contains_key(run);
+        report.check(exists, closed, || format!("run {run} was ordered and is nowhere"));
     }
-    for (run, state, is_dead) in &tenures.sent {
+    for (run, state, is_dead) in &worker_runs.webhooks {
         let has_failed = matches!(state, RunState::Failed | RunState::TimedOut);
-        report.hold(has_failed == *is_dead, closed, || {
-            let is = if *is_dead { "a" } else { "no" };
-            format!("run {run}, a webhook, is {} and {is} dead letter", state.as_str())
+        report.check(has_failed == *is_dead, closed, || {
+            let article = if *is_dead { "a" } else { "no" };
+            format!("run {run}, a webhook, is {} and {article} dead letter", state.as_str())
         });
     }
-    for (task, is_dead) in &tenures.dared {
-        report.hold(*is_dead, closed, || format!("what task {task} sent once failed for good, and is no dead letter"));
+    for (task, is_dead) in &worker_runs.failing_webhooks {
+        report.check(*is_dead, closed, || format!("what task {task} sent once failed for good, and is no dead letter"));
     }
-    for (run, state, attempt) in &tenures.called {
+    for (run, state, attempt) in &worker_runs.callbacks {
         let is_given_up = matches!(state, RunState::Failed | RunState::TimedOut);
-        report.hold(!is_given_up || *attempt >= IN_A_DAY, closed, || {
+        report.check(!is_given_up || *attempt >= MIN_CALLBACK_ATTEMPTS, closed, || {
             format!("run {run}, a call that has a day to be answered, was given up at attempt {attempt}")
         });
     }
-    for (run, state) in &tenures.left {
-        report
-            .hold(state.is_finished(), closed, || format!("run {run} is {} when all others have left", state.as_str()));
-        let endings =
-            tenures.runs.get(run).into_iter().flat_map(|by_token| by_token.values()).flat_map(|it| &it.endings);
-        let succeeded: Vec<&Ending> = endings.filter(|ending| ending.said == WorkResult::Succeed).collect();
-        let is_begun = tenures.runs.get(run).is_some_and(|it| it.values().any(Tenure::is_begun));
-        let is_missed = *state == RunState::Missed && is_begun;
-        report.hold(!is_missed, closed, || format!("run {run} is missed, and a worker had begun it"));
+    for (run, state) in &worker_runs.final_states {
+        report.check(state.is_finished(), closed, || {
+            format!("run {run} is {} when all others have left", state.as_str())
+        });
+        let completions = worker_runs
+            .runs
+            .get(run)
+            .into_iter()
+            .flat_map(|by_token| by_token.values())
+            .flat_map(|lease| &lease.completions);
+        let succeeded: Vec<&Completion> =
+            completions.filter(|completion| completion.result == WorkResult::Succeed).collect();
+        let is_started =
+            worker_runs.runs.get(run).is_some_and(|by_token| by_token.values().any(WorkerLease::is_started));
+        let is_missed = *state == RunState::Missed && is_started;
+        report.check(!is_missed, closed, || format!("run {run} is missed, and a worker had begun it"));
         let has_failed = matches!(state, RunState::Failed | RunState::TimedOut);
         // Who is to do a part alone may have gone, and the part has failed.
-        let is_idle = |it: &Tenure| it.beats.is_empty() && it.endings.is_empty() && it.first().it.part_of.is_none();
-        let is_unbegun = has_failed && tenures.runs.get(run).is_some_and(|it| it.values().all(is_idle));
-        report.hold(!is_unbegun, closed, || format!("run {run} is {}, and no worker had begun it", state.as_str()));
-        // Its order was not answered, and was given again when its idempotency key had ended: nobody knew what to revoke.
-        let is_replaced = !tenures.ordered.contains_key(run) && tenures.gave_way.get(run).is_some_and(|to| to > run);
-        let is_right = match state {
-            RunState::Succeeded => succeeded.iter().any(|ending| ending.may_count()),
-            RunState::Cancelled if !tenures.revoked.contains_key(run) && !is_replaced => false,
-            _ => !succeeded.iter().any(|ending| ending.is_accepted()),
+        let is_idle = |lease: &WorkerLease| {
+            lease.heartbeats.is_empty() && lease.completions.is_empty() && lease.first().value.part_of.is_none()
         };
-        report
-            .hold(is_right, closed, || format!("run {run} is {}, and its workers were told otherwise", state.as_str()));
+        let failed_unstarted =
+            has_failed && worker_runs.runs.get(run).is_some_and(|by_token| by_token.values().all(is_idle));
+        report.check(!failed_unstarted, closed, || {
+            format!("run {run} is {}, and no worker had begun it", state.as_str())
+        });
+        // Its order was not answered, and was given again when its idempotency key had ended: nobody knew what to revoke.
+        let is_replaced =
+            !worker_runs.triggered.contains_key(run) && worker_runs.replaced_by.get(run).is_some_and(|to| to > run);
+        let is_consistent = match state {
+            RunState::Succeeded => succeeded.iter().any(|completion| completion.may_have_applied()),
+            RunState::Cancelled if !worker_runs.cancel_requested.contains_key(run) && !is_replaced => false,
+            _ => !succeeded.iter().any(|completion| completion.is_accepted()),
+        };
+        report.check(is_consistent, closed, || {
+            format!("run {run} is {}, and its workers were told otherwise", state.as_str())
+        });
     }
 }
 
@@ -144,124 +163,146 @@ mod tests {
     use campanile_seam::sim::Bound;
 
     use super::super::testing::*;
-    use super::IN_A_DAY;
-    use crate::history::{Heard, Late, Served, Taken, Work};
+    use super::MIN_CALLBACK_ATTEMPTS;
+    use crate::history::{CompletionOutcome, HeartbeatOutcome, LateCompletion, ProcessAttempt, WorkEvent};
 
     const NAME: &str = "work_done";
 
-    fn lost() -> Taken {
-        Taken::Refused { code: "lease_lost".into() }
+    fn lost() -> CompletionOutcome {
+        CompletionOutcome::Refused { code: "lease_lost".into() }
     }
 
     fn claimed() -> Script {
-        Script::new().work(Work::Ordered { run: run(9) }).at(1000).claimed("x", 9, 20, 1, 1000)
+        Script::new().work(WorkEvent::Triggered { run: run(9) }).at(1000).claimed("x", 9, 20, 1, 1000)
     }
 
     #[test]
-    fn who_has_lost_a_run_is_not_heard() {
+    fn completion_with_a_lost_lease_is_refused() {
         let next = || claimed().at(3000).claimed("y", 9, 21, 1, 3000).at(3500);
-        accepts(NAME, next().completed(9, 20, 3100, Succeed, lost()).completed(9, 21, 3200, Succeed, Taken::Accepted));
-        refuses(NAME, next().completed(9, 20, 3100, Succeed, Taken::Accepted));
-        refuses(NAME, next().completed(9, 20, 3100, Fail, Taken::Accepted));
-        refuses(NAME, next().completed(9, 20, 3100, Release, Taken::Accepted));
-        let said = |told| claimed().completed(9, 20, 1000, Fail, told).at(3000).claimed("y", 9, 21, 2, 3000).at(3500);
-        accepts(NAME, said(Taken::Unknown).completed(9, 20, 3100, Fail, Taken::Accepted));
-        refuses(NAME, said(lost()).completed(9, 20, 3100, Fail, Taken::Accepted));
+        accepts(
+            NAME,
+            next().completed(9, 20, 3100, Succeed, lost()).completed(9, 21, 3200, Succeed, CompletionOutcome::Accepted),
+        );
+        refuses(NAME, next().completed(9, 20, 3100, Succeed, CompletionOutcome::Accepted));
+        refuses(NAME, next().completed(9, 20, 3100, Fail, CompletionOutcome::Accepted));
+        refuses(NAME, next().completed(9, 20, 3100, Release, CompletionOutcome::Accepted));
+        let failed_once =
+            |response| claimed().completed(9, 20, 1000, Fail, response).at(3000).claimed("y", 9, 21, 2, 3000).at(3500);
+        accepts(
+            NAME,
+            failed_once(CompletionOutcome::Unknown).completed(9, 20, 3100, Fail, CompletionOutcome::Accepted),
+        );
+        refuses(NAME, failed_once(lost()).completed(9, 20, 3100, Fail, CompletionOutcome::Accepted));
     }
 
     #[test]
-    fn who_gives_a_run_back_may_say_so_again() {
-        let back = || claimed().completed(9, 20, 1000, Release, Taken::Accepted).at(3000).claimed("y", 9, 21, 1, 3000);
-        let again = |script: Script, told| script.at(4000).completed(9, 20, 3900, Release, told);
-        accepts(NAME, again(back(), Taken::Accepted));
+    fn release_may_be_repeated() {
+        let back = || {
+            claimed().completed(9, 20, 1000, Release, CompletionOutcome::Accepted).at(3000).claimed("y", 9, 21, 1, 3000)
+        };
+        let again = |script: Script, response| script.at(4000).completed(9, 20, 3900, Release, response);
+        accepts(NAME, again(back(), CompletionOutcome::Accepted));
         refuses(NAME, again(back(), lost()));
         // In the moment in which it was answered.
         refuses(
             NAME,
-            claimed().completed(9, 20, 1000, Release, Taken::Accepted).completed(9, 20, 1000, Release, lost()),
+            claimed().completed(9, 20, 1000, Release, CompletionOutcome::Accepted).completed(
+                9,
+                20,
+                1000,
+                Release,
+                lost(),
+            ),
         );
-        accepts(NAME, again(back().small(Bound::LedgerLines, 4), lost()));
-        accepts(NAME, again(back().at(3500).completed(9, 21, 3400, Release, Taken::Unknown), lost()));
+        accepts(NAME, again(back().with_bound(Bound::LedgerEntries, 4), lost()));
+        accepts(NAME, again(back().at(3500).completed(9, 21, 3400, Release, CompletionOutcome::Unknown), lost()));
         accepts(NAME, back().at(4000).completed(9, 20, 3900, Fail, lost()));
     }
 
     #[test]
-    fn a_process_that_has_lost_a_run_is_not_heard() {
-        let served = Served { worker: "y".into(), run: run(9), token: Token(21), from: 5000, to: 6000 };
-        let said = |token, asked, accepted| {
-            let late = Late { run: run(9), token: Token(token), asked, accepted };
-            Script::new().work(Work::Served(served.clone())).work(Work::CameLate(late))
+    fn late_report_from_a_worker_process_is_refused() {
+        let served = ProcessAttempt { worker: "y".into(), run: run(9), token: Token(21), from: 5000, to: 6000 };
+        let late_report = |token, asked, accepted| {
+            let late = LateCompletion { run: run(9), token: Token(token), sent_at: asked, accepted };
+            Script::new().work(WorkEvent::ProcessAttempt(served.clone())).work(WorkEvent::LateCompletion(late))
         };
-        accepts(NAME, said(20, 5001, false));
-        refuses(NAME, said(20, 5001, true));
-        accepts(NAME, said(20, 5000, true));
-        accepts(NAME, said(21, 7000, true));
+        accepts(NAME, late_report(20, 5001, false));
+        refuses(NAME, late_report(20, 5001, true));
+        accepts(NAME, late_report(20, 5000, true));
+        accepts(NAME, late_report(21, 7000, true));
     }
 
     #[test]
-    fn an_end_is_recorded_once() {
-        let done = || claimed().completed(9, 20, 1000, Succeed, Taken::Accepted).at(1500);
-        accepts(NAME, done().completed(9, 20, 1400, Succeed, Taken::Accepted));
-        accepts(NAME, done().completed(9, 20, 1400, Fail, Taken::Refused { code: "run_finished".into() }));
-        refuses(NAME, done().completed(9, 20, 1400, Fail, Taken::Accepted));
+    fn result_is_recorded_once() {
+        let done = || claimed().completed(9, 20, 1000, Succeed, CompletionOutcome::Accepted).at(1500);
+        accepts(NAME, done().completed(9, 20, 1400, Succeed, CompletionOutcome::Accepted));
+        accepts(NAME, done().completed(9, 20, 1400, Fail, CompletionOutcome::Refused { code: "run_finished".into() }));
+        refuses(NAME, done().completed(9, 20, 1400, Fail, CompletionOutcome::Accepted));
         refuses(NAME, done().claimed("y", 9, 21, 2, 1500));
     }
 
     #[test]
     fn webhooks_that_failed_for_good_are_dead_letters() {
-        let sent = |state, is_dead| Script::new().work(Work::Sent { run: run(9), state, is_dead }).work(Work::Closed);
+        let sent = |state, is_dead| {
+            Script::new().work(WorkEvent::WebhookEnded { run: run(9), state, is_dead }).work(WorkEvent::Finished)
+        };
         accepts(NAME, sent(RunState::Failed, true));
         refuses(NAME, sent(RunState::Failed, false));
         accepts(NAME, sent(RunState::Succeeded, false));
         refuses(NAME, sent(RunState::Succeeded, true));
-        let dared = |is_dead| Script::new().work(Work::Dared { task: TaskId(9), is_dead }).work(Work::Closed);
-        accepts(NAME, dared(true));
-        refuses(NAME, dared(false));
+        let failing_webhook = |is_dead| {
+            Script::new().work(WorkEvent::FailedOneShot { task: TaskId(9), is_dead }).work(WorkEvent::Finished)
+        };
+        accepts(NAME, failing_webhook(true));
+        refuses(NAME, failing_webhook(false));
     }
 
     #[test]
-    fn who_is_called_has_long_to_answer() {
-        let called =
-            |state, attempt| Script::new().work(Work::Called { run: run(9), state, attempt }).work(Work::Closed);
+    fn callback_is_retried_for_a_day() {
+        let called = |state, attempt| {
+            Script::new().work(WorkEvent::Callback { run: run(9), state, attempt }).work(WorkEvent::Finished)
+        };
         accepts(NAME, called(RunState::Retrying, 4));
         accepts(NAME, called(RunState::Cancelled, 4));
-        refuses(NAME, called(RunState::Failed, IN_A_DAY - 1));
+        refuses(NAME, called(RunState::Failed, MIN_CALLBACK_ATTEMPTS - 1));
         refuses(NAME, called(RunState::TimedOut, 4));
         // Real machines may be watched for longer than that.
-        accepts(NAME, called(RunState::Failed, IN_A_DAY));
+        accepts(NAME, called(RunState::Failed, MIN_CALLBACK_ATTEMPTS));
     }
 
     #[test]
-    fn in_the_end_all_is_done() {
+    fn final_state_matches_the_responses_to_workers() {
         let left = |script: Script, state| {
             let (is_followed, caused_by, ended) = (false, None, None);
-            script.work(Work::Left { run: run(9), state, is_followed, caused_by, ended }).work(Work::Closed)
+            script
+                .work(WorkEvent::FinalRun { run: run(9), state, expects_successor: is_followed, caused_by, ended })
+                .work(WorkEvent::Finished)
         };
-        let done = |told| claimed().completed(9, 20, 1000, Succeed, told);
-        accepts(NAME, left(done(Taken::Accepted), RunState::Succeeded));
-        refuses(NAME, left(done(Taken::Accepted), RunState::Failed));
-        accepts(NAME, left(done(Taken::Unknown), RunState::Failed));
-        accepts(NAME, left(done(Taken::Unknown), RunState::Succeeded));
+        let done = |response| claimed().completed(9, 20, 1000, Succeed, response);
+        accepts(NAME, left(done(CompletionOutcome::Accepted), RunState::Succeeded));
+        refuses(NAME, left(done(CompletionOutcome::Accepted), RunState::Failed));
+        accepts(NAME, left(done(CompletionOutcome::Unknown), RunState::Failed));
+        accepts(NAME, left(done(CompletionOutcome::Unknown), RunState::Succeeded));
         refuses(NAME, left(done(lost()), RunState::Succeeded));
         refuses(NAME, left(claimed(), RunState::Running));
         refuses(NAME, left(claimed(), RunState::Cancelled));
         refuses(NAME, left(claimed(), RunState::Failed));
-        accepts(NAME, left(claimed().beaten(9, 20, 1000, Heard::Unknown), RunState::Failed));
-        let given_back = |script: Script| script.completed(9, 20, 1000, Release, Taken::Accepted);
+        accepts(NAME, left(claimed().heartbeat(9, 20, 1000, HeartbeatOutcome::Unknown), RunState::Failed));
+        let given_back = |script: Script| script.completed(9, 20, 1000, Release, CompletionOutcome::Accepted);
         accepts(NAME, left(given_back(claimed()), RunState::Missed));
-        let begun = || claimed().beaten(9, 20, 1000, Heard::Renewed { lasts_ms: 1000 });
-        accepts(NAME, left(begun().completed(9, 20, 1000, Decline, Taken::Accepted), RunState::Missed));
+        let begun = || claimed().heartbeat(9, 20, 1000, HeartbeatOutcome::Renewed { lasts_ms: 1000 });
+        accepts(NAME, left(begun().completed(9, 20, 1000, Decline, CompletionOutcome::Accepted), RunState::Missed));
         refuses(NAME, left(given_back(begun()), RunState::Missed));
-        accepts(NAME, left(claimed().work(Work::Revoked { run: run(9) }), RunState::Cancelled));
-        let replaced = |script: Script, by| script.work(Work::GaveWay { run: run(9), to: run(by) });
+        accepts(NAME, left(claimed().work(WorkEvent::CancelRequested { run: run(9) }), RunState::Cancelled));
+        let replaced = |script: Script, by| script.work(WorkEvent::Replaced { run: run(9), to: run(by) });
         accepts(NAME, left(replaced(Script::new(), 10), RunState::Cancelled));
         refuses(NAME, left(replaced(Script::new(), 8), RunState::Cancelled));
         refuses(NAME, left(replaced(claimed(), 10), RunState::Cancelled));
         refuses(NAME, left(Script::new(), RunState::Cancelled));
-        refuses(NAME, claimed().work(Work::Closed));
+        refuses(NAME, claimed().work(WorkEvent::Finished));
         accepts(NAME, claimed().healed());
         refuses(NAME, claimed().healed().converged());
         not_applicable(NAME, Script::new().healed().converged());
-        accepts(NAME, claimed().small(Bound::LedgerLines, 4).work(Work::Closed));
+        accepts(NAME, claimed().with_bound(Bound::LedgerEntries, 4).work(WorkEvent::Finished));
     }
 }

@@ -5,31 +5,34 @@ use std::collections::BTreeMap;
 use campanile_model::{
     Actor, AuditRow, Code, Command, Level, NamespaceChange, Reply, Right, TaskChange, TaskId, Timestamp, limits,
 };
-use campanile_store::keys::{self, Beside, NAMES};
+use campanile_store::keys::{self, NAMES, Subspace};
 
-use super::stored::all_of;
+use super::stored::prefix_of;
 use super::{Step, access};
 
-pub(super) fn judge(step: &Step) {
-    let prefix = all_of(Beside::Audit);
-    let rows = step.written.stored.under(NAMES, &prefix);
-    let new: Vec<(&[u8], AuditRow)> = rows.filter_map(|(key, _)| Some((key, step.is().get(NAMES, key)?))).collect();
-    let wanted = match step.command {
+pub(super) fn check(step: &Step) {
+    let prefix = prefix_of(Subspace::Audit);
+    let rows = step.written.stored.with_prefix(NAMES, &prefix);
+    let new: Vec<(&[u8], AuditRow)> =
+        rows.filter_map(|(key, _)| Some((key, step.new_rows().get(NAMES, key)?))).collect();
+    let expected = match step.command {
         Command::Audit { rows } => {
-            step.hold_all([("all are counted", step.counts(rows.len()))]);
+            step.require_all([("all are counted", step.reply_counts(rows.len()))]);
             rows.clone()
         }
-        _ => row_of(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
+        _ => expected_row(step).into_iter().flat_map(|row| with_secrets_used(step, row)).collect(),
     };
-    let is_as_wanted = |((key, row), wanted): (&(&[u8], AuditRow), &AuditRow)| {
-        keys::read_audit(key) == Some(step.time) && *row == with_names(step, wanted.clone())
+    let is_expected = |((key, row), expected): (&(&[u8], AuditRow), &AuditRow)| {
+        keys::parse_audit_time(key) == Some(step.time) && *row == with_names(step, expected.clone())
     };
-    let is_complete = new.len() == wanted.len() && new.iter().zip(&wanted).all(is_as_wanted);
-    step.hold(is_complete, || format!("the audit has got {new:?} for {wanted:?}"));
+    let is_complete = new.len() == expected.len() && new.iter().zip(&expected).all(is_expected);
+    step.require(is_complete, || format!("the audit has got {new:?} for {expected:?}"));
     let removed = step.written.stored.removed(NAMES, &prefix);
     match step.command {
-        Command::TrimAudit { before, kept, max_rows } => trimmed(step, &removed, (*before, *kept as usize, *max_rows)),
-        _ => step.hold_all([("the audit loses nothing", removed.is_empty())]),
+        Command::TrimAudit { before, kept: capacity, max_rows } => {
+            check_trim(step, &removed, (*before, *capacity as usize, *max_rows))
+        }
+        _ => step.require_all([("the audit loses nothing", removed.is_empty())]),
     }
 }
 
@@ -46,26 +49,26 @@ fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
 }
 
 /// What is to be written down of the command itself.
-fn row_of(step: &Step) -> Option<AuditRow> {
-    let by = step.by.filter(|by| by.name != "cluster")?;
-    let deed = step.command.deed().filter(|deed| deed.right != Right::Work)?;
+fn expected_row(step: &Step) -> Option<AuditRow> {
+    let by = step.actor.filter(|by| by.name != "cluster")?;
+    let action = step.command.audit_action().filter(|action| action.right != Right::Work)?;
     let (task, refused) = match step.reply {
         Reply::Rejected(rejection) if rejection.code == Code::Conflict => return None,
         Reply::Rejected(rejection) => (None, Some(rejection.code)),
-        _ if super::keys::answered_before(step).is_some() => return None,
+        _ if super::keys::stored_reply(step).is_some() => return None,
         Reply::Task(reply) if reply.change == TaskChange::Unchanged => return None,
         Reply::Namespace(NamespaceChange::Unchanged) => return None,
         Reply::Namespace(_) if matches!(step.command, Command::FinishNamespace { .. }) => return None,
         Reply::Task(reply) => (Some(reply), None),
         _ => (None, None),
     };
-    let cut = |name: &str, most| name[..name.floor_char_boundary(most)].to_owned();
-    let made = task.filter(|_| deed.to.is_empty()).map(|task| task.id.to_string());
+    let truncate = |name: &str, max_bytes| name[..name.floor_char_boundary(max_bytes)].to_owned();
+    let created_id = task.filter(|_| action.to.is_empty()).map(|task| task.id.to_string());
     Some(AuditRow {
         by: by.clone(),
-        did: deed.did.to_owned(),
-        namespace: deed.namespace.map(|name| cut(name, limits::NAMESPACE_BYTES)),
-        to: made.unwrap_or_else(|| cut(&deed.to, limits::NAME_BYTES)),
+        did: action.did.to_owned(),
+        namespace: action.namespace.map(|name| truncate(name, limits::NAMESPACE_BYTES)),
+        to: created_id.unwrap_or_else(|| truncate(&action.to, limits::NAME_BYTES)),
         version: task.map(|task| task.version),
         refused,
         count: 1,
@@ -81,7 +84,7 @@ fn with_names(step: &Step, mut row: AuditRow) -> AuditRow {
         row.to = format!("{} ({})", task.name, task.id);
     }
     let Actor { name, groups, .. } = &mut row.by;
-    match name.strip_prefix("token:").map(|name| access::token(step.is(), name)) {
+    match name.strip_prefix("token:").map(|name| access::token(step.new_rows(), name)) {
         Some(Some(token)) => groups.extend(token.maker().map(str::to_owned)),
         Some(None) => groups.push("token:".to_owned()),
         None => {}
@@ -90,21 +93,21 @@ fn with_names(step: &Step, mut row: AuditRow) -> AuditRow {
 }
 
 /// What is old goes; and where there is too much, the oldest of him who has the most, down to an equal share.
-fn trimmed(step: &Step, removed: &[&[u8]], (before, kept, max_rows): (Timestamp, usize, u32)) {
-    let all: Vec<(&[u8], AuditRow)> = step.was().rows(NAMES, &all_of(Beside::Audit));
-    let mut shares: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
-    all.iter().for_each(|(key, row)| shares.entry(row.by.share()).or_default().push(key));
-    let goes = |rows: &[&[u8]], too_many: usize| {
-        let old = rows.iter().filter(|key| keys::read_audit(key) < Some(before)).count();
+fn check_trim(step: &Step, removed: &[&[u8]], (before, capacity, max_rows): (Timestamp, usize, u32)) {
+    let all: Vec<(&[u8], AuditRow)> = step.old_rows().rows(NAMES, &prefix_of(Subspace::Audit));
+    let mut buckets: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
+    all.iter().for_each(|(key, row)| buckets.entry(row.by.audit_bucket()).or_default().push(key));
+    let matches_removed = |rows: &[&[u8]], too_many: usize| {
+        let old = rows.iter().filter(|key| keys::parse_audit_time(key) < Some(before)).count();
         rows.get(..old.max(too_many).min(max_rows as usize)) == Some(removed)
     };
-    let most = shares.values().map(Vec::len).max().unwrap_or_default();
-    let is_right = match all.len().checked_sub(kept) {
-        Some(beyond @ 1..) => {
-            let too_many = beyond.min(most.saturating_sub(kept / shares.len()));
-            shares.values().any(|rows| rows.len() == most && goes(rows, too_many))
+    let largest = buckets.values().map(Vec::len).max().unwrap_or_default();
+    let holds = match all.len().checked_sub(capacity) {
+        Some(excess @ 1..) => {
+            let too_many = excess.min(largest.saturating_sub(capacity / buckets.len()));
+            buckets.values().any(|rows| rows.len() == largest && matches_removed(rows, too_many))
         }
-        _ => goes(&all.iter().map(|(key, _)| *key).collect::<Vec<_>>(), 0),
+        _ => matches_removed(&all.iter().map(|(key, _)| *key).collect::<Vec<_>>(), 0),
     };
-    step.hold_all([("just what is old or too much goes", is_right && step.counts(removed.len()))]);
+    step.require_all([("just what is old or too much goes", holds && step.reply_counts(removed.len()))]);
 }

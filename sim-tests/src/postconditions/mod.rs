@@ -6,17 +6,17 @@
 //! a planted bug writes.
 
 mod access;
+mod admission;
 mod attempts;
 mod audit;
-mod by_hand;
-mod following;
-mod hints;
+mod effects;
 mod keys;
-mod lines;
+mod manual;
 mod namespaces;
 mod nodes;
+mod on_end;
 mod queues;
-mod refusals;
+mod rejections;
 mod retention;
 mod runs;
 mod stored;
@@ -29,21 +29,21 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use campanile_model::{
-    Actor, Command, Entry, Level, NodeId, NodeState, PutMode, Reply, Run, RunId, Started, TaskId, TaskName, TaskSpec,
+    Actor, Command, Entry, Level, NodeId, NodeState, PutMode, Reply, Run, RunId, RunSource, TaskId, TaskName, TaskSpec,
     TaskState, TaskStatus, Timestamp, WorkerName, WorkerState,
 };
 use campanile_seam::sim::{Detail, Hint, Row};
 use campanile_store::engine::Family;
-use campanile_store::keys::{Beside, NAMES};
+use campanile_store::keys::{NAMES, Subspace};
 
-use self::stored::{State, Stored};
+use self::stored::{RawRows, RowView};
 
 /// Builds before this level did some things otherwise, and so does this one beside them.
-const JUDGED_FROM: Level = Level::GRACE;
+const FIRST_CHECKED_LEVEL: Level = Level::GRACE;
 
 /// The rows, as the log has left them so far.
 #[derive(Default)]
-pub struct Known {
+pub struct Tracker {
     /// The feature level, once it is one that is judged.
     level: Option<Level>,
     tasks: BTreeMap<TaskId, TaskState>,
@@ -52,21 +52,21 @@ pub struct Known {
     runs: BTreeMap<RunId, Run>,
     workers: BTreeMap<WorkerName, WorkerState>,
     nodes: BTreeMap<NodeId, NodeState>,
-    stored: Stored,
+    stored: RawRows,
 }
 
 #[derive(Default)]
-pub struct Judged {
+pub struct CheckResult {
     /// How many postconditions have.
     pub held: u64,
-    pub unmet: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 /// What one command has written, in that order, and its effects.
 #[derive(Default)]
-struct Written {
+struct Writes {
     tasks: Vec<TaskState>,
-    gone: Vec<TaskId>,
+    removed_tasks: Vec<TaskId>,
     specs: Vec<((TaskId, u32), TaskSpec)>,
     runs: BTreeMap<RunId, Vec<Run>>,
     /// Runs that had ended before.
@@ -74,8 +74,8 @@ struct Written {
     workers: BTreeMap<WorkerName, Option<WorkerState>>,
     nodes: BTreeMap<NodeId, NodeState>,
     /// Only what has changed by it.
-    stored: Stored,
-    hints: Vec<Hint>,
+    stored: RawRows,
+    effects: Vec<Hint>,
 }
 
 /// One command, and all around it.
@@ -85,42 +85,42 @@ struct Step<'a> {
     level: Level,
     command: &'a Command,
     /// Who is behind it, if it says so.
-    by: Option<&'a Actor>,
+    actor: Option<&'a Actor>,
     reply: &'a Reply,
-    before: &'a Known,
-    written: &'a Written,
-    judged: &'a RefCell<Judged>,
+    before: &'a Tracker,
+    written: &'a Writes,
+    result: &'a RefCell<CheckResult>,
 }
 
-impl Known {
+impl Tracker {
     /// Takes in the next entry of the log.
-    pub fn judge(&mut self, index: u64, entry: &Entry, replies: &[Reply], rows: Vec<Row>) -> Judged {
-        let (judged, mut rows) = (RefCell::default(), rows.into_iter());
+    pub fn check_entry(&mut self, index: u64, entry: &Entry, replies: &[Reply], rows: Vec<Row>) -> CheckResult {
+        let (result, mut rows) = (RefCell::default(), rows.into_iter());
         for (command, reply) in entry.commands.iter().zip(replies) {
-            let by = if let Command::By(acting) = command { Some(&acting.by) } else { None };
-            let (command, mut written) = (command.itself(), Written::by_one(&mut rows));
+            let actor = if let Command::By(acting) = command { Some(&acting.by) } else { None };
+            let (command, mut written) = (command.inner(), Writes::of_next_command(&mut rows));
             written.stored.keep_changes_of(&self.stored);
             if let Some(level) = self.level {
                 let time = entry.time;
-                Step { index, time, level, command, by, reply, before: self, written: &written, judged: &judged }
-                    .judge();
+                Step { index, time, level, command, actor, reply, before: self, written: &written, result: &result }
+                    .check();
             }
             if let Command::RaiseLevel { to } = command
-                && *to >= JUDGED_FROM
+                && *to >= FIRST_CHECKED_LEVEL
             {
                 self.level = self.level.max(Some(*to));
             }
-            self.take_in(written);
+            self.merge(written);
         }
-        judged.into_inner()
+        result.into_inner()
     }
 
-    fn take_in(&mut self, written: Written) {
+    fn merge(&mut self, written: Writes) {
         self.specs.extend(written.specs);
         self.nodes.extend(written.nodes);
-        self.stored.take_in(written.stored);
+        self.stored.merge(written.stored);
         self.tasks.extend(written.tasks.into_iter().map(|task| (task.id, task)));
-        for task in written.gone {
+        for task in written.removed_tasks {
             self.tasks.remove(&task);
             self.specs.extract_if((task, 0)..=(task, u32::MAX), |_, _| true).for_each(drop);
         }
@@ -140,14 +140,14 @@ impl Known {
     }
 }
 
-impl Written {
+impl Writes {
     /// Takes what the next command did.
-    fn by_one(rows: &mut impl Iterator<Item = Row>) -> Self {
+    fn of_next_command(rows: &mut impl Iterator<Item = Row>) -> Self {
         let mut written = Self::default();
         for row in rows {
             match row {
                 Row::Task(task) => written.tasks.push(*task),
-                Row::Gone(task) => written.gone.push(task),
+                Row::TaskDeleted(task) => written.removed_tasks.push(task),
                 Row::Run(run) => written.runs.entry(run.id).or_default().push(*run),
                 Row::Node(node) => drop(written.nodes.insert(node.id, node)),
                 Row::Lapse(_) => {}
@@ -155,72 +155,74 @@ impl Written {
                 Row::Detail(Detail::Worker(name, row)) => drop(written.workers.insert(name, row.map(|row| *row))),
                 Row::Detail(Detail::Ended(run)) => written.ended.push(*run),
                 Row::Detail(Detail::Stored(family, key, value)) => written.stored.write(Family(family), key, value),
-                Row::Detail(Detail::Hint(hint)) => written.hints.push(hint),
-                Row::Detail(Detail::Answered) => break,
+                Row::Detail(Detail::Hint(effect)) => written.effects.push(effect),
+                Row::Detail(Detail::CommandEnd) => break,
             }
         }
         written
     }
 
     /// What is refused, or was done before, may stand there.
-    fn is_nothing_but_audit(&self) -> bool {
-        let Self { tasks, gone, specs, runs, ended, workers, nodes, stored, .. } = self;
-        let rows = tasks.len() + gone.len() + specs.len() + runs.len() + ended.len() + workers.len() + nodes.len();
-        let is_audit =
-            |(family, key)| family == NAMES && matches!(Beside::of(key), Some(Beside::Audit | Beside::AuditOf));
+    fn is_audit_only(&self) -> bool {
+        let Self { tasks, removed_tasks, specs, runs, ended, workers, nodes, stored, .. } = self;
+        let rows =
+            tasks.len() + removed_tasks.len() + specs.len() + runs.len() + ended.len() + workers.len() + nodes.len();
+        let is_audit = |(family, key)| {
+            family == NAMES && matches!(Subspace::of(key), Some(Subspace::Audit | Subspace::AuditIndex))
+        };
         rows == 0 && stored.all().all(is_audit)
     }
 }
 
 impl Step<'_> {
-    fn judge(&self) {
-        audit::judge(self);
+    fn check(&self) {
+        audit::check(self);
         if let Reply::Rejected(rejection) = self.reply {
-            return refusals::judge(self, rejection.code);
+            return rejections::check(self, rejection.code);
         }
-        if let Some(row) = keys::answered_before(self) {
-            return keys::repeated(self, &row);
+        if let Some(row) = keys::stored_reply(self) {
+            return keys::check_repeated(self, &row);
         }
-        keys::judge(self);
-        tasks::judge(self);
-        runs::judge(self);
-        hints::judge(self);
-        attempts::judge(self);
-        by_hand::judge(self);
-        work::judge(self);
-        queues::judge(self);
-        lines::judge(self);
-        following::judge(self);
-        retention::judge(self);
-        namespaces::judge(self);
-        access::judge(self);
-        nodes::judge(self);
+        keys::check(self);
+        tasks::check(self);
+        runs::check(self);
+        effects::check(self);
+        attempts::check(self);
+        manual::check(self);
+        work::check(self);
+        queues::check(self);
+        admission::check(self);
+        on_end::check(self);
+        retention::check(self);
+        namespaces::check(self);
+        access::check(self);
+        nodes::check(self);
     }
 
     /// The rows that are neither tasks, live runs, workers nor nodes, before this command.
-    fn was(&self) -> State<'_> {
-        State::of(&self.before.stored, None)
+    fn old_rows(&self) -> RowView<'_> {
+        RowView::new(&self.before.stored, None)
     }
 
     /// The same after it.
-    fn is(&self) -> State<'_> {
-        State::of(&self.before.stored, Some(&self.written.stored))
+    fn new_rows(&self) -> RowView<'_> {
+        RowView::new(&self.before.stored, Some(&self.written.stored))
     }
 
     /// What has to hold, in words, and whether it does.
-    fn hold_all<const N: usize>(&self, conditions: [(&str, bool); N]) {
+    fn require_all<const N: usize>(&self, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
-            self.hold(holds, || format!("not so: {condition}; {:?} is answered {:?}", self.command, self.reply));
+            self.require(holds, || format!("not so: {condition}; {:?} is answered {:?}", self.command, self.reply));
         }
     }
 
     /// Whether it answers that so many lines, rows or keys were done.
-    fn counts(&self, done: usize) -> bool {
+    fn reply_counts(&self, done: usize) -> bool {
         *self.reply == Reply::Lines { done: done as u32 }
     }
 
     /// The task that the command names, and the version that it has to have.
-    fn task_meant(&self) -> Option<(TaskName, Option<u32>)> {
+    fn target_task(&self) -> Option<(TaskName, Option<u32>)> {
         Some(match self.command {
             Command::PutTask(put) => {
                 (put.task.clone(), if let PutMode::UpdateVersion(version) = put.mode { Some(version) } else { None })
@@ -229,7 +231,7 @@ impl Step<'_> {
             Command::ResumeTask(resume) => (resume.task.clone(), resume.if_version),
             Command::DeleteTask(delete) => (delete.task.clone(), delete.if_version),
             Command::TriggerTask(trigger) => (trigger.task.clone(), None),
-            Command::StartRun(start) if let Started::Task(name) = &start.what => {
+            Command::StartRun(start) if let RunSource::Task(name) = &start.what => {
                 (TaskName { namespace: start.namespace.clone(), name: name.clone() }, None)
             }
             _ => return None,
@@ -237,11 +239,11 @@ impl Step<'_> {
     }
 
     /// The task that a client meant by this name.
-    fn named(&self, TaskName { namespace, name }: &TaskName) -> Option<&TaskState> {
+    fn find_task(&self, TaskName { namespace, name }: &TaskName) -> Option<&TaskState> {
         let id = name.parse::<TaskId>().ok();
-        let is_meant = |task: &TaskState| id.map_or(!name.is_empty() && task.name == *name, |id| id == task.id);
+        let matches = |task: &TaskState| id.map_or(!name.is_empty() && task.name == *name, |id| id == task.id);
         let mut tasks = self.before.tasks.values();
-        tasks.find(|task| is_meant(task) && task.namespace == *namespace && task.status != TaskStatus::Deleted)
+        tasks.find(|task| matches(task) && task.namespace == *namespace && task.status != TaskStatus::Deleted)
     }
 
     /// The runs that it has made, as it wrote them first.
@@ -251,24 +253,24 @@ impl Step<'_> {
     }
 
     /// `what` is made only if it does not hold.
-    fn hold(&self, holds: bool, what: impl FnOnce() -> String) {
-        let mut judged = self.judged.borrow_mut();
+    fn require(&self, holds: bool, describe: impl FnOnce() -> String) {
+        let mut result = self.result.borrow_mut();
         if holds {
-            judged.held += 1;
+            result.held += 1;
         } else {
-            judged.unmet.push(format!("{}: {}", <&str>::from(self.command), what()));
+            result.violations.push(format!("{}: {}", <&str>::from(self.command), describe()));
         }
     }
 
     /// Of a run: what has to hold, in words, and whether it does.
-    fn hold_of<const N: usize>(&self, run: &Run, conditions: [(&str, bool); N]) {
+    fn require_of_run<const N: usize>(&self, run: &Run, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
-            self.hold(holds, || format!("not so of run {}: {condition}; it is {run:?}", run.id));
+            self.require(holds, || format!("not so of run {}: {condition}; it is {run:?}", run.id));
         }
     }
 
     /// As this command wrote it first: later on it may end in another one's train.
-    fn first(&self, run: RunId) -> Option<&Run> {
+    fn first_write(&self, run: RunId) -> Option<&Run> {
         self.written.runs.get(&run)?.first()
     }
 
@@ -282,21 +284,21 @@ impl Step<'_> {
     }
 
     fn spec(&self, task: TaskId, version: u32) -> Option<&TaskSpec> {
-        let written = self.written.specs.iter().rfind(|(of, _)| *of == (task, version));
+        let written = self.written.specs.iter().rfind(|(key, _)| *key == (task, version));
         written.map(|(_, spec)| spec).or_else(|| self.before.specs.get(&(task, version)))
     }
 
     /// The lines that are alone with their runs, each with its place and its run as it was: what one of several did, rows
     /// do not tell.
-    fn alone<'l, L>(&self, lines: &'l [L], run_of: impl Fn(&L) -> RunId) -> Vec<(usize, &'l L, Option<&Run>)> {
+    fn unique_items<'l, L>(&self, items: &'l [L], run_of: impl Fn(&L) -> RunId) -> Vec<(usize, &'l L, Option<&Run>)> {
         let mut counts: BTreeMap<RunId, usize> = BTreeMap::new();
-        lines.iter().for_each(|line| *counts.entry(run_of(line)).or_default() += 1);
-        let alone = lines.iter().enumerate().filter(|(_, line)| counts.get(&run_of(line)) == Some(&1));
-        alone.map(|(place, line)| (place, line, self.before.runs.get(&run_of(line)))).collect()
+        items.iter().for_each(|item| *counts.entry(run_of(item)).or_default() += 1);
+        let unique = items.iter().enumerate().filter(|(_, item)| counts.get(&run_of(item)) == Some(&1));
+        unique.map(|(index, item)| (index, item, self.before.runs.get(&run_of(item)))).collect()
     }
 }
 
 /// Until when a worker may go on with a run that was cancelled.
-fn cancelled_by(run: &Run) -> Option<Timestamp> {
+fn cancel_deadline(run: &Run) -> Option<Timestamp> {
     run.flow.as_ref()?.cancelled_by
 }

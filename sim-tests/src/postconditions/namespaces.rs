@@ -3,108 +3,117 @@
 use campanile_model::{
     Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, TaskChange,
 };
-use campanile_store::keys::{self, Beside, IDEM, NAMES};
+use campanile_store::keys::{self, IDEM, NAMES, Subspace};
 
-use super::stored::{PARTITION, State};
+use super::stored::{PARTITION, RowView};
 use super::{Step, access};
 
-pub(super) fn judge(step: &Step) {
-    let (was, is) = (step.was(), step.is());
-    let said = |state: State, name| {
+pub(super) fn check(step: &Step) {
+    let (old, new) = (step.old_rows(), step.new_rows());
+    let settings = |state: RowView, name| {
         state.namespace(name).map(|row| (row.quota(), row.networks.as_deref().cloned().unwrap_or_default()))
     };
-    let open = |name| said(was, name).filter(|_| was.is_open(name));
+    let open = |name| settings(old, name).filter(|_| old.is_open(name));
     match (step.command, step.reply) {
-        (Command::CreateNamespace { namespace }, Reply::Namespace(change)) => created(step, namespace, *change),
+        (Command::CreateNamespace { namespace }, Reply::Namespace(change)) => check_created(step, namespace, *change),
         (Command::DeleteNamespace { namespace, force, max_keys }, Reply::Namespace(change)) => {
-            let may_go =
-                namespace != DEFAULT_NAMESPACE && was.namespace(namespace).is_some_and(|it| *force || is_empty(&it));
-            step.hold_all([("it may go", may_go)]);
-            closed(step, namespace, *change, *max_keys);
+            let may_delete =
+                namespace != DEFAULT_NAMESPACE && old.namespace(namespace).is_some_and(|row| *force || is_empty(&row));
+            step.require_all([("it may go", may_delete)]);
+            check_deleted(step, namespace, *change, *max_keys);
         }
         (Command::FinishNamespace { namespace, max_keys }, Reply::Namespace(change)) => {
-            match was.namespace(namespace).is_some_and(|row| row.closing) {
-                true => closed(step, namespace, *change, *max_keys),
-                false => step.hold_all([("it is left alone", step.written.is_nothing_but_audit())]),
+            match old.namespace(namespace).is_some_and(|row| row.closing) {
+                true => check_deleted(step, namespace, *change, *max_keys),
+                false => step.require_all([("it is left alone", step.written.is_audit_only())]),
             }
         }
         (Command::SetQuota { namespace, quota }, _) => {
-            let wanted = open(namespace).map(|(_, networks)| (*quota, networks));
-            step.hold_all([("it has that quota", wanted.is_some() && said(is, namespace) == wanted)]);
+            let expected = open(namespace).map(|(_, networks)| (*quota, networks));
+            step.require_all([("it has that quota", expected.is_some() && settings(new, namespace) == expected)]);
         }
         (Command::SetNetworks { namespace, networks }, _) => {
-            let wanted = open(namespace).map(|(quota, _)| (quota, NetworkRules::clone(networks)));
-            step.hold_all([("it has those rules", wanted.is_some() && said(is, namespace) == wanted)]);
+            let expected = open(namespace).map(|(quota, _)| (quota, NetworkRules::clone(networks)));
+            step.require_all([("it has those rules", expected.is_some() && settings(new, namespace) == expected)]);
         }
         (Command::PutTask(put), Reply::Task(reply)) if reply.change != TaskChange::Unchanged => {
-            let has_room = reply.change != TaskChange::Created || was.is_open(&put.task.namespace);
-            step.hold_all([(
+            let is_accepted = reply.change != TaskChange::Created || old.is_open(&put.task.namespace);
+            step.require_all([(
                 "its namespace takes it",
-                has_room && !is_too_long(was, &put.task.namespace, &put.spec.payload),
+                is_accepted && !is_too_long(old, &put.task.namespace, &put.spec.payload),
             )]);
         }
         (Command::StartRun(start), _) => {
-            step.hold_all([("its namespace takes its payload", !is_too_long(was, &start.namespace, &start.payload))]);
+            step.require_all([(
+                "its namespace takes its payload",
+                !is_too_long(old, &start.namespace, &start.payload),
+            )]);
         }
         (Command::RetryRun(retry), _) => {
-            step.hold_all([("its namespace takes its payload", !is_too_long(was, &retry.namespace, &retry.payload))]);
+            step.require_all([(
+                "its namespace takes its payload",
+                !is_too_long(old, &retry.namespace, &retry.payload),
+            )]);
         }
         _ => {}
     }
-    within_quota(step);
+    check_quota(step);
 }
 
 pub(super) fn is_empty(row: &Namespace) -> bool {
     (row.counts.tasks, row.counts.live_runs) == (0, 0)
 }
 
-pub(super) fn is_too_long(state: State, namespace: &str, payload: &Option<Json>) -> bool {
+pub(super) fn is_too_long(state: RowView, namespace: &str, payload: &Option<Json>) -> bool {
     let allowed = state.namespace(namespace).and_then(|row| row.quota().payload_bytes);
     allowed.zip(payload.as_ref()).is_some_and(|(allowed, payload)| payload.len() > allowed as usize)
 }
 
 /// No task comes beyond the quota, and no run by hand. What is due fires all the same.
-fn within_quota(step: &Step) {
+fn check_quota(step: &Step) {
     for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id)) {
-        let fits = |row: Namespace| row.quota().tasks.is_none_or(|most| row.counts.tasks <= most);
-        step.hold_all([("there is room for its tasks", step.is().namespace(&task.namespace).is_some_and(fits))]);
+        let fits = |row: Namespace| row.quota().tasks.is_none_or(|limit| row.counts.tasks <= limit);
+        step.require_all([(
+            "there is room for its tasks",
+            step.new_rows().namespace(&task.namespace).is_some_and(fits),
+        )]);
     }
     for run in step.new_runs().filter(|run| run.origin != Origin::Schedule) {
-        let row = step.task(run.task).and_then(|task| step.is().namespace(&task.namespace));
-        let fits = |row: Namespace| row.quota().live_runs.is_none_or(|most| row.counts.live_runs <= most);
-        step.hold_of(run, [("there is room for it", row.is_some_and(fits))]);
+        let row = step.task(run.task).and_then(|task| step.new_rows().namespace(&task.namespace));
+        let fits = |row: Namespace| row.quota().live_runs.is_none_or(|limit| row.counts.live_runs <= limit);
+        step.require_of_run(run, [("there is room for it", row.is_some_and(fits))]);
     }
 }
 
-fn created(step: &Step, name: &str, change: NamespaceChange) {
-    let (was, is) = (step.was().namespace(name), step.is().namespace(name));
+fn check_created(step: &Step, name: &str, change: NamespaceChange) {
+    let (old, new) = (step.old_rows().namespace(name), step.new_rows().namespace(name));
     let is_new = |row: &Namespace| {
-        let is_here = row.place.is_some_and(|place| place.index() == step.index);
-        is_here && *row == Namespace { place: row.place, ..Namespace::new(step.time, Counts::default()) }
+        let is_from_this_entry = row.place.is_some_and(|position| position.index() == step.index);
+        is_from_this_entry && *row == Namespace { place: row.place, ..Namespace::new(step.time, Counts::default()) }
     };
-    let is_so = match was {
-        Some(was) => change == NamespaceChange::Unchanged && !was.closing && is == Some(was),
-        None => change == NamespaceChange::Created && is.as_ref().is_some_and(is_new),
+    let holds = match old {
+        Some(old) => change == NamespaceChange::Unchanged && !old.closing && new == Some(old),
+        None => change == NamespaceChange::Created && new.as_ref().is_some_and(is_new),
     };
-    step.hold_all([("it is there, and new if it says so", is_so)]);
+    step.require_all([("it is there, and new if it says so", holds)]);
 }
 
-fn closed(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
-    let (was, is) = (step.was(), step.is());
-    let keys = |state: State| state.keys(IDEM, &keys::named(PARTITION, name, "")).len();
-    let is_much = keys(was).max(was.count(Beside::Worker, name)) > max_keys as usize;
-    if is_much || was.namespace(name).is_some_and(|row| !is_empty(&row)) {
-        let is_closed = change == NamespaceChange::Closing && is.namespace(name).is_some_and(|row| row.closing);
-        return step.hold_all([("it is closed, and stays until it is empty", is_closed)]);
+fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
+    let (old, new) = (step.old_rows(), step.new_rows());
+    let keys = |state: RowView| state.keys(IDEM, &keys::namespaced_key(PARTITION, name, "")).len();
+    let exceeds_batch = keys(old).max(old.count(Subspace::Worker, name)) > max_keys as usize;
+    if exceeds_batch || old.namespace(name).is_some_and(|row| !is_empty(&row)) {
+        let is_closed = change == NamespaceChange::Closing && new.namespace(name).is_some_and(|row| row.closing);
+        return step.require_all([("it is closed, and stays until it is empty", is_closed)]);
     }
-    let kinds = [Beside::Queue, Beside::Worker, Beside::Claim, Beside::Secret];
-    let is_its = |key: &[u8]| keys::read_beside(key).is_some_and(|(namespace, _)| namespace == name);
-    let mut tokens = access::tokens(was);
+    let kinds = [Subspace::Queue, Subspace::Worker, Subspace::Claim, Subspace::Secret];
+    let is_own = |key: &[u8]| keys::parse_subspace_key(key).is_some_and(|(namespace, _)| namespace == name);
+    let mut tokens = access::tokens(old);
     tokens.iter_mut().for_each(|token| token.grants.retain(|grant| grant.namespace.as_deref() != Some(name)));
-    step.hold_all([
-        ("it is gone", change == NamespaceChange::Deleted && is.namespace(name).is_none()),
-        ("nothing of it is left", keys(is) == 0 && kinds.iter().all(|kind| is.count(*kind, name) == 0)),
-        ("nothing of others has gone", step.written.stored.removed(NAMES, &[]).into_iter().all(is_its)),
-        ("nobody has a role in it, and all have their others", access::tokens(is) == tokens),
+    step.require_all([
+        ("it is gone", change == NamespaceChange::Deleted && new.namespace(name).is_none()),
+        ("nothing of it is left", keys(new) == 0 && kinds.iter().all(|kind| new.count(*kind, name) == 0)),
+        ("nothing of others has gone", step.written.stored.removed(NAMES, &[]).into_iter().all(is_own)),
+        ("nobody has a role in it, and all have their others", access::tokens(new) == tokens),
     ]);
 }

@@ -5,67 +5,67 @@ use campanile_seam::sim::Hint;
 use campanile_store::keys::{self, META, SHARDS};
 
 use super::Step;
-use super::stored::{PARTITION, State};
+use super::stored::{PARTITION, RowView};
 
-pub(super) fn judge(step: &Step) {
-    let was = |id| step.before.nodes.get(id);
+pub(super) fn check(step: &Step) {
+    let old = |id| step.before.nodes.get(id);
     let is_fenced_now = |node: &NodeState| node.fence.index() == step.index;
-    let is_told = |node: &NodeState| step.written.hints.contains(&Hint::NodeFenced(node.id, node.fence));
-    let (is_so, shards): (bool, &[_]) = match step.command {
+    let is_announced = |node: &NodeState| step.written.effects.contains(&Hint::NodeFenced(node.id, node.fence));
+    let (holds, shards): (bool, &[_]) = match step.command {
         Command::NodeUp { node, incarnation, shards } => {
-            let is_so = row(step, *node).is_some_and(|is| {
-                let has_its_fence = match was(node) {
-                    Some(was) if was.incarnation == *incarnation => is.fence == was.fence && !is_told(is),
-                    was => is_fenced_now(is) && is_told(is) == was.is_some(),
+            let holds = node_row(step, *node).is_some_and(|new| {
+                let fence_matches = match old(node) {
+                    Some(old) if old.incarnation == *incarnation => new.fence == old.fence && !is_announced(new),
+                    old => is_fenced_now(new) && is_announced(new) == old.is_some(),
                 };
-                is.up && is.incarnation == *incarnation && has_its_fence
+                new.up && new.incarnation == *incarnation && fence_matches
             });
-            (is_so, shards)
+            (holds, shards)
         }
         Command::NodeLost { node, shards } => {
-            let is_lost = |(was, is): (&NodeState, &NodeState)| {
-                !is.up && is.incarnation == was.incarnation && is_fenced_now(is) && is_told(is)
+            let is_lost = |(old, new): (&NodeState, &NodeState)| {
+                !new.up && new.incarnation == old.incarnation && is_fenced_now(new) && is_announced(new)
             };
-            (was(node).zip(row(step, *node)).is_some_and(is_lost), shards)
+            (old(node).zip(node_row(step, *node)).is_some_and(is_lost), shards)
         }
         Command::MoveShards { shards } => (step.written.nodes.is_empty(), shards),
         Command::NodeRemoved { node } => {
-            let is_kept = |is: &NodeState| was(node).map_or(!is.up && is_fenced_now(is), |was| was == is);
-            return step.hold_all([("its id is remembered", row(step, *node).is_some_and(is_kept))]);
+            let is_remembered = |new: &NodeState| old(node).map_or(!new.up && is_fenced_now(new), |old| old == new);
+            return step.require_all([("its id is remembered", node_row(step, *node).is_some_and(is_remembered))]);
         }
         _ => return,
     };
-    step.hold_all([("its node is as was said, and fenced if it has to be", is_so)]);
-    moved(step, shards);
+    step.require_all([("its node is as was said, and fenced if it has to be", holds)]);
+    check_shard_moves(step, shards);
 }
 
 /// After the command.
-fn row<'s>(step: &'s Step, id: NodeId) -> Option<&'s NodeState> {
+fn node_row<'s>(step: &'s Step, id: NodeId) -> Option<&'s NodeState> {
     step.written.nodes.get(&id).or_else(|| step.before.nodes.get(&id))
 }
 
-fn moved(step: &Step, listed: &[(ShardId, NodeId)]) {
-    let table = |state: State| {
+fn check_shard_moves(step: &Step, listed: &[(ShardId, NodeId)]) {
+    let table = |state: RowView| {
         let unowned = || vec![ShardOwner::default(); ShardId::COUNT.into()];
-        state.get::<ShardTable>(META, &keys::meta(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
+        state.get::<ShardTable>(META, &keys::meta_key(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
     };
-    let (was, is) = (table(step.was()), table(step.is()));
-    let is_up = |id: NodeId| row(step, id).is_some_and(|node| node.up);
-    let is_right = |(shard, (was, is)): (u16, (&ShardOwner, &ShardOwner))| match listed
+    let (old, new) = (table(step.old_rows()), table(step.new_rows()));
+    let is_up = |id: NodeId| node_row(step, id).is_some_and(|node| node.up);
+    let is_valid_move = |(shard, (old, new)): (u16, (&ShardOwner, &ShardOwner))| match listed
         .iter()
-        .rfind(|(it, owner)| it.0 == shard && is_up(*owner))
+        .rfind(|(listed_shard, owner)| listed_shard.0 == shard && is_up(*owner))
     {
-        Some((_, owner)) => is.owner == *owner && is.epoch > was.epoch,
-        None if is_up(was.owner) => is == was,
-        None => is.epoch == was.epoch + u64::from(is.owner != was.owner),
+        Some((_, owner)) => new.owner == *owner && new.epoch > old.epoch,
+        None if is_up(old.owner) => new == old,
+        None => new.epoch == old.epoch + u64::from(new.owner != old.owner),
     };
-    let hints = &step.written.hints;
-    let is_adopted = was.iter().zip(&is).any(|(was, is)| was.owner == NodeId::default() && was != is);
+    let effects = &step.written.effects;
+    let is_adopted = old.iter().zip(&new).any(|(old, new)| old.owner == NodeId::default() && old != new);
     let has_runs = step.before.runs.values().any(|run| !run.state.is_finished());
-    let looks_for_nobodys = hints.iter().any(|hint| matches!(hint, Hint::NodeFenced(NodeId(0), _)));
-    step.hold_all([
-        ("shards move as listed, and else only from who is not up", (0..).zip(was.iter().zip(&is)).all(is_right)),
-        ("it is told if they have", hints.contains(&Hint::ShardsMoved) == (was != is)),
-        ("attempts that nobody had are looked for", looks_for_nobodys == (is_adopted && has_runs)),
+    let recovers_unowned = effects.iter().any(|effect| matches!(effect, Hint::NodeFenced(NodeId(0), _)));
+    step.require_all([
+        ("shards move as listed, and else only from who is not up", (0..).zip(old.iter().zip(&new)).all(is_valid_move)),
+        ("it is told if they have", effects.contains(&Hint::ShardsMoved) == (old != new)),
+        ("attempts that nobody had are looked for", recovers_unowned == (is_adopted && has_runs)),
     ]);
 }

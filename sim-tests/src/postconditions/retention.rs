@@ -1,131 +1,132 @@
 //! What has ended stays until it is its turn to go, and goes then: ledger lines with their runs, dead letters, tasks.
 
 use campanile_model::{
-    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Reply, Run, RunId, RunState, Started,
-    TaskId, TaskState, TaskStatus, Timestamp, limits,
+    Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Reply, Run, RunId, RunSource,
+    RunState, TaskId, TaskState, TaskStatus, Timestamp, limits,
 };
-use campanile_seam::bound;
+use campanile_seam::knob;
 use campanile_seam::sim::Hint;
-use campanile_store::Left;
-use campanile_store::keys::{self, Beside, LEDGER, NAMES};
+use campanile_store::RunBlob;
+use campanile_store::keys::{self, LEDGER, NAMES, Subspace};
 
 use super::Step;
-use super::stored::{State, all_of, key_of};
+use super::stored::{RowView, key_of, prefix_of};
 
 /// Of a ledger that is longer than its task wants, the leader is reminded after so many lines again.
-const REMINDED_EVERY: u32 = 64;
+const TRIM_NOTICE_EVERY: u32 = 64;
 
-pub(super) fn judge(step: &Step) {
-    letters(step);
+pub(super) fn check(step: &Step) {
+    check_dead_letters(step);
     match step.command {
         Command::TrimLedger { task, before, max_lines } => {
-            let done = step.before.tasks.get(task).map_or(0, |task| folded(step, task, *before, *max_lines));
-            step.hold_all([("it counts the lines that have gone", step.counts(done))]);
+            let done = step.before.tasks.get(task).map_or(0, |task| check_trim(step, task, *before, *max_lines));
+            step.require_all([("it counts the lines that have gone", step.reply_counts(done))]);
         }
-        Command::ExpireTask { task, max_lines } => expired(step, *task, *max_lines),
+        Command::ExpireTask { task, max_lines } => check_expiry(step, *task, *max_lines),
         _ => {
-            let keeps = step.written.gone.is_empty() && step.written.stored.removed(LEDGER, &[]).is_empty();
-            step.hold_all([("no task goes, and no line of a ledger", keeps)]);
+            let keeps = step.written.removed_tasks.is_empty() && step.written.stored.removed(LEDGER, &[]).is_empty();
+            step.require_all([("no task goes, and no line of a ledger", keeps)]);
         }
     }
-    for (before, task) in step.written.tasks.iter().filter_map(|it| step.before.tasks.get(&it.id).zip(step.task(it.id)))
+    for (before, task) in
+        step.written.tasks.iter().filter_map(|written| step.before.tasks.get(&written.id).zip(step.task(written.id)))
     {
-        reminds(step, before, task);
+        check_gc_effects(step, before, task);
     }
 }
 
 /// The leader hears of a ledger that grows beyond what is kept, and of a task that is to go.
-fn reminds(step: &Step, before: &TaskState, task: &TaskState) {
-    let hints = &step.written.hints;
+fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
+    let effects = &step.written.effects;
     if before.version == task.version {
-        let kept = task.retention.runs.min(bound!(LedgerLines, limits::LEDGER_LINES));
-        let mut beyond = (before.lines..task.lines).filter_map(|lines| lines.checked_sub(kept));
-        let is_due = beyond.any(|lines| lines.is_multiple_of(bound!(TrimEvery, REMINDED_EVERY)));
-        let is_told = hints.contains(&Hint::TrimDue(task.id));
-        step.hold(is_told == is_due, || {
-            format!("task {} keeps {kept} of {} lines; told: {is_told}", task.id, task.lines)
+        let retained = task.retention.runs.min(knob!(LedgerEntries, limits::LEDGER_LINES));
+        let mut excess = (before.lines..task.lines).filter_map(|entries| entries.checked_sub(retained));
+        let is_due = excess.any(|entries| entries.is_multiple_of(knob!(TrimEvery, TRIM_NOTICE_EVERY)));
+        let is_announced = effects.contains(&Hint::TrimDue(task.id));
+        step.require(is_announced == is_due, || {
+            format!("task {} keeps {retained} of {} lines; told: {is_announced}", task.id, task.lines)
         });
     }
-    let may_go = |task: &TaskState| {
-        goes_at(task).is_some() && (task.one_shot || task.status == TaskStatus::Deleted || task.live.is_empty())
+    let is_removable = |task: &TaskState| {
+        removable_at(task).is_some() && (task.one_shot || task.status == TaskStatus::Deleted || task.live.is_empty())
     };
-    if may_go(task) && (before.status != task.status || !may_go(before)) {
-        let is_armed = hints.contains(&Hint::ExpiryArmed(task.id, looked_at_again(step, task)));
-        step.hold(is_armed, || format!("no timer takes {task:?} away"));
+    if is_removable(task) && (before.status != task.status || !is_removable(before)) {
+        let is_armed = effects.contains(&Hint::ExpiryArmed(task.id, next_expiry_check(step, task)));
+        step.require(is_armed, || format!("no timer takes {task:?} away"));
     }
 }
 
 /// From when on a task goes if nothing of it is needed any more.
-fn goes_at(task: &TaskState) -> Option<Timestamp> {
+fn removable_at(task: &TaskState) -> Option<Timestamp> {
     let ended = match task.status {
         TaskStatus::Deleted => return Some(Timestamp::MIN),
         TaskStatus::Finished if task.one_shot => Timestamp::MIN,
         TaskStatus::Finished if task.on_finish == OnFinish::Delete => task.last_ended,
         _ => return None,
     };
-    Some(ended.max(task.version_at).max(task.decided_until).saturating_add(bound!(FinishedKept, FINISHED_KEPT)))
+    Some(ended.max(task.version_at).max(task.decided_until).saturating_add(knob!(FinishedKept, FINISHED_KEPT)))
 }
 
-fn looked_at_again(step: &Step, task: &TaskState) -> Timestamp {
+fn next_expiry_check(step: &Step, task: &TaskState) -> Timestamp {
     let is_deleted = task.status == TaskStatus::Deleted;
     step.time.saturating_add(if is_deleted {
-        bound!(DeletedKept, DELETED_KEPT)
+        knob!(DeletedKept, DELETED_KEPT)
     } else {
-        bound!(FinishedKept, FINISHED_KEPT)
+        knob!(FinishedKept, FINISHED_KEPT)
     })
 }
 
-fn expired(step: &Step, id: TaskId, max_lines: u32) {
-    let rings = |at| step.written.hints.contains(&Hint::ExpiryArmed(id, at));
-    let due = step.before.tasks.get(&id).and_then(|task| Some((task, goes_at(task)?)));
+fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
+    let is_armed = |at| step.written.effects.contains(&Hint::ExpiryArmed(id, at));
+    let due = step.before.tasks.get(&id).and_then(|task| Some((task, removable_at(task)?)));
     let Some((task, _)) = due.filter(|(_, at)| *at <= step.time) else {
-        let waits = step.written.is_nothing_but_audit() && due.is_none_or(|(_, at)| rings(at));
-        return step.hold_all([("it stays until its time, when a timer rings", waits)]);
+        let waits = step.written.is_audit_only() && due.is_none_or(|(_, at)| is_armed(at));
+        return step.require_all([("it stays until its time, when a timer rings", waits)]);
     };
-    let done = folded(step, task, Timestamp::from_millis(i64::MAX), max_lines);
-    let has_lines = !step.is().keys(LEDGER, &keys::task(id)).is_empty();
-    let is_needed = has_lines || task.one_shot_run.is_some_and(|(_, run)| is_needed(step, task, run));
-    let is_so = match (step.written.gone == [id], is_needed) {
-        (false, true) if has_lines && done == max_lines as usize => step.counts(done),
-        (false, true) => rings(looked_at_again(step, task)),
-        (has_gone, is_needed) => has_gone && !is_needed,
+    let done = check_trim(step, task, Timestamp::from_millis(i64::MAX), max_lines);
+    let has_entries = !step.new_rows().keys(LEDGER, &keys::task_key(id)).is_empty();
+    let is_needed = has_entries || task.one_shot_run.is_some_and(|(_, run)| is_needed(step, task, run));
+    let holds = match (step.written.removed_tasks == [id], is_needed) {
+        (false, true) if has_entries && done == max_lines as usize => step.reply_counts(done),
+        (false, true) => is_armed(next_expiry_check(step, task)),
+        (is_removed, is_needed) => is_removed && !is_needed,
     };
-    step.hold_all([("it goes if nothing of it is needed, and is looked at again if not", is_so)]);
+    step.require_all([("it goes if nothing of it is needed, and is looked at again if not", holds)]);
 }
 
 /// Whether a run was live, or something was to follow it, or its queue kept it as a dead letter.
 fn is_needed(step: &Step, task: &TaskState, run: RunId) -> bool {
-    step.was().ended(run).is_none_or(|run| run.is_to_be_followed() || is_kept(step, task, &run))
+    step.old_rows().ended_run(run).is_none_or(|run| run.is_on_end_due() || is_retained_dead_letter(step, task, &run))
 }
 
-fn is_kept(step: &Step, task: &TaskState, run: &Run) -> bool {
-    let retention = step.was().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
-    let is_young = retention.zip(run.finished_at).is_some_and(|(kept, ended)| step.time.since(ended) < kept);
-    is_young && task.status != TaskStatus::Deleted && is_letter(step.was(), &task.namespace, run)
+fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
+    let retention = step.old_rows().queue(&task.namespace, queue_of(run)).and_then(|row| row.settings.retention);
+    let is_young = retention.zip(run.finished_at).is_some_and(|(period, ended)| step.time.since(ended) < period);
+    is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
 }
 
 /// The oldest lines go that lie wholly before an instant and are not needed. Answers how many have.
-fn folded(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
-    let lines = step.was().rows::<LedgerRow>(LEDGER, &keys::task(task.id));
+fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
+    let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &keys::task_key(task.id));
     let is_old = |(key, row): &(&[u8], LedgerRow)| match row {
-        LedgerRow::Fired { .. } => keys::read_ledger(key).is_some_and(|line| line.scheduled_at < before),
+        LedgerRow::Fired { .. } => keys::parse_ledger_key(key).is_some_and(|entry| entry.scheduled_at < before),
         LedgerRow::Range { last, .. } => *last < before,
     };
     let run_of = |row: &LedgerRow| if let LedgerRow::Fired { run } = row { Some(*run) } else { None };
-    let runs = || lines.iter().filter_map(|(_, row)| step.was().ended(run_of(row)?));
+    let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(run_of(row)?));
     let removed = step.written.stored.removed(LEDGER, &[]);
     // Of too many dead letters the first go.
-    if runs().filter(|run| is_kept(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some() {
+    if runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some() {
         return removed.len();
     }
-    let may_go =
+    let is_removable =
         |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| run_of(row).is_none_or(|run| !is_needed(step, task, run));
-    let free: Vec<_> = lines.iter().take_while(|line| is_old(line)).enumerate().filter(may_go).collect();
+    let removable: Vec<_> = entries.iter().take_while(|entry| is_old(entry)).enumerate().filter(is_removable).collect();
     // Runs that are needed may hide lines behind them.
-    let in_sight = free.iter().filter(|(place, _)| *place < max_lines as usize + task.live.len()).count();
-    let are_first = free.iter().take(removed.len()).map(|(_, (key, _))| *key).eq(removed.iter().copied());
-    let are_all = (in_sight.min(max_lines as usize)..=max_lines as usize).contains(&removed.len());
-    step.hold_all([("the oldest lines go that are not needed", are_first && are_all)]);
+    let scanned = removable.iter().filter(|(index, _)| *index < max_lines as usize + task.live.len()).count();
+    let are_oldest = removable.iter().take(removed.len()).map(|(_, (key, _))| *key).eq(removed.iter().copied());
+    let count_matches = (scanned.min(max_lines as usize)..=max_lines as usize).contains(&removed.len());
+    step.require_all([("the oldest lines go that are not needed", are_oldest && count_matches)]);
     removed.len()
 }
 
@@ -133,48 +134,54 @@ fn queue_of(run: &Run) -> &str {
     run.work.as_ref().map_or(HTTP_QUEUE, |work| &work.route.queue)
 }
 
-pub(super) fn is_letter(state: State, namespace: &str, run: &Run) -> bool {
-    state.bytes(NAMES, &keys::dead(&key_of(Beside::Queue, namespace, queue_of(run)), run.id)).is_some()
+pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool {
+    state.bytes(NAMES, &keys::dead_letter_key(&key_of(Subspace::Queue, namespace, queue_of(run)), run.id)).is_some()
 }
 
 /// What fails for good is a dead letter until it is started again or purged, or goes.
-fn letters(step: &Step) {
-    let (was, is) = (step.was(), step.is());
+fn check_dead_letters(step: &Step) {
+    let (old_rows, new_rows) = (step.old_rows(), step.new_rows());
     let namespace = |run: &Run| step.task(run.task).map_or("", |task| &task.namespace);
     for run in step.written.runs.values().filter_map(|rows| rows.last()).filter(|run| run.state.is_finished()) {
         let has_failed = matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none();
-        step.hold_of(
+        step.require_of_run(
             run,
             [
-                ("it is a dead letter if it has failed for good", is_letter(is, namespace(run), run) == has_failed),
-                ("its checkpoint has gone", is.left(run.id, Left::Checkpoint).is_none()),
+                (
+                    "it is a dead letter if it has failed for good",
+                    is_dead_letter(new_rows, namespace(run), run) == has_failed,
+                ),
+                ("its checkpoint has gone", new_rows.run_blob(run.id, RunBlob::Checkpoint).is_none()),
             ],
         );
     }
-    let mut settled: Vec<RunId> = Vec::new();
-    if let Command::ForgetDead { namespace: of, runs } = step.command {
-        let its = runs.iter().filter_map(|run| was.ended(*run)).filter(|run| namespace(run) == of);
+    let mut resolved: Vec<RunId> = Vec::new();
+    if let Command::ForgetDead { namespace: purged_namespace, runs } = step.command {
+        let own =
+            runs.iter().filter_map(|run| old_rows.ended_run(*run)).filter(|run| namespace(run) == purged_namespace);
         let failed =
-            its.filter(|run| matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none());
-        settled = failed.map(|run| run.id).collect();
-        step.hold_all([("it counts those that had failed for good", step.counts(settled.len()))]);
+            own.filter(|run| matches!(run.state, RunState::Failed | RunState::TimedOut) && run.shards().is_none());
+        resolved = failed.map(|run| run.id).collect();
+        step.require_all([("it counts those that had failed for good", step.reply_counts(resolved.len()))]);
     } else if let Reply::Run(reply) = step.reply
         && let Some(new) = step.new_runs().find(|run| run.id == reply.run)
-        && let Some(old) = new.retry_of.and_then(|run| was.ended(run))
+        && let Some(old) = new.retry_of.and_then(|run| old_rows.ended_run(run))
     {
-        let was_letter = is_letter(was, namespace(&old), &old);
-        let is_replayed = matches!(step.command, Command::StartRun(start) if matches!(start.what, Started::Letter(_)));
-        let names_it = is.has_left(old.id, Left::Successor, &Json::from_value(&new.id.to_string().into()));
-        step.hold_all([
-            ("only a dead letter is replayed", was_letter || !is_replayed),
-            ("it knows its successor", names_it || !was_letter),
+        let was_dead_letter = is_dead_letter(old_rows, namespace(&old), &old);
+        let is_replayed =
+            matches!(step.command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
+        let links_to_retry =
+            new_rows.has_run_blob(old.id, RunBlob::Replay, &Json::from_value(&new.id.to_string().into()));
+        step.require_all([
+            ("only a dead letter is replayed", was_dead_letter || !is_replayed),
+            ("it knows its successor", links_to_retry || !was_dead_letter),
         ]);
-        settled.push(old.id);
+        resolved.push(old.id);
     }
-    let removed = step.written.stored.removed(NAMES, &all_of(Beside::Dead));
-    let had_cause = |run: RunId| settled.contains(&run) || is.ended(run).is_none();
-    let is_off = |run: Run| !is_letter(is, namespace(&run), &run);
-    let is_so = removed.into_iter().filter_map(keys::read_dead).all(had_cause)
-        && settled.iter().filter_map(|run| was.ended(*run)).all(is_off);
-    step.hold_all([("just what is settled or gone is no dead letter any more", is_so)]);
+    let removed = step.written.stored.removed(NAMES, &prefix_of(Subspace::DeadLetter));
+    let had_cause = |run: RunId| resolved.contains(&run) || new_rows.ended_run(run).is_none();
+    let is_unlisted = |run: Run| !is_dead_letter(new_rows, namespace(&run), &run);
+    let holds = removed.into_iter().filter_map(keys::parse_dead_letter_key).all(had_cause)
+        && resolved.iter().filter_map(|run| old_rows.ended_run(*run)).all(is_unlisted);
+    step.require_all([("just what is settled or gone is no dead letter any more", holds)]);
 }

@@ -1,42 +1,44 @@
 //! Every row of a run, whatever command writes it: it agrees with itself, with the row before it, and at first with its definition.
 
-use campanile_model::{CLOCKS_DIFFER, Gate, NodeId, Run, RunState, TaskId, TaskSpec};
+use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
 
 use super::Step;
 
-pub(super) fn judge(step: &Step) {
+pub(super) fn check(step: &Step) {
     for (id, rows) in &step.written.runs {
         let mut before = step.before.runs.get(id);
         for run in rows {
-            by_itself(step, run);
+            check_row(step, run);
             match before {
-                Some(before) => after(step, before, run),
-                None => new(step, run),
+                Some(before) => check_transition(step, before, run),
+                None => check_new_run(step, run),
             }
             before = Some(run);
         }
     }
-    step.written.ended.iter().for_each(|run| taken_back(step, run));
+    step.written.ended.iter().for_each(|run| check_children_cancelled(step, run));
 }
 
 /// Nothing is left to be done of the parts that a cancelled run does not list any more.
-fn taken_back(step: &Step, whole: &Run) {
-    let Some((had, has)) = step.before.runs.get(&whole.id).and_then(Run::parts).zip(whole.parts()) else { return };
-    for (first, count) in had.tasks.iter().filter(|tasks| !has.tasks.contains(tasks)) {
+fn check_children_cancelled(step: &Step, parent: &Run) {
+    let Some((old_parts, new_parts)) = step.before.runs.get(&parent.id).and_then(Run::parts).zip(parent.parts()) else {
+        return;
+    };
+    for (first, count) in old_parts.tasks.iter().filter(|tasks| !new_parts.tasks.contains(tasks)) {
         let parts = first.0..first.0 + u64::from(*count);
         let will_fire = parts.clone().any(|part| step.task(TaskId(part)).is_some_and(|task| task.next.is_some()));
         let runs = step.before.runs.values().filter(|run| parts.contains(&run.task.0));
         let have_ended = runs.filter_map(|run| step.run(run.id)).all(|run| run.state.is_finished());
-        step.hold_of(whole, [("its parts are taken back", !will_fire && have_ended)]);
+        step.require_of_run(parent, [("its parts are taken back", !will_fire && have_ended)]);
     }
 }
 
-fn by_itself(step: &Step, run: &Run) {
+fn check_row(step: &Step, run: &Run) {
     let (has_ended, is_running) = (run.state.is_finished(), run.state == RunState::Running);
     let ended_attempts = run.attempts.last().map_or(0, |last| last.number);
     let limited = run.flow.as_deref().filter(|flow| flow.flow.concurrency.is_some() && run.shards().is_none());
-    let goes = is_running || run.is_in_queue();
-    step.hold_of(
+    let is_admitted = is_running || run.is_in_queue();
+    step.require_of_run(
         run,
         [
             ("it says when it has ended, and no sooner", run.finished_at == has_ended.then_some(step.time)),
@@ -44,30 +46,36 @@ fn by_itself(step: &Step, run: &Run) {
             ("a retry has its time", run.state != RunState::Retrying || run.retry_at.is_some()),
             ("only what waits has a time to go on", !(is_running || has_ended) || run.retry_at.is_none()),
             ("only what is pending is in a queue", !run.is_in_queue() || run.state == RunState::Pending),
-            ("only what is pending stands in line", !run.is_in_line() || run.state == RunState::Pending),
-            ("what goes has a place of its key", !goes || limited.is_none_or(|flow| flow.gate == Gate::Through)),
+            ("only what is pending stands in line", !run.waits_for_limit() || run.state == RunState::Pending),
+            (
+                "what goes has a place of its key",
+                !is_admitted || limited.is_none_or(|flow| flow.gate == Admission::Through),
+            ),
             ("a worker has what runs in a queue", !is_running || run.work.is_none() || run.lease().is_some()),
         ],
     );
     if let Some((parts, (total, _))) = run.parts().zip(run.shards()).filter(|_| !has_ended) {
         let listed: u32 = parts.tasks.iter().map(|(_, count)| count).sum();
-        let is_counted = parts.made == listed || (super::cancelled_by(run).is_some() && parts.made < listed);
-        step.hold_of(run, [("it counts the parts that it has", is_counted && listed <= total)]);
+        let is_counted = parts.made == listed || (super::cancel_deadline(run).is_some() && parts.made < listed);
+        step.require_of_run(run, [("it counts the parts that it has", is_counted && listed <= total)]);
     }
     let Some(lease) = run.lease() else { return };
-    step.hold_of(
+    step.require_of_run(
         run,
         [
-            ("its lease ends with its time", lease.until <= lease.times_out.saturating_add(CLOCKS_DIFFER)),
+            ("its lease ends with its time", lease.until <= lease.times_out.saturating_add(LEASE_CLOCK_MARGIN)),
             ("its time ends with its deadline", run.ends_by().is_none_or(|deadline| lease.times_out <= deadline)),
-            ("it ends when a cancel says", super::cancelled_by(run).is_none_or(|by| lease.times_out <= by)),
+            (
+                "it ends when a cancel says",
+                super::cancel_deadline(run).is_none_or(|deadline| lease.times_out <= deadline),
+            ),
         ],
     );
 }
 
-fn new(step: &Step, run: &Run) {
+fn check_new_run(step: &Step, run: &Run) {
     let task = step.task(run.task);
-    step.hold_of(
+    step.require_of_run(
         run,
         [
             ("it is named after its entry", run.id.place().index() == step.index),
@@ -76,31 +84,34 @@ fn new(step: &Step, run: &Run) {
         ],
     );
     if let Some(spec) = step.spec(run.task, run.version) {
-        as_defined(step, run, spec);
+        check_against_spec(step, run, spec);
     }
 }
 
-fn as_defined(step: &Step, run: &Run, spec: &TaskSpec) {
-    let is_whole = spec.shards.is_some() || spec.broadcast.is_some();
+fn check_against_spec(step: &Step, run: &Run, spec: &TaskSpec) {
+    let is_fan_out = spec.shards.is_some() || spec.broadcast.is_some();
     let route = run.work.as_ref().map(|work| &work.route);
     let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
     let keys = [flow.concurrency.is_some(), flow.rate.is_some(), flow.dedup.is_some()];
-    let wanted = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some()];
-    step.hold_of(
+    let expected_keys = [spec.concurrency.is_some(), spec.rate_limit.is_some(), spec.dedup.is_some()];
+    step.require_of_run(
         run,
         [
-            ("it is done in parts if its task says so", run.shards().is_some() == is_whole),
-            ("it has its task's queue", route.map(|it| it.queue.clone()) == spec.target.queue().filter(|_| !is_whole)),
+            ("it is done in parts if its task says so", run.shards().is_some() == is_fan_out),
+            (
+                "it has its task's queue",
+                route.map(|route| route.queue.clone()) == spec.target.queue().filter(|_| !is_fan_out),
+            ),
             ("it has its task's priority", run.priority().is_none_or(|priority| priority == spec.priority)),
             ("it has its task's deadline", route.is_none_or(|route| route.deadline == spec.deadline)),
             ("it is for its task's worker", route.is_none_or(|route| route.worker == spec.for_worker)),
             ("it begins by when its task says", flow.start_by == spec.start_by),
-            ("it has the keys that its task names", keys == wanted),
+            ("it has the keys that its task names", keys == expected_keys),
         ],
     );
 }
 
-fn after(step: &Step, before: &Run, run: &Run) {
+fn check_transition(step: &Step, before: &Run, run: &Run) {
     let fixed = |run: &Run| {
         let caused_by = run.flow.as_ref().and_then(|flow| flow.caused_by);
         (run.occurrence(), run.version, run.due_at, run.fired_at, run.retry_of, run.own_payload, caused_by)
@@ -111,16 +122,16 @@ fn after(step: &Step, before: &Run, run: &Run) {
     let record = run.attempts.last().filter(|last| before.attempts.last() != Some(last));
     // A worker gives it back, or its shard had no owner.
     let may_not_count = before.lease().is_some() || before.owner == NodeId::default();
-    let is_on_record = record.map_or(may_not_count, |record| {
+    let is_recorded = record.map_or(may_not_count, |record| {
         (record.number, record.token, record.node) == (before.attempt, before.token, before.node().unwrap_or_default())
     });
-    step.hold_of(
+    step.require_of_run(
         run,
         [
             ("what has ended stays as it is", !before.state.is_finished()),
             ("it is what it was fired as", fixed(before) == fixed(run)),
             ("a new attempt has a new token", !is_new_attempt || run.token.index() == step.index),
-            ("an attempt that is over is on record", !is_over || is_on_record),
+            ("an attempt that is over is on record", !is_over || is_recorded),
             ("an attempt ends when the log says so", record.is_none_or(|record| record.ended_at == step.time)),
             ("what has begun stays so", !before.work.as_ref().is_some_and(|work| work.begun) || run.has_begun()),
         ],

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use campanile_model::codec::{self, Versioned};
 use campanile_model::{Json, Namespace, Partition, Queue, Run, RunId};
-use campanile_store::Left;
+use campanile_store::RunBlob;
 use campanile_store::engine::Family;
-use campanile_store::keys::{self, Beside, NAMES, NAMESPACES, RUNS};
+use campanile_store::keys::{self, NAMES, NAMESPACES, RUNS, Subspace};
 
 /// The only one there is.
 pub const PARTITION: Partition = Partition::FIRST;
@@ -15,9 +15,9 @@ pub const PARTITION: Partition = Partition::FIRST;
 type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 #[derive(Default)]
-pub struct Stored(BTreeMap<Family, Rows>);
+pub struct RawRows(BTreeMap<Family, Rows>);
 
-impl Stored {
+impl RawRows {
     pub fn write(&mut self, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.0.entry(family).or_default().insert(key, value);
     }
@@ -29,7 +29,7 @@ impl Stored {
         }
     }
 
-    pub fn take_in(&mut self, changes: Self) {
+    pub fn merge(&mut self, changes: Self) {
         for (family, changes) in changes.0 {
             let rows = self.0.entry(family).or_default();
             for (key, value) in changes {
@@ -52,7 +52,11 @@ impl Stored {
     }
 
     /// The keys that begin so, in their order, and whether each has a value.
-    pub fn under<'s>(&'s self, family: Family, prefix: &[u8]) -> impl Iterator<Item = (&'s [u8], bool)> + use<'s> {
+    pub fn with_prefix<'s>(
+        &'s self,
+        family: Family,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&'s [u8], bool)> + use<'s> {
         let prefix = prefix.to_vec();
         let rows = self.0.get(&family).filter(|rows| !rows.is_empty()).map(|rows| rows.range(prefix.clone()..));
         let rows = rows.into_iter().flatten().take_while(move |(key, _)| key.starts_with(&prefix));
@@ -61,29 +65,29 @@ impl Stored {
 
     /// Those of them that were taken away.
     pub fn removed(&self, family: Family, prefix: &[u8]) -> Vec<&[u8]> {
-        self.under(family, prefix).filter(|(_, is_there)| !is_there).map(|(key, _)| key).collect()
+        self.with_prefix(family, prefix).filter(|(_, exists)| !exists).map(|(key, _)| key).collect()
     }
 }
 
 /// What the keys of all rows of a kind begin with.
-pub fn all_of(kind: Beside) -> [u8; 2] {
-    keys::beside(PARTITION, kind)
+pub fn prefix_of(kind: Subspace) -> [u8; 2] {
+    keys::subspace_prefix(PARTITION, kind)
 }
 
 /// The key of a row of a kind; without a name, what all of the namespace begin with. Tokens and roles have no namespace.
-pub fn key_of(kind: Beside, namespace: &str, name: &str) -> Vec<u8> {
-    keys::beside_named(PARTITION, kind, namespace, name)
+pub fn key_of(kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
+    keys::subspace_key(PARTITION, kind, namespace, name)
 }
 
 /// Rows, perhaps with changes on top of them.
 #[derive(Clone, Copy)]
-pub struct State<'a> {
-    rows: &'a Stored,
-    changes: Option<&'a Stored>,
+pub struct RowView<'a> {
+    rows: &'a RawRows,
+    changes: Option<&'a RawRows>,
 }
 
-impl<'a> State<'a> {
-    pub fn of(rows: &'a Stored, changes: Option<&'a Stored>) -> Self {
+impl<'a> RowView<'a> {
+    pub fn new(rows: &'a RawRows, changes: Option<&'a RawRows>) -> Self {
         Self { rows, changes }
     }
 
@@ -97,12 +101,13 @@ impl<'a> State<'a> {
 
     /// The keys that begin so, in their order.
     pub fn keys(self, family: Family, prefix: &[u8]) -> Vec<&'a [u8]> {
-        let both = [Some(self.rows), self.changes].into_iter().flatten().flat_map(|rows| rows.under(family, prefix));
-        let latest: BTreeMap<&[u8], bool> = both.fold(BTreeMap::new(), |mut latest, (key, is_there)| {
-            latest.insert(key, is_there);
+        let both =
+            [Some(self.rows), self.changes].into_iter().flatten().flat_map(|rows| rows.with_prefix(family, prefix));
+        let latest: BTreeMap<&[u8], bool> = both.fold(BTreeMap::new(), |mut latest, (key, exists)| {
+            latest.insert(key, exists);
             latest
         });
-        latest.into_iter().filter(|(_, is_there)| *is_there).map(|(key, _)| key).collect()
+        latest.into_iter().filter(|(_, exists)| *exists).map(|(key, _)| key).collect()
     }
 
     /// The same with their rows.
@@ -111,17 +116,17 @@ impl<'a> State<'a> {
     }
 
     /// A row of a kind that lies beside the names.
-    pub fn beside<T: Versioned>(self, kind: Beside, namespace: &str, name: &str) -> Option<T> {
+    pub fn subspace_row<T: Versioned>(self, kind: Subspace, namespace: &str, name: &str) -> Option<T> {
         self.get(NAMES, &key_of(kind, namespace, name))
     }
 
     /// How many of those a namespace has.
-    pub fn count(self, kind: Beside, namespace: &str) -> usize {
+    pub fn count(self, kind: Subspace, namespace: &str) -> usize {
         self.keys(NAMES, &key_of(kind, namespace, "")).len()
     }
 
     pub fn namespace(self, name: &str) -> Option<Namespace> {
-        self.get(NAMESPACES, &keys::namespace(PARTITION, name))
+        self.get(NAMESPACES, &keys::namespace_key(PARTITION, name))
     }
 
     pub fn is_open(self, namespace: &str) -> bool {
@@ -129,19 +134,19 @@ impl<'a> State<'a> {
     }
 
     pub fn queue(self, namespace: &str, name: &str) -> Option<Queue> {
-        self.beside(Beside::Queue, namespace, name)
+        self.subspace_row(Subspace::Queue, namespace, name)
     }
 
-    pub fn ended(self, run: RunId) -> Option<Run> {
-        self.get(RUNS, &keys::run(run))
+    pub fn ended_run(self, run: RunId) -> Option<Run> {
+        self.get(RUNS, &keys::run_key(run))
     }
 
     /// What a run has left, as its row has it: that ends with the text.
-    pub fn left(self, run: RunId, what: Left) -> Option<&'a [u8]> {
-        self.bytes(RUNS, &keys::left(run, what))
+    pub fn run_blob(self, run: RunId, kind: RunBlob) -> Option<&'a [u8]> {
+        self.bytes(RUNS, &keys::run_blob_key(run, kind))
     }
 
-    pub fn has_left(self, run: RunId, what: Left, json: &Json) -> bool {
-        self.left(run, what).is_some_and(|row| row.ends_with(json.as_str().as_bytes()))
+    pub fn has_run_blob(self, run: RunId, kind: RunBlob, json: &Json) -> bool {
+        self.run_blob(run, kind).is_some_and(|row| row.ends_with(json.as_str().as_bytes()))
     }
 }

@@ -3,95 +3,96 @@
 
 use std::collections::BTreeMap;
 
-use campanile_model::{Command, Decision, FireLine, Part, Reply, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus};
+use campanile_model::{Command, Decision, FireItem, Part, Reply, TaskChange, TaskId, TaskSpec, TaskState, TaskStatus};
 
 use super::Step;
 
-pub(super) fn judge(step: &Step) {
+pub(super) fn check(step: &Step) {
     let (mut latest, mut moved) = (BTreeMap::<TaskId, &TaskState>::new(), 0);
     for task in &step.written.tasks {
         let before = latest.insert(task.id, task).or_else(|| step.before.tasks.get(&task.id));
         if before.is_none_or(|before| before.version != task.version) {
-            new_version(step, before, task);
+            check_new_version(step, before, task);
         }
         let Some(before) = before else { continue };
         let fixed = |task: &'_ TaskState| (task.namespace.clone(), task.name.clone(), task.created_at, task.spread);
-        let goes_on = task.decided_until >= before.decided_until && task.triggers >= before.triggers;
-        step.hold(fixed(before) == fixed(task) && goes_on, || format!("{before:?} has become {task:?}"));
+        let is_monotonic = task.decided_until >= before.decided_until && task.triggers >= before.triggers;
+        step.require(fixed(before) == fixed(task) && is_monotonic, || format!("{before:?} has become {task:?}"));
         moved += u32::from(before.next != task.next);
     }
     for ((task, version), spec) in &step.written.specs {
         if let Some(part) = spec.part.filter(|_| !step.before.specs.contains_key(&(*task, *version))) {
-            as_its_whole(step, part, spec);
+            check_child_spec(step, part, spec);
         }
     }
-    settled(step);
+    check_nothing_due(step);
     if let (Command::Fire { lines }, Reply::Lines { done }) = (step.command, step.reply) {
-        step.hold(*done == moved, || format!("it answers that {done} lines took effect, and {moved} did"));
-        lines.iter().for_each(|line| fired(step, line));
+        step.require(*done == moved, || format!("it answers that {done} lines took effect, and {moved} did"));
+        lines.iter().for_each(|item| check_fire(step, item));
     }
 }
 
 /// No change of a task overtakes an occurrence that is due.
-fn settled(step: &Step) {
+fn check_nothing_due(step: &Step) {
     use Command::{DeleteTask, PauseTask, PutTask, ResumeTask};
     let (PutTask(_) | PauseTask(_) | ResumeTask(_) | DeleteTask(_), Reply::Task(reply)) = (step.command, step.reply)
     else {
         return;
     };
     if let Some(before) = step.before.tasks.get(&reply.id).filter(|_| reply.change != TaskChange::Unchanged) {
-        step.hold_all([(
+        step.require_all([(
             "what was due is decided first",
             before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
         )]);
     }
 }
 
-fn new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) {
+fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) {
     let is_next = task.version == before.map_or(0, |before| before.version) + 1;
     let is_fresh = (task.version_at, task.failures) == (step.time, 0);
-    let is_as_put = step.spec(task.id, task.version).is_some_and(|spec| {
-        let of_task = (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
+    let matches_spec = step.spec(task.id, task.version).is_some_and(|spec| {
+        let policies =
+            (task.remaining, task.overlap, task.pause_on_failure, task.retention, task.on_finish, task.grace);
         let grace = spec.catch_up.grace;
-        of_task == (spec.remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
+        policies == (spec.remaining, spec.overlap, spec.pause_on_failure, spec.retention, spec.on_finish, grace)
     });
-    step.hold(is_next && is_fresh && is_as_put, || format!("the new version is not what was put: {task:?}"));
+    step.require(is_next && is_fresh && matches_spec, || format!("the new version is not what was put: {task:?}"));
 }
 
 /// docs/guide/flow.md: each part is done as the task says of its runs.
-fn as_its_whole(step: &Step, part: Part, spec: &TaskSpec) {
+fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     let Some(run) = step.run(part.of) else { return };
-    let Some(whole) = step.spec(run.task, run.version) else { return };
+    let Some(parent) = step.spec(run.task, run.version) else { return };
     let policies = |spec: &'_ TaskSpec| {
         let keys = (spec.concurrency.clone(), spec.rate_limit.clone());
         (spec.target.clone(), spec.priority, spec.timeout, spec.retry, spec.delivery, keys)
     };
     // What only one worker may do gets an end, if it has none.
-    let gets_an_end = spec.for_worker.is_some() && whole.deadline.is_none();
-    let has_its_end = match gets_an_end {
-        true => spec.deadline.is_some() && whole.start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),
-        false => (spec.start_by, spec.deadline) == (whole.start_by, whole.deadline),
+    let gets_deadline = spec.for_worker.is_some() && parent.deadline.is_none();
+    let deadlines_match = match gets_deadline {
+        true => spec.deadline.is_some() && parent.start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),
+        false => (spec.start_by, spec.deadline) == (parent.start_by, parent.deadline),
     };
     let trace = run.flow.as_ref().and_then(|flow| flow.flow.trace.as_ref());
-    step.hold_of(
+    step.require_of_run(
         run,
         [
-            ("its parts have its policies", policies(spec) == policies(whole)),
-            ("its parts begin and end by when it says", has_its_end),
-            ("its parts have its payload", run.own_payload || spec.payload == whole.payload),
-            ("its parts have its trace", spec.carried.as_ref().and_then(|it| it.trace.as_ref()) == trace),
+            ("its parts have its policies", policies(spec) == policies(parent)),
+            ("its parts begin and end by when it says", deadlines_match),
+            ("its parts have its payload", run.own_payload || spec.payload == parent.payload),
+            ("its parts have its trace", spec.carried.as_ref().and_then(|context| context.trace.as_ref()) == trace),
             ("its parts know how many they are", run.shards().is_some_and(|(total, _)| total == part.total)),
-            ("each worker has a part of a broadcast", spec.for_worker.is_some() == whole.broadcast.is_some()),
+            ("each worker has a part of a broadcast", spec.for_worker.is_some() == parent.broadcast.is_some()),
         ],
     );
 }
 
 /// A line that is about its task as it is takes effect.
-fn fired(step: &Step, line: &FireLine) {
-    let Some(before) = step.before.tasks.get(&line.task) else { return };
-    let is_due = before.next.is_some_and(|next| next.scheduled_at == line.scheduled_at && next.due_at <= step.time);
-    if is_due && (before.status, before.version, line.decision) == (TaskStatus::Active, line.version, Decision::Fire) {
-        let is_decided = step.task(line.task).is_some_and(|task| task.decided_until >= line.scheduled_at);
-        step.hold(is_decided, || format!("nothing has come of {line:?}"));
+fn check_fire(step: &Step, item: &FireItem) {
+    let Some(before) = step.before.tasks.get(&item.task) else { return };
+    let is_due = before.next.is_some_and(|next| next.scheduled_at == item.scheduled_at && next.due_at <= step.time);
+    if is_due && (before.status, before.version, item.decision) == (TaskStatus::Active, item.version, Decision::Fire) {
+        let is_decided = step.task(item.task).is_some_and(|task| task.decided_until >= item.scheduled_at);
+        step.require(is_decided, || format!("nothing has come of {item:?}"));
     }
 }

@@ -1,27 +1,27 @@
 //! One run in a queue, taken through a claim, a beat and its end as `apply` would, and then with one thing wrong each time. That
 //! the product meets all postconditions, and that planted bugs do not, the simulator shows.
 
-use campanile_model::codec::Later;
+use campanile_model::codec::Trailing;
 use campanile_model::*;
 use campanile_seam::sim::{Detail, Hint, Row};
 
 use campanile_store::engine::Family;
-use campanile_store::keys::{self, Beside, NAMES};
+use campanile_store::keys::{self, NAMES, Subspace};
 
-use super::Known;
+use super::Tracker;
 use super::stored::key_of;
 
-mod others;
+mod raw_rows;
 
 const NOW: Timestamp = Timestamp::from_millis(100_000);
 const INDEX: u64 = 9;
 
 /// A command, its reply, the run as it leaves it, and its effects.
-struct Done {
+struct Applied {
     command: Command,
     reply: Reply,
     run: Option<Run>,
-    hints: Vec<Hint>,
+    effects: Vec<Hint>,
     others: Vec<Detail>,
 }
 
@@ -33,8 +33,8 @@ fn after(secs: u64) -> Timestamp {
     NOW.saturating_add(Millis::from_secs(secs))
 }
 
-fn place(index: u64) -> LogPlace {
-    LogPlace::new(Partition::FIRST, index, 0)
+fn position(index: u64) -> LogPosition {
+    LogPosition::new(Partition::FIRST, index, 0)
 }
 
 fn worker() -> WorkerName {
@@ -49,26 +49,27 @@ fn worker_row() -> WorkerState {
         order: WorkerOrder::Work,
         claims: Vec::new(),
         next_claim: 0,
-        lost_after: Later(None),
-        weak_after: Later(None),
-        other_queues: Later(None),
+        lost_after: Trailing(None),
+        weak_after: Trailing(None),
+        other_queues: Trailing(None),
     }
 }
 
 fn waiting() -> Run {
-    let route = Route::of("default", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
-    let route = Route { timeout: Millis::from_secs(60), ..route };
-    let work = Work {
+    let route =
+        QueueBinding::of("default", &TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))).unwrap();
+    let route = QueueBinding { timeout: Millis::from_secs(60), ..route };
+    let work = QueuedRun {
         returns: 0,
         route,
-        stage: Stage::Waiting { since: NOW },
+        stage: QueueStage::Waiting { since: NOW },
         checkpoint: false,
         released: None,
         begun: false,
     };
     Run {
-        id: RunId::at(place(5)),
-        task: TaskId::at(place(4)),
+        id: RunId::at(position(5)),
+        task: TaskId::at(position(4)),
         version: 1,
         scheduled_at: NOW,
         origin: Origin::Schedule,
@@ -85,20 +86,20 @@ fn waiting() -> Run {
         work: Some(Box::new(work)),
         retry_of: None,
         own_payload: false,
-        flow: Later(None),
+        flow: Trailing(None),
     }
 }
 
 fn lease(run: &mut Run) -> &mut Lease {
     match &mut run.work.as_mut().unwrap().stage {
-        Stage::Leased(lease) => lease,
+        QueueStage::Leased(lease) => lease,
         stage => panic!("{stage:?}"),
     }
 }
 
 fn leased(confirmed: bool) -> Run {
-    let mut run = Run { state: RunState::Running, attempt: 1, token: Token::at(place(INDEX)), ..waiting() };
-    run.work.as_mut().unwrap().stage = Stage::Leased(Lease {
+    let mut run = Run { state: RunState::Running, attempt: 1, token: Token::at(position(INDEX)), ..waiting() };
+    run.work.as_mut().unwrap().stage = QueueStage::Leased(Lease {
         worker: "w".into(),
         period: Millis::from_secs(3),
         renewed_at: NOW,
@@ -118,181 +119,203 @@ fn succeeded() -> Run {
     Run { state: RunState::Succeeded, finished_at: Some(NOW), attempts: vec![record], ..leased(true) }
 }
 
-fn claim() -> Done {
+fn claim() -> Applied {
     let (run, lease) = (leased(false), Millis::from_secs(3));
     let (queues, about) = (vec!["mail".to_owned()], AboutWorker::default());
-    let runs = vec![Claimed { run: run.id, token: run.token, task: run.task, version: 1 }];
-    let remembered = ClaimRow { runs: vec![(run.id, run.token)], since: Later(Some(Box::new(NOW))) };
-    Done {
+    let runs = vec![LeasedRun { run: run.id, token: run.token, task: run.task, version: 1 }];
+    let remembered = ClaimRow { runs: vec![(run.id, run.token)], since: Trailing(Some(Box::new(NOW))) };
+    Applied {
         command: Command::Claim(Box::new(Claim { worker: worker(), id: None, queues, max: 1, lease, about })),
-        reply: Reply::Claimed(Claiming { runs, again_in: None }),
-        hints: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
+        reply: Reply::Claimed(ClaimReply { runs, again_in: None }),
+        effects: vec![Hint::RunChanged(run.id, RunState::Running, 1), Hint::LeasesArmed(after(4))],
         others: vec![
             Detail::Worker(worker(), Some(Box::new(WorkerState { claims: vec![String::new()], ..worker_row() }))),
-            stored(NAMES, keys::claim(&key_of(Beside::Worker, "default", "w"), 0), &remembered),
+            stored(NAMES, keys::claim_key(&key_of(Subspace::Worker, "default", "w"), 0), &remembered),
         ],
         run: Some(run),
     }
 }
 
-fn beat(token: Token, told: Beating) -> Done {
-    let lines = vec![BeatLine { run: waiting().id, token, progress: None, checkpoint: None }];
-    Done {
+fn heartbeat(token: Token, reply: HeartbeatReply) -> Applied {
+    let lines = vec![HeartbeatItem { run: waiting().id, token, progress: None, checkpoint: None }];
+    Applied {
         command: Command::Beat(Box::new(Beat { worker: worker(), lines })),
-        reply: Reply::Beaten { lines: vec![told] },
-        run: matches!(told, Beating::Leased(_)).then(|| leased(true)),
-        hints: Vec::new(),
+        reply: Reply::Beaten { lines: vec![reply] },
+        run: matches!(reply, HeartbeatReply::Leased(_)).then(|| leased(true)),
+        effects: Vec::new(),
         others: Vec::new(),
     }
 }
 
-fn complete(token: Token) -> Done {
+fn complete(token: Token) -> Applied {
     let run = succeeded();
-    let lines = vec![CompleteLine { run: run.id, token, result: Completion::Succeeded { output: None } }];
-    Done {
+    let lines = vec![CompleteItem { run: run.id, token, result: Completion::Succeeded { output: None } }];
+    Applied {
         command: Command::Complete(Box::new(Complete { worker: worker(), lines })),
-        reply: Reply::Completed { lines: vec![Completing::Taken(RunState::Succeeded)] },
-        hints: vec![Hint::RunChanged(run.id, RunState::Succeeded, 1), Hint::RunEnded(run.id)],
+        reply: Reply::Completed { lines: vec![CompleteReply::Taken(RunState::Succeeded)] },
+        effects: vec![Hint::RunChanged(run.id, RunState::Succeeded, 1), Hint::RunEnded(run.id)],
         others: Vec::new(),
         run: Some(run),
     }
 }
 
 /// What is unmet when that is done to this run.
-fn unmet(before: Run, Done { command, reply, run, hints, others }: Done) -> Vec<String> {
+fn violations(before: Run, Applied { command, reply, run, effects, others }: Applied) -> Vec<String> {
     let (runs, workers) = ([(before.id, before)].into(), [(worker(), worker_row())].into());
-    let mut known = Known { level: Some(Level::NEWEST), runs, workers, ..Known::default() };
+    let mut tracker = Tracker { level: Some(Level::NEWEST), runs, workers, ..Tracker::default() };
     let queue = Queue { waiting: 1, ..Queue::new(NOW, QueueSettings::default()) };
-    known.stored.write(NAMES, key_of(Beside::Queue, "default", "mail"), Some(codec::encode(&queue, Level::NEWEST)));
-    let details = hints.into_iter().map(Detail::Hint).chain(others).chain([Detail::Answered]).map(Row::Detail);
+    tracker.stored.write(NAMES, key_of(Subspace::Queue, "default", "mail"), Some(codec::encode(&queue, Level::NEWEST)));
+    let details = effects.into_iter().map(Detail::Hint).chain(others).chain([Detail::CommandEnd]).map(Row::Detail);
     let rows = run.map(|run| Row::Run(Box::new(run))).into_iter().chain(details).collect();
-    let judged = known.judge(INDEX, &Entry { time: NOW, commands: vec![command] }, &[reply], rows);
-    assert!(judged.held > 0 || !judged.unmet.is_empty(), "nothing was judged");
-    judged.unmet
+    let result = tracker.check_entry(INDEX, &Entry { time: NOW, commands: vec![command] }, &[reply], rows);
+    assert!(result.held > 0 || !result.violations.is_empty(), "nothing was judged");
+    result.violations
 }
 
 #[track_caller]
-fn is_unmet(condition: &str, before: Run, done: Done) {
-    let unmet = unmet(before, done);
-    assert!(unmet.iter().any(|what| what.contains(condition)), "{condition:?} is not among {unmet:?}");
+fn assert_violates(condition: &str, before: Run, applied: Applied) {
+    let found = violations(before, applied);
+    assert!(found.iter().any(|violation| violation.contains(condition)), "{condition:?} is not among {found:?}");
 }
 
-fn but(mut done: Done, change: impl FnOnce(&mut Run)) -> Done {
-    change(done.run.as_mut().unwrap());
-    done
-}
-
-#[test]
-fn a_claim_gives_what_it_answers() {
-    assert_eq!(unmet(waiting(), claim()), [""; 0]);
-    is_unmet("is told that it has it", waiting(), Done { reply: Reply::Claimed(Claiming::default()), ..claim() });
-    is_unmet("is told of", waiting(), Done { run: None, ..claim() });
-    is_unmet("it has its time", waiting(), but(claim(), |run| lease(run).times_out = after(61)));
-    is_unmet("on record", waiting(), but(claim(), |run| run.attempt = 2));
-    is_unmet("what it was fired as", waiting(), but(claim(), |run| run.version = 2));
-    is_unmet("it is remembered", waiting(), Done { others: Vec::new(), ..claim() });
-    is_unmet("its queue say", waiting(), but(claim(), |run| lease(run).period = Millis::from_secs(2)));
-    let nothing = Done { reply: Reply::Claimed(Claiming::default()), run: None, ..claim() };
-    is_unmet("leaves nothing that it may have", waiting(), nothing);
+fn with_run_changed(mut applied: Applied, change: impl FnOnce(&mut Run)) -> Applied {
+    change(applied.run.as_mut().unwrap());
+    applied
 }
 
 #[test]
-fn effects_tell_what_has_changed() {
-    for (left_out, condition) in [(0, "who follows events"), (1, "when its lease ends")] {
-        let mut done = claim();
-        done.hints.remove(left_out);
-        is_unmet(condition, waiting(), done);
+fn a_claim_leases_the_runs_in_its_reply() {
+    assert_eq!(violations(waiting(), claim()), [""; 0]);
+    assert_violates(
+        "is told that it has it",
+        waiting(),
+        Applied { reply: Reply::Claimed(ClaimReply::default()), ..claim() },
+    );
+    assert_violates("is told of", waiting(), Applied { run: None, ..claim() });
+    assert_violates("it has its time", waiting(), with_run_changed(claim(), |run| lease(run).times_out = after(61)));
+    assert_violates("on record", waiting(), with_run_changed(claim(), |run| run.attempt = 2));
+    assert_violates("what it was fired as", waiting(), with_run_changed(claim(), |run| run.version = 2));
+    assert_violates("it is remembered", waiting(), Applied { others: Vec::new(), ..claim() });
+    assert_violates(
+        "its queue say",
+        waiting(),
+        with_run_changed(claim(), |run| lease(run).period = Millis::from_secs(2)),
+    );
+    let nothing = Applied { reply: Reply::Claimed(ClaimReply::default()), run: None, ..claim() };
+    assert_violates("leaves nothing that it may have", waiting(), nothing);
+}
+
+#[test]
+fn a_missing_effect_is_a_violation() {
+    for (omitted, condition) in [(0, "who follows events"), (1, "when its lease ends")] {
+        let mut applied = claim();
+        applied.effects.remove(omitted);
+        assert_violates(condition, waiting(), applied);
     }
 }
 
 #[test]
-fn a_beat_is_about_one_attempt() {
-    let (own, other) = (leased(true).token, Token::at(place(7)));
-    let (renewed, ended) = (Beating::Leased(Millis::from_secs(3)), Beating::Ended(RunState::Succeeded));
-    assert_eq!(unmet(leased(false), beat(own, renewed)), [""; 0]);
-    assert_eq!(unmet(leased(false), beat(other, Beating::Lost)), [""; 0]);
-    assert_eq!(unmet(succeeded(), beat(own, ended)), [""; 0]);
-    is_unmet("is Leased", leased(false), beat(other, renewed));
-    is_unmet("is lost", leased(false), beat(own, Beating::Lost));
-    is_unmet("is Ended", succeeded(), beat(other, ended));
-    is_unmet("it has begun", leased(false), but(beat(own, renewed), |run| lease(run).confirmed = false));
+fn a_heartbeat_renews_only_its_own_attempt() {
+    let (own, other) = (leased(true).token, Token::at(position(7)));
+    let (renewed, ended) = (HeartbeatReply::Leased(Millis::from_secs(3)), HeartbeatReply::Ended(RunState::Succeeded));
+    assert_eq!(violations(leased(false), heartbeat(own, renewed)), [""; 0]);
+    assert_eq!(violations(leased(false), heartbeat(other, HeartbeatReply::Lost)), [""; 0]);
+    assert_eq!(violations(succeeded(), heartbeat(own, ended)), [""; 0]);
+    assert_violates("is Leased", leased(false), heartbeat(other, renewed));
+    assert_violates("is lost", leased(false), heartbeat(own, HeartbeatReply::Lost));
+    assert_violates("is Ended", succeeded(), heartbeat(other, ended));
+    assert_violates(
+        "it has begun",
+        leased(false),
+        with_run_changed(heartbeat(own, renewed), |run| lease(run).confirmed = false),
+    );
 }
 
 #[test]
 fn a_completion_ends_its_own_attempt() {
     let own = leased(true).token;
-    assert_eq!(unmet(leased(true), complete(own)), [""; 0]);
-    is_unmet("only its own worker", leased(true), complete(Token::at(place(7))));
-    is_unmet("its worker is heard", leased(true), Done { run: None, ..complete(own) });
-    is_unmet("as it has ended", leased(true), but(complete(own), |run| run.attempts[0].error = "oh".into()));
-    is_unmet("stays as it is", succeeded(), complete(own));
+    assert_eq!(violations(leased(true), complete(own)), [""; 0]);
+    assert_violates("only its own worker", leased(true), complete(Token::at(position(7))));
+    assert_violates("its worker is heard", leased(true), Applied { run: None, ..complete(own) });
+    assert_violates(
+        "as it has ended",
+        leased(true),
+        with_run_changed(complete(own), |run| run.attempts[0].error = "oh".into()),
+    );
+    assert_violates("stays as it is", succeeded(), complete(own));
 }
 
 #[test]
-fn a_lease_holds_until_it_has_ended() {
+fn a_lease_holds_until_it_expires() {
     let Run { id: run, token: expected, .. } = leased(false);
-    let returned = || Done {
-        command: Command::Attempts { lines: vec![AttemptLine { run, expected, action: AttemptAction::Return }] },
+    let returned = || Applied {
+        command: Command::Attempts { lines: vec![AttemptItem { run, expected, action: AttemptAction::Return }] },
         reply: Reply::Lines { done: 1 },
         run: Some(waiting()),
-        hints: vec![
+        effects: vec![
             Hint::RunChanged(run, RunState::Pending, 0),
             Hint::QueueReady("default".into(), "mail".into(), Vec::new()),
         ],
         others: Vec::new(),
     };
-    let over = |confirmed| {
+    let expired = |confirmed| {
         let mut run = leased(confirmed);
         lease(&mut run).until = NOW;
         run
     };
-    assert_eq!(unmet(over(false), returned()), [""; 0]);
-    is_unmet("until it has ended", leased(false), returned());
-    is_unmet("what was begun", over(true), returned());
-    let flow = Later(Some(Box::new(RunFlow { cancelled_by: Some(after(60)), ..RunFlow::default() })));
-    is_unmet("a cancel holds", Run { flow, ..over(false) }, returned());
+    assert_eq!(violations(expired(false), returned()), [""; 0]);
+    assert_violates("until it has ended", leased(false), returned());
+    assert_violates("what was begun", expired(true), returned());
+    let flow = Trailing(Some(Box::new(RunPolicyState { cancelled_by: Some(after(60)), ..RunPolicyState::default() })));
+    assert_violates("a cancel holds", Run { flow, ..expired(false) }, returned());
 }
 
 #[test]
-fn what_is_refused_has_changed_nothing() {
-    let refused = || Done { reply: Reply::Rejected(Rejection::new(Code::Conflict, "no")), ..claim() };
-    assert_eq!(unmet(waiting(), Done { run: None, others: Vec::new(), ..refused() }), [""; 0]);
-    is_unmet("it is refused", waiting(), refused());
+fn a_rejected_command_must_write_nothing() {
+    let rejected = || Applied { reply: Reply::Rejected(Rejection::new(Code::Conflict, "no")), ..claim() };
+    assert_eq!(violations(waiting(), Applied { run: None, others: Vec::new(), ..rejected() }), [""; 0]);
+    assert_violates("it is refused", waiting(), rejected());
 }
 
 #[test]
-fn a_refusal_has_its_cause() {
+fn a_rejection_must_have_a_cause() {
     let (namespace, run) = (String::from("default"), waiting().id);
-    let refused = |command, code| Done {
+    let rejected = |command, code| Applied {
         command,
         reply: Reply::Rejected(Rejection::new(code, "no")),
         run: None,
-        hints: Vec::new(),
+        effects: Vec::new(),
         others: Vec::new(),
     };
-    let cancel = || refused(Command::CancelRun { namespace: namespace.clone(), run }, Code::RunFinished);
-    assert_eq!(unmet(succeeded(), cancel()), [""; 0]);
-    is_unmet("without a cause", waiting(), cancel());
+    let cancel = || rejected(Command::CancelRun { namespace: namespace.clone(), run }, Code::RunFinished);
+    assert_eq!(violations(succeeded(), cancel()), [""; 0]);
+    assert_violates("without a cause", waiting(), cancel());
     let again = RetryRun { namespace: namespace.clone(), run, payload: None, idempotency: None };
-    let retry = || refused(Command::RetryRun(Box::new(again.clone())), Code::RunLive);
-    assert_eq!(unmet(waiting(), retry()), [""; 0]);
-    is_unmet("without a cause", succeeded(), retry());
+    let retry = || rejected(Command::RetryRun(Box::new(again.clone())), Code::RunLive);
+    assert_eq!(violations(waiting(), retry()), [""; 0]);
+    assert_violates("without a cause", succeeded(), retry());
 }
 
 #[test]
-fn the_parts_of_a_cancelled_run_are_taken_back() {
-    let whole = |tasks| {
-        let parts = Later(Some(Box::new(Parts { tasks, ..Parts::default() })));
-        let flow = Later(Some(Box::new(RunFlow { parts, ..RunFlow::default() })));
-        Run { id: RunId::at(place(3)), task: TaskId::at(place(2)), state: RunState::Cancelled, flow, ..succeeded() }
+fn child_runs_are_cancelled_with_their_parent() {
+    let parent = |tasks| {
+        let parts = Trailing(Some(Box::new(Parts { tasks, ..Parts::default() })));
+        let flow = Trailing(Some(Box::new(RunPolicyState { parts, ..RunPolicyState::default() })));
+        Run {
+            id: RunId::at(position(3)),
+            task: TaskId::at(position(2)),
+            state: RunState::Cancelled,
+            flow,
+            ..succeeded()
+        }
     };
-    for (part, unmet) in [(succeeded(), 0), (waiting(), 1)] {
-        let before = whole(vec![(part.task, 1)]);
-        let lines = vec![AttemptLine { run: before.id, expected: before.token, action: AttemptAction::Parts }];
+    for (part, expected) in [(succeeded(), 0), (waiting(), 1)] {
+        let before = parent(vec![(part.task, 1)]);
+        let lines = vec![AttemptItem { run: before.id, expected: before.token, action: AttemptAction::Parts }];
         let runs = [(before.id, before), (part.id, part)].into();
         let entry = Entry { time: NOW, commands: vec![Command::Attempts { lines }] };
-        let rows = vec![Row::Detail(Detail::Ended(Box::new(whole(Vec::new()))))];
-        let mut known = Known { level: Some(Level::NEWEST), runs, ..Known::default() };
-        assert_eq!(known.judge(INDEX, &entry, &[Reply::Lines { done: 1 }], rows).unmet.len(), unmet);
+        let rows = vec![Row::Detail(Detail::Ended(Box::new(parent(Vec::new()))))];
+        let mut tracker = Tracker { level: Some(Level::NEWEST), runs, ..Tracker::default() };
+        assert_eq!(tracker.check_entry(INDEX, &entry, &[Reply::Lines { done: 1 }], rows).violations.len(), expected);
     }
 }

@@ -20,16 +20,16 @@ pub struct Disks {
 
 impl Disks {
     /// One for each node, in the order of their ids; else why not.
-    pub fn mount(homes: &[PathBuf]) -> Result<Self, String> {
+    pub fn mount(data_dirs: &[PathBuf]) -> Result<Self, String> {
         unmount_stale();
         let mut disks = Self { mounted: Vec::new() };
         let no_disk = |error: String| format!("no disks of the nodes' own here: {error}");
-        for home in homes {
-            fs::create_dir_all(home).map_err(|error| no_disk(format!("making {}: {error}", home.display())))?;
+        for data_dir in data_dirs {
+            fs::create_dir_all(data_dir).map_err(|error| no_disk(format!("making {}: {error}", data_dir.display())))?;
             let options = format!("size={SIZE},mode=0755");
-            let name = format!("{NAME}{}", std::process::id());
-            run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, &name]).arg(home)).map_err(no_disk)?;
-            disks.mounted.push(home.clone());
+            let name = format!("{MOUNT_PREFIX}{}", std::process::id());
+            run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, &name]).arg(data_dir)).map_err(no_disk)?;
+            disks.mounted.push(data_dir.clone());
         }
         Ok(disks)
     }
@@ -40,8 +40,8 @@ impl Disks {
     }
 
     fn ballast(&self, node: NodeId) -> Option<PathBuf> {
-        let place = usize::try_from(node.0).ok()?.checked_sub(1)?;
-        Some(self.mounted.get(place)?.join(BALLAST))
+        let index = usize::try_from(node.0).ok()?.checked_sub(1)?;
+        Some(self.mounted.get(index)?.join(BALLAST))
     }
 
     /// Leaves not a byte.
@@ -49,8 +49,8 @@ impl Disks {
         let Some(path) = self.ballast(node) else { return Ok(()) };
         let mut ballast = File::create(path)?;
         // Large pieces, then small ones into what these leave.
-        for piece in [1 << 20, 1 << 12, 1] {
-            let zeros = vec![0; piece];
+        for chunk_size in [1 << 20, 1 << 12, 1] {
+            let zeros = vec![0; chunk_size];
             loop {
                 match ballast.write(&zeros) {
                     Ok(_) => {}
@@ -73,38 +73,38 @@ impl Disks {
 
 impl Drop for Disks {
     fn drop(&mut self) {
-        for home in &self.mounted {
-            unmount(home);
+        for data_dir in &self.mounted {
+            unmount(data_dir);
         }
     }
 }
 
 /// Mounts carry it, and the process they are of.
-const NAME: &str = "campanile-sim-";
+const MOUNT_PREFIX: &str = "campanile-sim-";
 
 /// Those of a process that was killed before it could clean up.
 fn unmount_stale() {
     let Ok(mounts) = fs::read_to_string("/proc/mounts") else { return };
     for line in mounts.lines() {
         let mut columns = line.split(' ');
-        let (Some(name), Some(home)) = (columns.next(), columns.next()) else { continue };
-        let Some(pid) = name.strip_prefix(NAME).and_then(|pid| pid.parse::<u32>().ok()) else { continue };
+        let (Some(name), Some(data_dir)) = (columns.next(), columns.next()) else { continue };
+        let Some(pid) = name.strip_prefix(MOUNT_PREFIX).and_then(|pid| pid.parse::<u32>().ok()) else { continue };
         if !Path::new(&format!("/proc/{pid}")).exists() {
-            unmount(Path::new(home));
+            unmount(Path::new(data_dir));
         }
     }
 }
 
 /// Lazily: a process on its way out may still hold a file. Nobody can be told of a failure.
-fn unmount(home: &Path) {
-    let _ = run(Command::new("umount").arg("--lazy").arg(home));
+fn unmount(data_dir: &Path) {
+    let _ = run(Command::new("umount").arg("--lazy").arg(data_dir));
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().map_err(|error| format!("{program}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(said.trim().lines().next().unwrap_or_default().to_owned()) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(stderr.trim().lines().next().unwrap_or_default().to_owned()) }
 }
 
 #[cfg(test)]
@@ -112,16 +112,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_takes_nothing_until_it_is_freed_and_is_gone_in_the_end() {
+    fn a_full_disk_rejects_writes_until_freed_and_unmounts_on_drop() {
         let directory = tempfile::tempdir().unwrap();
-        let home = directory.path().join("node-1");
-        let disks = match Disks::mount(std::slice::from_ref(&home)) {
+        let data_dir = directory.path().join("node-1");
+        let disks = match Disks::mount(std::slice::from_ref(&data_dir)) {
             Ok(disks) => disks,
             Err(why) => return println!("skipped: {why}"),
         };
-        let write = || fs::write(home.join("some"), [1; 5000]);
+        let write = || fs::write(data_dir.join("some"), [1; 5000]);
         write().unwrap();
-        fs::remove_file(home.join("some")).unwrap();
+        fs::remove_file(data_dir.join("some")).unwrap();
         disks.fill(NodeId(1)).unwrap();
         assert_eq!(write().unwrap_err().kind(), io::ErrorKind::StorageFull);
         disks.free(NodeId(1)).unwrap();
@@ -129,6 +129,6 @@ mod tests {
         disks.free(NodeId(1)).unwrap();
         write().unwrap();
         drop(disks);
-        assert_eq!(fs::read_dir(&home).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 0);
     }
 }

@@ -9,9 +9,9 @@ use campanile_bench::cluster::{ProcessCluster, describe_exit};
 use campanile_client::Client;
 use campanile_model::NodeId;
 
-use super::senders::Senders;
-use crate::drive::recorder::Recorder;
+use super::source_node::SourceNodes;
 use crate::history::{Event, NodeEvent};
+use crate::workload::recorder::Recorder;
 
 /// What the line of a panic says on standard error.
 const PANICKED: &str = "' panicked at ";
@@ -22,7 +22,7 @@ const LOG_BYTES_PER_SECOND: u64 = 256 << 10;
 pub struct Machines {
     cluster: ProcessCluster,
     recorder: Recorder,
-    senders: Senders,
+    source_nodes: SourceNodes,
     /// Told to stop, and not done with it.
     stopping: BTreeSet<NodeId>,
     /// The next node that is killed or stopped takes what runs its commands along: every other one does.
@@ -31,23 +31,23 @@ pub struct Machines {
 
 impl Machines {
     /// Of a cluster that has just been started.
-    pub fn new(cluster: ProcessCluster, recorder: Recorder, senders: Senders) -> Self {
-        let machines = Self { cluster, recorder, senders, stopping: BTreeSet::new(), with_runner: true };
+    pub fn new(cluster: ProcessCluster, recorder: Recorder, source_nodes: SourceNodes) -> Self {
+        let machines = Self { cluster, recorder, source_nodes, stopping: BTreeSet::new(), with_runner: true };
         for node in machines.cluster.ids() {
-            machines.has_started(node);
+            machines.on_started(node);
         }
         machines
     }
 
-    fn has_started(&self, node: NodeId) {
+    fn on_started(&self, node: NodeId) {
         if let Some(pid) = self.cluster.node(node).pid() {
-            self.senders.set(node, pid);
+            self.source_nodes.set(node, pid);
         }
         self.record(node, NodeEvent::Started);
     }
 
-    fn record(&self, node: NodeId, what: NodeEvent) {
-        self.recorder.record(Event::Node { node, what });
+    fn record(&self, node: NodeId, event: NodeEvent) {
+        self.recorder.record(Event::Node { node, what: event });
     }
 
     /// API addresses.
@@ -84,7 +84,7 @@ impl Machines {
     pub fn start(&mut self, node: NodeId) -> Result<()> {
         if !self.is_running(node) {
             self.cluster.spawn(node)?;
-            self.has_started(node);
+            self.on_started(node);
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Machines {
 
     /// Nodes that have ended by themselves since this was last asked.
     pub fn reap(&mut self) -> Result<Vec<NodeId>> {
-        let ended = self.cluster.ended()?;
+        let ended = self.cluster.exited()?;
         for (node, status) in &ended {
             let mut reason = describe_exit(*status);
             if !self.stopping.remove(node) {
@@ -143,7 +143,7 @@ impl Machines {
                 reason = format!("{reason}: {}", log.lines().last().unwrap_or_default());
             }
             if status.code().is_none() {
-                self.record(*node, NodeEvent::Broke { how: reason.clone() });
+                self.record(*node, NodeEvent::Crashed { how: reason.clone() });
             }
             self.record(*node, NodeEvent::Stopped { reason });
         }
@@ -156,7 +156,7 @@ impl Machines {
             let log = &self.cluster.node(node).log;
             let log = fs::read(log).with_context(|| format!("reading {}", log.display()))?;
             for line in String::from_utf8_lossy(&log).lines().filter(|line| line.contains(PANICKED)) {
-                self.record(node, NodeEvent::Broke { how: line.to_owned() });
+                self.record(node, NodeEvent::Crashed { how: line.to_owned() });
             }
         }
         Ok(())
@@ -167,20 +167,21 @@ impl Machines {
     pub fn record_logs(&self, seconds: u64) -> Result<()> {
         for node in self.all() {
             let log = &self.cluster.node(node).log;
-            let most = fs::metadata(log).with_context(|| format!("reading {}", log.display()))?.len();
+            let size = fs::metadata(log).with_context(|| format!("reading {}", log.display()))?.len();
             let limit = LOG_BYTES_PER_SECOND * seconds.max(1);
-            self.recorder.record(Event::Bound { node, name: "the log in bytes".into(), most, limit });
+            self.recorder.record(Event::Bound { node, name: "the log in bytes".into(), most: size, limit });
         }
         Ok(())
     }
 
     /// Copies the nodes' logs into a directory.
-    pub fn keep_logs(&self, directory: &Path) -> Result<()> {
+    pub fn copy_logs(&self, directory: &Path) -> Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
         for node in self.all() {
             let log = &self.cluster.node(node).log;
-            let kept = directory.join(format!("node-{node}.log"));
-            fs::copy(log, &kept).with_context(|| format!("copying {} to {}", log.display(), kept.display()))?;
+            let destination = directory.join(format!("node-{node}.log"));
+            fs::copy(log, &destination)
+                .with_context(|| format!("copying {} to {}", log.display(), destination.display()))?;
         }
         Ok(())
     }

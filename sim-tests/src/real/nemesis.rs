@@ -11,27 +11,27 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
 
 use super::machines::Machines;
-use super::site::Site;
-use super::watch::Watch;
-use crate::drive::operators::Operators;
-use crate::drive::receiver::Receiver;
-use crate::drive::recorder::Recorder;
+use super::monitor::Monitor;
+use super::sandbox::Sandbox;
 use crate::history::Event;
-use crate::plan::{Fault, PlannedFault, RoleOf, Who, both_ways};
+use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault, both_ways};
+use crate::workload::operators::Operators;
+use crate::workload::receiver::Receiver;
+use crate::workload::recorder::Recorder;
 
 /// Between the end of a node by itself and its restart.
-const RESTART: Duration = Duration::from_millis(1500);
+const RESTART_DELAY: Duration = Duration::from_millis(1500);
 /// Between two looks at processes, and at whether the nodes agree.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Between two lines about how far it is.
-const SAY: u64 = 1_000_000;
+const PROGRESS_INTERVAL_US: u64 = 1_000_000;
 
 /// A step of a fault: what is done now, and what later.
 enum Step {
     Begin(usize),
     End(usize),
     /// A repeating fault strikes again.
-    Again(usize),
+    Repeat(usize),
     Restart(NodeId),
     /// Isolation of a flapping or swizzled node ends.
     Rejoin(usize, NodeId),
@@ -39,7 +39,7 @@ enum Step {
 
 /// A fault that has begun.
 #[derive(Default)]
-struct Active {
+struct ActiveFault {
     nodes: Vec<NodeId>,
     links: Vec<(NodeId, NodeId)>,
     /// Nodes that are to be started again at its end.
@@ -48,31 +48,31 @@ struct Active {
 
 pub struct Nemesis<'s> {
     pub machines: Machines,
-    site: &'s Site,
-    watch: Watch,
+    sandbox: &'s Sandbox,
+    monitor: Monitor,
     receiver: Receiver,
     recorder: Recorder,
     operators: Operators,
     plan: Vec<PlannedFault>,
     rng: SmallRng,
-    active: BTreeMap<usize, Active>,
+    active: BTreeMap<usize, ActiveFault>,
     /// Links that are cut, and by how many faults.
     cuts: BTreeMap<(NodeId, NodeId), u32>,
     /// Steps to come, by time in microseconds and order of planning.
-    agenda: BTreeMap<(u64, u64), Step>,
-    planned: u64,
+    pending: BTreeMap<(u64, u64), Step>,
+    sequence: u64,
     /// Nodes that stay down for good.
     lost: Vec<NodeId>,
     /// Planned faults that found nothing to strike.
-    missed: Vec<&'static str>,
-    said: u64,
+    omitted: Vec<&'static str>,
+    last_progress_us: u64,
 }
 
 impl<'s> Nemesis<'s> {
     pub fn new(
         machines: Machines,
-        site: &'s Site,
-        watch: Watch,
+        sandbox: &'s Sandbox,
+        monitor: Monitor,
         receiver: Receiver,
         recorder: Recorder,
         plan: Vec<PlannedFault>,
@@ -80,11 +80,11 @@ impl<'s> Nemesis<'s> {
     ) -> Self {
         // No node joins or leaves here, so nobody needs to know where its peers would look for it.
         let operators = Operators::new(recorder.clone(), |_| String::new());
-        let (active, cuts, agenda, planned, lost, missed, said) = Default::default();
+        let (active, cuts, pending, sequence, lost, omitted, last_progress_us) = Default::default();
         Self {
             machines,
-            site,
-            watch,
+            sandbox,
+            monitor,
             receiver,
             recorder,
             operators,
@@ -92,54 +92,54 @@ impl<'s> Nemesis<'s> {
             rng,
             active,
             cuts,
-            agenda,
-            planned,
+            pending,
+            sequence,
             lost,
-            missed,
-            said,
+            omitted,
+            last_progress_us,
         }
     }
 
     pub fn leader(&self) -> Option<NodeId> {
-        self.watch.leader()
+        self.monitor.leader()
     }
 
     /// Kinds of planned faults that found nothing to strike, one for each time.
-    pub fn missed(&self) -> &[&'static str] {
-        &self.missed
+    pub fn omitted(&self) -> &[&'static str] {
+        &self.omitted
     }
 
-    fn later(&mut self, after: Duration, step: Step) {
-        self.planned += 1;
-        self.agenda.insert((self.at(after), self.planned), step);
+    fn schedule(&mut self, after: Duration, step: Step) {
+        self.sequence += 1;
+        self.pending.insert((self.time_after(after), self.sequence), step);
     }
 
-    fn at(&self, after: Duration) -> u64 {
+    fn time_after(&self, after: Duration) -> u64 {
         self.recorder.now() + u64::try_from(after.as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Carries the plan out for so long.
-    pub async fn run(&mut self, span: Duration, say: &dyn Fn(&str)) -> Result<()> {
+    pub async fn run(&mut self, span: Duration, progress: &dyn Fn(&str)) -> Result<()> {
         for id in 0..self.plan.len() {
-            self.later(self.plan[id].at.to_std(), Step::Begin(id));
+            self.schedule(self.plan[id].at.to_std(), Step::Begin(id));
         }
-        self.until(self.at(span), "under faults", say).await
+        self.run_until(self.time_after(span), "under faults", progress).await
     }
 
     /// Goes on without new faults; what ends by itself is started again.
-    pub async fn tend(&mut self, span: Duration, say: &dyn Fn(&str)) -> Result<()> {
-        self.until(self.at(span), "after the faults", say).await
+    pub async fn wait(&mut self, span: Duration, progress: &dyn Fn(&str)) -> Result<()> {
+        self.run_until(self.time_after(span), "after the faults", progress).await
     }
 
     /// Waits until these nodes agree and owe nothing. Whether they came to it within the bound.
-    pub async fn converge(&mut self, nodes: &[NodeId], bound: Duration, say: &dyn Fn(&str)) -> Result<bool> {
-        let (begun, end) = (Instant::now(), self.at(bound));
+    pub async fn converge(&mut self, nodes: &[NodeId], timeout: Duration, progress: &dyn Fn(&str)) -> Result<bool> {
+        let (started, end) = (Instant::now(), self.time_after(timeout));
         while self.recorder.now() < end {
-            if self.watch.agree(nodes, begun) {
+            if self.monitor.has_converged(nodes, started) {
                 self.record_digests(nodes).await;
                 return Ok(true);
             }
-            self.until(self.at(LOOK), "until all agree", say).await?;
+            self.run_until(self.time_after(POLL_INTERVAL), "until all agree", progress).await?;
         }
         Ok(false)
     }
@@ -147,33 +147,37 @@ impl<'s> Nemesis<'s> {
     /// Nodes whose state is asked for at one index have the same, or a replica has gone astray.
     pub async fn record_digests(&self, nodes: &[NodeId]) {
         for node in nodes {
-            let (node, told) = (*node, self.machines.client(*node).digest().await);
-            self.recorder.record(match told {
+            let (node, response) = (*node, self.machines.client(*node).digest().await);
+            self.recorder.record(match response {
                 Ok(digest) => Event::Digest { node, index: digest.index, digest: digest.digest },
-                Err(error) => Event::Untold { node, what: "its digest".into(), error: error.to_string() },
+                Err(error) => Event::ObservationFailed { node, what: "its digest".into(), error: error.to_string() },
             });
         }
     }
 
-    async fn until(&mut self, end: u64, phase: &str, say: &dyn Fn(&str)) -> Result<()> {
+    async fn run_until(&mut self, end: u64, phase: &str, progress: &dyn Fn(&str)) -> Result<()> {
         loop {
             let now = self.recorder.now();
             if now >= end {
                 return Ok(());
             }
-            if now >= self.said + SAY {
-                self.said = now;
+            if now >= self.last_progress_us + PROGRESS_INTERVAL_US {
+                self.last_progress_us = now;
                 let (nodes, leader) = (self.machines.running().len(), self.leader());
                 let leader = leader.map_or_else(|| "no leader".into(), |leader| format!("node {leader} leads"));
-                say(&format!("{} s {phase}: {nodes} nodes run, {leader}, {} faults", now / SAY, self.active.len()));
+                progress(&format!(
+                    "{} s {phase}: {nodes} nodes run, {leader}, {} faults",
+                    now / PROGRESS_INTERVAL_US,
+                    self.active.len()
+                ));
             }
             for node in self.machines.reap()? {
-                self.later(RESTART, Step::Restart(node));
+                self.schedule(RESTART_DELAY, Step::Restart(node));
             }
-            let next = self.agenda.keys().next().map_or(end, |(at, _)| (*at).min(end));
+            let next = self.pending.keys().next().map_or(end, |(at, _)| (*at).min(end));
             if next > now {
-                sleep(Duration::from_micros(next - now).min(LOOK)).await;
-            } else if let Some((_, step)) = self.agenda.pop_first() {
+                sleep(Duration::from_micros(next - now).min(POLL_INTERVAL)).await;
+            } else if let Some((_, step)) = self.pending.pop_first() {
                 self.step(step)?;
             }
         }
@@ -183,7 +187,7 @@ impl<'s> Nemesis<'s> {
         match step {
             Step::Begin(id) => self.begin(id),
             Step::End(id) => self.end(id),
-            Step::Again(id) => self.again(id),
+            Step::Repeat(id) => self.repeat(id),
             Step::Restart(node) => self.restart(node),
             Step::Rejoin(id, node) => self.rejoin(id, node),
         }
@@ -195,30 +199,30 @@ impl<'s> Nemesis<'s> {
             return Ok(());
         }
         if self.machines.is_stopping(node) {
-            self.later(LOOK, Step::Restart(node));
+            self.schedule(POLL_INTERVAL, Step::Restart(node));
             return Ok(());
         }
         self.machines.start(node)
     }
 
-    fn find(&mut self, who: Who) -> Option<NodeId> {
+    fn resolve(&mut self, selector: NodeSelector) -> Option<NodeId> {
         let running = self.machines.running();
-        match who {
-            Who::Node(node) => running.contains(&node).then_some(node),
-            Who::Role(RoleOf::Leader) => self.leader().filter(|leader| running.contains(leader)),
-            Who::Role(RoleOf::Follower) => {
+        match selector {
+            NodeSelector::Node(node) => running.contains(&node).then_some(node),
+            NodeSelector::Role(NodeRole::Leader) => self.leader().filter(|leader| running.contains(leader)),
+            NodeSelector::Role(NodeRole::Follower) => {
                 let leader = self.leader();
                 running.into_iter().find(|node| Some(*node) != leader)
             }
-            Who::Role(RoleOf::Any) if running.is_empty() => None,
-            Who::Role(RoleOf::Any) => Some(running[self.rng.random_range(0..running.len())]),
+            NodeSelector::Role(NodeRole::Any) if running.is_empty() => None,
+            NodeSelector::Role(NodeRole::Any) => Some(running[self.rng.random_range(0..running.len())]),
         }
     }
 
     fn begin(&mut self, id: usize) -> Result<()> {
         let planned = self.plan[id].clone();
-        let Some(active) = self.strike(&planned.fault)? else {
-            self.missed.push(planned.fault.name());
+        let Some(active) = self.select_targets(&planned.fault)? else {
+            self.omitted.push(planned.fault.name());
             return Ok(());
         };
         for (from, to) in active.links.clone() {
@@ -227,22 +231,22 @@ impl<'s> Nemesis<'s> {
         self.recorder.record(Event::FaultBegins { id, planned: planned.clone(), nodes: active.nodes.clone() });
         // What strikes at once and lasts is done only now, so that the record of it comes after that of the fault.
         self.active.insert(id, active);
-        self.do_at_once(id, &planned.fault)?;
+        self.inject(id, &planned.fault)?;
         self.receiver.begin(id, &planned.fault);
-        if let Some(lasts) = planned.lasts {
-            self.later(lasts.to_std(), Step::End(id));
+        if let Some(duration) = planned.duration {
+            self.schedule(duration.to_std(), Step::End(id));
         }
         if planned.fault.every().is_some() {
-            self.again(id)?;
+            self.repeat(id)?;
         }
         Ok(())
     }
 
     /// Whom a fault strikes; none if there is nobody.
-    fn strike(&mut self, fault: &Fault) -> Result<Option<Active>> {
+    fn select_targets(&mut self, fault: &Fault) -> Result<Option<ActiveFault>> {
         let all = self.machines.all();
         let others = |node: NodeId| -> Vec<NodeId> { all.iter().copied().filter(|other| *other != node).collect() };
-        let mut active = Active::default();
+        let mut active = ActiveFault::default();
         match fault {
             Fault::Partition { side } => {
                 active.nodes = side.clone();
@@ -255,7 +259,7 @@ impl<'s> Nemesis<'s> {
                 active.links = pairs.filter(|(from, to)| from != to).collect();
             }
             Fault::Isolate { node } => {
-                let Some(node) = self.find(*node) else { return Ok(None) };
+                let Some(node) = self.resolve(*node) else { return Ok(None) };
                 active.nodes = vec![node];
                 active.links = both_ways(&[node], &others(node));
             }
@@ -264,9 +268,9 @@ impl<'s> Nemesis<'s> {
                 let mut rest = others(leader);
                 rest.shuffle(&mut self.rng);
                 let quorum = all.len() / 2 + 1;
-                let with = if *fault == Fault::LeaderInMinority { all.len() - quorum } else { quorum };
+                let side_size = if *fault == Fault::LeaderInMinority { all.len() - quorum } else { quorum };
                 let mut side = vec![leader];
-                side.extend(rest.drain(..with.saturating_sub(1)));
+                side.extend(rest.drain(..side_size.saturating_sub(1)));
                 active.links = both_ways(&side, &rest);
                 active.nodes = side;
             }
@@ -275,7 +279,7 @@ impl<'s> Nemesis<'s> {
                 active.nodes.shuffle(&mut self.rng);
             }
             Fault::Kill { node } | Fault::PowerCut { node } | Fault::Terminate { node } => {
-                let Some(node) = self.find(*node) else { return Ok(None) };
+                let Some(node) = self.resolve(*node) else { return Ok(None) };
                 active.nodes = vec![node];
                 active.down = vec![node];
             }
@@ -288,13 +292,13 @@ impl<'s> Nemesis<'s> {
             | Fault::RestartStorm { node, .. }
             | Fault::Pause { node }
             | Fault::DiskFull { node } => {
-                let Some(node) = self.find(*node) else { return Ok(None) };
+                let Some(node) = self.resolve(*node) else { return Ok(None) };
                 active.nodes = vec![node];
             }
             Fault::LoseNode { node } => {
                 let node = match node {
-                    Who::Node(node) => Some(*node).filter(|node| all.contains(node)),
-                    Who::Role(_) => self.find(*node),
+                    NodeSelector::Node(node) => Some(*node).filter(|node| all.contains(node)),
+                    NodeSelector::Role(_) => self.resolve(*node),
                 };
                 let Some(node) = node else { return Ok(None) };
                 active.nodes = vec![node];
@@ -312,7 +316,7 @@ impl<'s> Nemesis<'s> {
         Ok(Some(active))
     }
 
-    fn do_at_once(&mut self, id: usize, fault: &Fault) -> Result<()> {
+    fn inject(&mut self, id: usize, fault: &Fault) -> Result<()> {
         let nodes = self.active.get(&id).map_or_else(Vec::new, |active| active.nodes.clone());
         match fault {
             Fault::Kill { .. } | Fault::PowerCut { .. } | Fault::PowerCutAll => {
@@ -327,7 +331,7 @@ impl<'s> Nemesis<'s> {
             }
             Fault::Pause { .. } => nodes.into_iter().try_for_each(|node| self.machines.pause(node))?,
             Fault::DiskFull { .. } => {
-                let disks = self.site.disks().map_err(|why| anyhow!("no disk to fill: {why}"))?;
+                let disks = self.sandbox.disks().map_err(|why| anyhow!("no disk to fill: {why}"))?;
                 nodes.into_iter().try_for_each(|node| disks.fill(node))?;
             }
             Fault::TransferLeader => {
@@ -335,7 +339,7 @@ impl<'s> Nemesis<'s> {
                 let leader = self.leader().and_then(|leader| self.machines.apis().remove_entry(&leader));
                 if let (Some(leader), Some(to)) = (leader, nodes.first().copied()) {
                     let operators = self.operators.clone();
-                    tokio::spawn(async move { operators.hand_over(leader, to).await });
+                    tokio::spawn(async move { operators.transfer_leader(leader, to).await });
                 }
             }
             _ => {}
@@ -344,7 +348,7 @@ impl<'s> Nemesis<'s> {
     }
 
     /// A repeating fault strikes its next node.
-    fn again(&mut self, id: usize) -> Result<()> {
+    fn repeat(&mut self, id: usize) -> Result<()> {
         let Some(active) = self.active.get_mut(&id) else { return Ok(()) };
         let fault = &self.plan[id].fault;
         let Some(every) = fault.every().map(|every| every.to_std()) else { return Ok(()) };
@@ -358,39 +362,40 @@ impl<'s> Nemesis<'s> {
                 for (from, to) in links {
                     self.cut(from, to)?;
                 }
-                let back = every / 2 + every.mul_f64(f64::from(self.rng.random_range(0..100_u32)) / 100.0);
-                self.later(back, Step::Rejoin(id, node));
+                let rejoin_after = every / 2 + every.mul_f64(f64::from(self.rng.random_range(0..100_u32)) / 100.0);
+                self.schedule(rejoin_after, Step::Rejoin(id, node));
             }
             _ => {
                 if matches!(fault, Fault::RollingRestart { .. }) {
                     active.nodes.remove(0);
                 }
                 self.machines.kill(node)?;
-                self.later(every / 2, Step::Restart(node));
+                self.schedule(every / 2, Step::Restart(node));
             }
         }
-        self.later(every, Step::Again(id));
+        self.schedule(every, Step::Repeat(id));
         Ok(())
     }
 
     fn rejoin(&mut self, id: usize, node: NodeId) -> Result<()> {
         let Some(active) = self.active.get_mut(&id) else { return Ok(()) };
         let links = std::mem::take(&mut active.links);
-        let (mend, keep): (Vec<_>, Vec<_>) = links.into_iter().partition(|(from, to)| *from == node || *to == node);
+        let (to_restore, keep): (Vec<_>, Vec<_>) =
+            links.into_iter().partition(|(from, to)| *from == node || *to == node);
         active.links = keep;
-        mend.into_iter().try_for_each(|(from, to)| self.mend(from, to))
+        to_restore.into_iter().try_for_each(|(from, to)| self.restore(from, to))
     }
 
     fn end(&mut self, id: usize) -> Result<()> {
         let Some(active) = self.active.remove(&id) else { return Ok(()) };
         for (from, to) in active.links {
-            self.mend(from, to)?;
+            self.restore(from, to)?;
         }
         for node in active.nodes {
             match self.plan[id].fault {
                 Fault::Pause { .. } => self.machines.resume(node)?,
                 Fault::DiskFull { .. } => {
-                    self.site.disks().map_err(|why| anyhow!("no disk to free: {why}"))?.free(node)?;
+                    self.sandbox.disks().map_err(|why| anyhow!("no disk to free: {why}"))?.free(node)?;
                 }
                 _ => {}
             }
@@ -405,7 +410,7 @@ impl<'s> Nemesis<'s> {
 
     /// Ends every fault. The nodes that run afterwards: all but the lost.
     pub fn end_all(&mut self) -> Result<Vec<NodeId>> {
-        self.agenda.clear();
+        self.pending.clear();
         for id in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(id)?;
         }
@@ -419,19 +424,19 @@ impl<'s> Nemesis<'s> {
 
     /// Cuts are counted, so that faults may overlap.
     fn cut(&mut self, from: NodeId, to: NodeId) -> Result<()> {
-        let network = self.site.network().map_err(|why| anyhow!("no link to cut: {why}"))?;
+        let network = self.sandbox.network().map_err(|why| anyhow!("no link to cut: {why}"))?;
         let count = self.cuts.entry((from, to)).or_default();
         *count += 1;
         if *count == 1 { network.cut(from, to) } else { Ok(()) }
     }
 
-    fn mend(&mut self, from: NodeId, to: NodeId) -> Result<()> {
-        let network = self.site.network().map_err(|why| anyhow!("no link to mend: {why}"))?;
+    fn restore(&mut self, from: NodeId, to: NodeId) -> Result<()> {
+        let network = self.sandbox.network().map_err(|why| anyhow!("no link to mend: {why}"))?;
         let Some(count) = self.cuts.get_mut(&(from, to)) else { return Ok(()) };
         *count -= 1;
         if *count == 0 {
             self.cuts.remove(&(from, to));
-            return network.mend(from, to);
+            return network.restore(from, to);
         }
         Ok(())
     }

@@ -10,19 +10,19 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use campanile_bench::cluster::Place;
+use campanile_bench::cluster::NodeNetwork;
 use campanile_model::NodeId;
 
 /// Networks there can be on one machine, `10.213.N.0/24` each.
-const NETWORKS: u8 = 200;
+const MAX_NETWORKS: u8 = 200;
 /// Its files are the locks on these numbers; what stands without a lock belongs to a process that was killed.
-const LOCKS: &str = "/run/campanile-sim";
+const LOCK_DIR: &str = "/run/campanile-sim";
 /// Of any scenario.
-const MOST_NODES: u8 = 7;
+const MAX_NODES: u8 = 7;
 /// This machine on each of them.
 const HOST: u8 = 254;
 /// A hardware address that nobody has.
-const NOBODY: &str = "02:ca:ff:00:00:00";
+const UNUSED_MAC: &str = "02:ca:ff:00:00:00";
 
 /// Dropping it takes the namespaces and the bridge away.
 pub struct Network {
@@ -43,15 +43,15 @@ impl Network {
     }
 
     fn reserve(nodes: u8) -> Result<Self> {
-        fs::create_dir_all(LOCKS).with_context(|| format!("making {LOCKS}"))?;
-        for number in 0..NETWORKS {
-            let path = Path::new(LOCKS).join(number.to_string());
+        fs::create_dir_all(LOCK_DIR).with_context(|| format!("making {LOCK_DIR}"))?;
+        for number in 0..MAX_NETWORKS {
+            let path = Path::new(LOCK_DIR).join(number.to_string());
             let lock = File::create(&path).with_context(|| format!("making {}", path.display()))?;
             if lock.try_lock().is_ok() {
                 return Ok(Self { number, nodes, lock });
             }
         }
-        anyhow::bail!("all {NETWORKS} of them are in use; see {LOCKS}")
+        anyhow::bail!("all {MAX_NETWORKS} of them are in use; see {LOCK_DIR}")
     }
 
     fn set_up(&self) -> Result<()> {
@@ -60,17 +60,17 @@ impl Network {
         ip(&format!("address add {}/24 dev {bridge}", self.host()))?;
         ip(&format!("link set {bridge} up"))?;
         for node in self.ids() {
-            let (space, port) = (self.space(node), self.port(node));
-            ip(&format!("netns add {space}"))?;
-            ip(&format!("link add {port} type veth peer name eth0 netns {space}"))?;
+            let (namespace, port) = (self.namespace(node), self.port(node));
+            ip(&format!("netns add {namespace}"))?;
+            ip(&format!("link add {port} type veth peer name eth0 netns {namespace}"))?;
             ip(&format!("link set {port} master {bridge} up"))?;
-            ip(&format!("-n {space} link set lo up"))?;
-            ip(&format!("-n {space} link set eth0 address {} up", self.hardware(node)))?;
-            ip(&format!("-n {space} address add {}/24 dev eth0", self.address(node)))?;
+            ip(&format!("-n {namespace} link set lo up"))?;
+            ip(&format!("-n {namespace} link set eth0 address {} up", self.mac(node)))?;
+            ip(&format!("-n {namespace} address add {}/24 dev eth0", self.address(node)))?;
         }
         for from in self.ids() {
             for to in self.ids().filter(|to| *to != from) {
-                self.mend(from, to)?;
+                self.restore(from, to)?;
             }
         }
         Ok(())
@@ -78,17 +78,17 @@ impl Network {
 
     /// What `from` sends no longer reaches `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) -> Result<()> {
-        self.direct(from, to, NOBODY)
+        self.set_neighbour(from, to, UNUSED_MAC)
     }
 
-    pub fn mend(&self, from: NodeId, to: NodeId) -> Result<()> {
-        self.direct(from, to, &self.hardware(to))
+    pub fn restore(&self, from: NodeId, to: NodeId) -> Result<()> {
+        self.set_neighbour(from, to, &self.mac(to))
     }
 
     /// Has `from` send what is for `to` to this hardware address, connections that stand included.
-    fn direct(&self, from: NodeId, to: NodeId, hardware: &str) -> Result<()> {
-        let (space, to) = (self.space(from), self.address(to));
-        ip(&format!("-n {space} neighbour replace {to} lladdr {hardware} nud permanent dev eth0"))
+    fn set_neighbour(&self, from: NodeId, to: NodeId, mac: &str) -> Result<()> {
+        let (namespace, to) = (self.namespace(from), self.address(to));
+        ip(&format!("-n {namespace} neighbour replace {to} lladdr {mac} nud permanent dev eth0"))
     }
 
     /// This machine, as nodes see it.
@@ -96,9 +96,9 @@ impl Network {
         self.ip(HOST)
     }
 
-    pub fn place(&self, node: NodeId) -> Place {
-        let enter = ["ip", "netns", "exec", &self.space(node)].map(str::to_owned).to_vec();
-        Place { address: self.address(node), enter }
+    pub fn placement(&self, node: NodeId) -> NodeNetwork {
+        let enter = ["ip", "netns", "exec", &self.namespace(node)].map(str::to_owned).to_vec();
+        NodeNetwork { address: self.address(node), exec_prefix: enter }
     }
 
     fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -113,11 +113,11 @@ impl Network {
         self.ip(node.0 as u8)
     }
 
-    fn hardware(&self, node: NodeId) -> String {
+    fn mac(&self, node: NodeId) -> String {
         format!("02:ca:00:00:{:02x}:{:02x}", self.number, node.0 as u8)
     }
 
-    fn space(&self, node: NodeId) -> String {
+    fn namespace(&self, node: NodeId) -> String {
         format!("csim{}-{node}", self.number)
     }
 
@@ -132,7 +132,7 @@ impl Drop for Network {
         // Nobody can be told of a failure, and what is not there need not be taken away.
         for node in self.ids() {
             let _ = ip(&format!("link delete {}", self.port(node)));
-            let _ = ip(&format!("netns delete {}", self.space(node)));
+            let _ = ip(&format!("netns delete {}", self.namespace(node)));
         }
         // It was the first to come and is the last to go, and only then is the number free.
         let _ = ip(&format!("link delete {}", bridge(self.number)));
@@ -142,12 +142,12 @@ impl Drop for Network {
 
 /// Takes away what processes have left that were killed: nobody holds their locks.
 fn remove_stale() {
-    let Ok(files) = fs::read_dir(LOCKS) else { return };
+    let Ok(files) = fs::read_dir(LOCK_DIR) else { return };
     for file in files.flatten() {
         let number = file.file_name().to_str().and_then(|name| name.parse().ok());
         let (Some(number), Ok(lock)) = (number, File::open(file.path())) else { continue };
         if Path::new("/sys/class/net").join(bridge(number)).exists() && lock.try_lock().is_ok() {
-            drop(Network { number, nodes: MOST_NODES, lock });
+            drop(Network { number, nodes: MAX_NODES, lock });
         }
     }
 }
@@ -158,8 +158,8 @@ fn bridge(number: u8) -> String {
 
 fn ip(arguments: &str) -> Result<()> {
     let output = Command::new("ip").args(arguments.split(' ')).output().context("running ip")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ip {arguments}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "ip {arguments}: {}", stderr.trim());
     Ok(())
 }
 
@@ -168,25 +168,25 @@ mod tests {
     use super::*;
 
     /// What the nodes' end of the cable does with what is for another node.
-    fn neighbours(space: &str) -> String {
-        let output = Command::new("ip").args(["-n", space, "neighbour"]).output().unwrap();
+    fn neighbours(namespace: &str) -> String {
+        let output = Command::new("ip").args(["-n", namespace, "neighbour"]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
 
     #[test]
-    fn links_are_cut_one_way_and_nothing_is_left_in_the_end() {
+    fn links_are_cut_one_way_and_drop_removes_the_network() {
         let network = match Network::build(3) {
             Ok(network) => network,
             Err(why) => return println!("skipped: {why}"),
         };
-        let (one, two) = (network.space(NodeId(1)), network.space(NodeId(2)));
-        assert!(!neighbours(&one).contains(NOBODY));
+        let (one, two) = (network.namespace(NodeId(1)), network.namespace(NodeId(2)));
+        assert!(!neighbours(&one).contains(UNUSED_MAC));
         network.cut(NodeId(1), NodeId(2)).unwrap();
-        let cut = format!("{} dev eth0 lladdr {NOBODY}", network.address(NodeId(2)));
+        let cut = format!("{} dev eth0 lladdr {UNUSED_MAC}", network.address(NodeId(2)));
         assert!(neighbours(&one).contains(&cut), "{}", neighbours(&one));
-        assert!(!neighbours(&two).contains(NOBODY));
-        network.mend(NodeId(1), NodeId(2)).unwrap();
-        assert!(!neighbours(&one).contains(NOBODY));
+        assert!(!neighbours(&two).contains(UNUSED_MAC));
+        network.restore(NodeId(1), NodeId(2)).unwrap();
+        assert!(!neighbours(&one).contains(UNUSED_MAC));
         let bridge = Path::new("/sys/class/net").join(bridge(network.number));
         assert!(bridge.exists());
         drop(network);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_side_by_side_do_not_meet() {
+    fn concurrent_networks_use_different_addresses() {
         let (Ok(one), Ok(other)) = (Network::build(3), Network::build(3)) else {
             return println!("skipped: no network namespaces here");
         };

@@ -8,15 +8,15 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use super::senders::Senders;
-use crate::drive::receiver::Receiver;
+use super::source_node::SourceNodes;
+use crate::workload::receiver::Receiver;
 
 /// Serves for ever.
-pub async fn serve(listener: TcpListener, receiver: Receiver, senders: Senders) {
+pub async fn serve(listener: TcpListener, receiver: Receiver, source_nodes: SourceNodes) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) if receiver.is_there() => {
-                tokio::spawn(attend(stream, receiver.clone(), senders.clone()));
+            Ok((stream, _)) if receiver.is_up() => {
+                tokio::spawn(serve_connection(stream, receiver.clone(), source_nodes.clone()));
             }
             Ok(_) => {}
             // Out of file descriptors, or a connection reset before it was taken: the next may fare better.
@@ -25,11 +25,11 @@ pub async fn serve(listener: TcpListener, receiver: Receiver, senders: Senders) 
     }
 }
 
-async fn attend(stream: TcpStream, receiver: Receiver, senders: Senders) {
+async fn serve_connection(stream: TcpStream, receiver: Receiver, source_nodes: SourceNodes) {
     let Ok(from) = stream.set_nodelay(true).and_then(|()| stream.peer_addr()) else { return };
     let Ok(to) = stream.local_addr() else { return };
-    let node = senders.node(from, to);
-    let service = service_fn(|request| receiver.answer(request, node));
+    let node = source_nodes.node(from, to);
+    let service = service_fn(|request| receiver.respond(request, node));
     // A node that was killed breaks its connections; what it sent before has been recorded.
     let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }

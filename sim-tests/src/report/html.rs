@@ -9,7 +9,7 @@ const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
 pub fn html(history: &History, summary: &Summary) -> String {
-    let timeline = Timeline::of(history, summary);
+    let timeline = Timeline::new(history, summary);
     // Every value of the timeline has a JSON form.
     let data = serde_json::to_string(&timeline).unwrap_or_else(|error| format!("{:?}", error.to_string()));
     let title = match summary.seed {
@@ -23,10 +23,10 @@ pub fn html(history: &History, summary: &Summary) -> String {
         let (name, after) = after.split_once("}}").unwrap_or((after, ""));
         page.push_str(before);
         match name {
-            "title" => page.push_str(&escaped(&title)),
+            "title" => page.push_str(&escape_html(&title)),
             "style" => page.push_str(STYLE),
             "script" => page.push_str(SCRIPT),
-            "verdict" => page.push_str(&escaped(&text(summary))),
+            "verdict" => page.push_str(&escape_html(&text(summary))),
             // Inside a script element nothing but `<` could end it.
             "data" => page.push_str(&data.replace('<', "\\u003c")),
             _ => {}
@@ -37,7 +37,7 @@ pub fn html(history: &History, summary: &Summary) -> String {
     page
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

@@ -19,7 +19,7 @@ pub fn junit(suite: &str, cases: &[Case]) -> String {
     let skipped = cases.iter().filter(|case| case.skipped.is_some()).count();
     let seconds: f64 = cases.iter().map(|case| case.seconds).sum();
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
-    let suite = escaped(suite);
+    let suite = escape_xml(suite);
     let tests = cases.len();
     // Writing to a string does not fail.
     let _ = writeln!(
@@ -30,12 +30,14 @@ pub fn junit(suite: &str, cases: &[Case]) -> String {
         let _ = write!(
             out,
             "<testcase classname=\"{suite}\" name=\"{}\" time=\"{:.3}\"",
-            escaped(&case.name),
+            escape_xml(&case.name),
             case.seconds
         );
         let inside = match (&case.failure, &case.skipped) {
-            (Some((why, all)), _) => format!("<failure message=\"{}\">{}</failure>", escaped(why), escaped(all)),
-            (None, Some(why)) => format!("<skipped message=\"{}\"/>", escaped(why)),
+            (Some((why, details)), _) => {
+                format!("<failure message=\"{}\">{}</failure>", escape_xml(why), escape_xml(details))
+            }
+            (None, Some(why)) => format!("<skipped message=\"{}\"/>", escape_xml(why)),
             (None, None) => String::new(),
         };
         let _ = if inside.is_empty() { writeln!(out, "/>") } else { writeln!(out, ">{inside}</testcase>") };
@@ -45,7 +47,7 @@ pub fn junit(suite: &str, cases: &[Case]) -> String {
 }
 
 /// Characters that XML gives a meaning, and those it forbids.
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

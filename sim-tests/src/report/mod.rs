@@ -8,5 +8,5 @@ mod timeline;
 
 pub use html::html;
 pub use junit::{Case, junit};
-pub use summary::{Facts, FindingLine, Judgement, Outcomes, Summary};
+pub use summary::{FindingLine, Judgement, Outcomes, RunDetails, Summary};
 pub use text::text;

@@ -4,7 +4,7 @@ use campanile_model::NodeId;
 
 use super::*;
 use crate::history::{FORMAT, Header, Source};
-use crate::report::{Case, Facts, junit};
+use crate::report::{Case, RunDetails, junit};
 use crate::verdict::{Finding, Verdict, Violation};
 
 fn history() -> History {
@@ -36,18 +36,18 @@ fn summary(history: &History, what: &str) -> Summary {
             ("lease_exclusivity", Finding::NotApplicable { needs: "the log" }),
         ],
     };
-    let facts = Facts {
+    let facts = RunDetails {
         replay: Some("campanile-sim replay --seed 7".into()),
         simulated_ms: Some(60_000),
         real_ms: Some(200),
         cpu_ms: None,
-        ..Facts::default()
+        ..RunDetails::default()
     };
-    Summary::of(history, &verdict, facts)
+    Summary::new(history, &verdict, facts)
 }
 
 #[test]
-fn a_page_stands_alone_whatever_the_names_are() {
+fn html_page_is_self_contained_and_escapes_names() {
     let history = history();
     let page = html(&history, &summary(&history, "</script><script>alert(1)</script>"));
     for forbidden in ["http://", "https://", "<b>", "<link", "src=", "alert(1)</script>"] {
@@ -63,7 +63,7 @@ fn a_page_stands_alone_whatever_the_names_are() {
 }
 
 #[test]
-fn the_text_has_a_line_for_each_invariant_and_the_replay_line_last() {
+fn text_lists_each_checker_and_ends_with_the_replay_command() {
     let history = history();
     let text = text(&summary(&history, "fired twice"));
     for line in [
@@ -80,7 +80,7 @@ fn the_text_has_a_line_for_each_invariant_and_the_replay_line_last() {
 }
 
 #[test]
-fn a_summary_reads_back_what_it_writes() {
+fn summary_round_trips_through_json() {
     let history = history();
     let summary = summary(&history, "fired twice");
     let json = serde_json::to_string(&summary).unwrap();

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::expectations;
-use crate::history::{Event, History, LeftOut, NodeEvent, Outcome, Source, Told};
-use crate::order::Work;
+use crate::history::{ChangeOutcome, Event, History, NodeEvent, OmittedFault, Outcome, Source};
+use crate::job::WorkCounts;
 use crate::plan::Bounds;
-use crate::scenario::Pace;
+use crate::scenario::TimeScale;
 use crate::verdict::{Finding, Verdict, Violation};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Summary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<String>,
     #[serde(flatten)]
-    pub facts: Facts,
+    pub facts: RunDetails,
     pub nodes: usize,
     pub observed_ms: u64,
     /// Occurrences that a schedule made due and that fired.
@@ -49,7 +49,7 @@ pub struct Summary {
     pub bounds: Bounds,
     /// Faults that were asked for and not done, or not as asked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub left_out: Vec<LeftOut>,
+    pub left_out: Vec<OmittedFault>,
     /// Rare things, and how often they happened.
     pub marks: BTreeMap<String, u64>,
     /// Commands of the log by kind, those that there were none of as well.
@@ -60,9 +60,9 @@ pub struct Summary {
 
 /// What the history does not say of its own making.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Facts {
+pub struct RunDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pace: Option<Pace>,
+    pub pace: Option<TimeScale>,
     /// Sixteen hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace_hash: Option<String>,
@@ -76,7 +76,7 @@ pub struct Facts {
     pub cpu_ms: Option<u64>,
     /// What it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub work: Option<Work>,
+    pub work: Option<WorkCounts>,
     /// The command line that runs it again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<String>,
@@ -95,7 +95,7 @@ impl Outcomes {
     }
 
     /// Of so many calls: one that never returned is as one whose outcome is unknown.
-    fn complete(&mut self, calls: u64) {
+    fn count_unknown(&mut self, calls: u64) {
         self.unknown = calls.saturating_sub(self.done + self.refused);
     }
 }
@@ -120,7 +120,7 @@ pub enum Judgement {
 }
 
 impl Summary {
-    pub fn of(history: &History, verdict: &Verdict, facts: Facts) -> Self {
+    pub fn new(history: &History, verdict: &Verdict, facts: RunDetails) -> Self {
         let header = &history.header;
         let mut summary = Self {
             held: verdict.holds(),
@@ -145,14 +145,14 @@ impl Summary {
             left_out: header.left_out.clone(),
             marks: BTreeMap::new(),
             commands: BTreeMap::new(),
-            findings: verdict.findings.iter().map(|(name, finding)| FindingLine::of(name, finding)).collect(),
+            findings: verdict.findings.iter().map(|(name, finding)| FindingLine::new(name, finding)).collect(),
         };
         summary.count(history);
         summary
     }
 
     fn count(&mut self, history: &History) {
-        let (mut invoked, mut asked) = (0, 0);
+        let (mut invoked, mut operator_calls) = (0, 0);
         for timed in &history.events {
             match &timed.event {
                 Event::Invoke { .. } => invoked += 1,
@@ -160,24 +160,24 @@ impl Summary {
                 Event::Return { outcome: Outcome::Unknown { .. }, .. } => {}
                 Event::Return { .. } => self.operations.done += 1,
                 Event::NotSent { .. } => self.not_sent += 1,
-                Event::Ask { .. } => asked += 1,
-                Event::Told { answer: Told::Done, .. } => self.changes.done += 1,
-                Event::Told { answer: Told::Refused { .. }, .. } => self.changes.refused += 1,
-                Event::Lapse { count, reason, .. } => *self.lapsed.entry(word(reason)).or_default() += count,
+                Event::ChangeRequested { .. } => operator_calls += 1,
+                Event::ChangeReturned { outcome: ChangeOutcome::Done, .. } => self.changes.done += 1,
+                Event::ChangeReturned { outcome: ChangeOutcome::Refused { .. }, .. } => self.changes.refused += 1,
+                Event::Skipped { count, reason, .. } => *self.lapsed.entry(json_name(reason)).or_default() += count,
                 Event::Deliver(_) => self.deliveries += 1,
                 Event::FaultBegins { planned, .. } => {
                     *self.faults.entry(planned.fault.name().into()).or_default() += 1;
                 }
                 Event::Node { what: NodeEvent::Leads { .. }, .. } => self.elections += 1,
                 Event::Sometimes { mark, count } => *self.marks.entry(mark.clone()).or_default() += count,
-                Event::Commanded { command, count } => {
+                Event::CommandCount { command, count } => {
                     self.commands.insert(command.clone(), *count);
                 }
                 _ => {}
             }
         }
-        self.operations.complete(invoked);
-        self.changes.complete(asked);
+        self.operations.count_unknown(invoked);
+        self.changes.count_unknown(operator_calls);
         let fires = expectations::fires(history);
         self.fired = fires.len() as u64;
         self.worst_lateness_ms = fires.iter().map(|(t, row)| expectations::lateness_ms(history, *t, row)).max();
@@ -191,7 +191,7 @@ impl Summary {
     }
 
     /// The names of what was violated, each once, in the order of the findings.
-    pub fn broken(&self) -> Vec<String> {
+    pub fn failed_checks(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for violation in self.violations() {
             if !names.contains(&violation.invariant) {
@@ -209,7 +209,7 @@ impl Summary {
 }
 
 impl FindingLine {
-    fn of(name: &str, finding: &Finding) -> Self {
+    fn new(name: &str, finding: &Finding) -> Self {
         let judgement = match finding {
             Finding::Held { checked } => Judgement::Held { checked: *checked },
             Finding::Violated(violations) => Judgement::Violated { violations: violations.clone() },
@@ -220,7 +220,7 @@ impl FindingLine {
 }
 
 /// The JSON word of a value.
-fn word(value: &impl Serialize) -> String {
+fn json_name(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         other => format!("{other:?}"),

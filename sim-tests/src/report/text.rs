@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::{Judgement, Outcomes, Summary};
-use crate::history::{LeftOut, Source};
-use crate::scenario::Pace;
+use crate::history::{OmittedFault, Source};
+use crate::scenario::TimeScale;
 
 /// Violations of one invariant that are shown; the rest are counted.
-const SHOWN: usize = 5;
+const MAX_SHOWN: usize = 5;
 
 pub fn text(summary: &Summary) -> String {
     let mut out = String::new();
@@ -20,12 +20,12 @@ pub fn text(summary: &Summary) -> String {
 fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     let seed = summary.seed.map_or_else(String::new, |seed| format!(", seed {seed}"));
     let planted = summary.planted.as_ref().map_or_else(String::new, |bug| format!(", planted {bug}"));
-    let how = match summary.source {
+    let source = match summary.source {
         Source::Simulated => "simulated",
         Source::RealProcesses => "real processes",
     };
-    writeln!(out, "{}{seed}{planted}: {} nodes, {how}", summary.scenario, summary.nodes)?;
-    if summary.facts.pace == Some(Pace::Coarse) {
+    writeln!(out, "{}{seed}{planted}: {} nodes, {source}", summary.scenario, summary.nodes)?;
+    if summary.facts.pace == Some(TimeScale::Coarse) {
         writeln!(out, "Coarse pace: heartbeats, elections and leases a thousand times slower than the product's own.")?;
     }
     writeln!(out)?;
@@ -37,13 +37,13 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
             Judgement::NotApplicable { needs } => writeln!(out, "  -         {name:width$}  needs {needs}")?,
             Judgement::Violated { violations } => {
                 writeln!(out, "  VIOLATED  {name:width$}  {} times", violations.len())?;
-                for violation in violations.iter().take(SHOWN) {
-                    let of =
+                for violation in violations.iter().take(MAX_SHOWN) {
+                    let prefix =
                         if violation.invariant == *name { String::new() } else { format!("{}: ", violation.invariant) };
-                    writeln!(out, "            at {:.3} s: {of}{}", violation.t as f64 / 1e6, violation.what)?;
+                    writeln!(out, "            at {:.3} s: {prefix}{}", violation.t as f64 / 1e6, violation.what)?;
                 }
-                if violations.len() > SHOWN {
-                    writeln!(out, "            and {} more", violations.len() - SHOWN)?;
+                if violations.len() > MAX_SHOWN {
+                    writeln!(out, "            and {} more", violations.len() - MAX_SHOWN)?;
                 }
             }
         }
@@ -55,7 +55,7 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     let late = summary.worst_lateness_ms.map_or_else(String::new, |ms| format!(", the worst {ms} ms late"));
     writeln!(out, "  fired       {}{late}", summary.fired)?;
     if !summary.lapsed.is_empty() {
-        writeln!(out, "  not fired   {}", counted(&summary.lapsed))?;
+        writeln!(out, "  not fired   {}", format_counts(&summary.lapsed))?;
     }
     writeln!(out, "  delivered   {}", summary.deliveries)?;
     let not_sent = if summary.not_sent == 0 { String::new() } else { format!(", {} not sent", summary.not_sent) };
@@ -64,10 +64,10 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         writeln!(out, "  changes     {}", outcomes(&summary.changes))?;
     }
     writeln!(out, "  leaders     {}", summary.elections)?;
-    let faults = if summary.faults.is_empty() { "none".into() } else { counted(&summary.faults) };
+    let faults = if summary.faults.is_empty() { "none".into() } else { format_counts(&summary.faults) };
     writeln!(out, "  faults      {faults}")?;
     if !summary.bounds.is_empty() {
-        writeln!(out, "  bounds      {}", counted(&summary.bounds))?;
+        writeln!(out, "  bounds      {}", format_counts(&summary.bounds))?;
     }
     for (n, (why, faults)) in by_reason(&summary.left_out).into_iter().enumerate() {
         let head = if n == 0 { "left out" } else { "" };
@@ -91,29 +91,29 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
     writeln!(
         out,
         "VIOLATED: {}, first {} at {:.3} s.",
-        summary.broken().join(", "),
+        summary.failed_checks().join(", "),
         first.invariant,
         first.t as f64 / 1e6
     )?;
     summary.facts.replay.as_ref().map_or(Ok(()), |replay| writeln!(out, "Again:  {replay}"))
 }
 
-fn outcomes(of: &Outcomes) -> String {
-    format!("{} done, {} refused, {} unknown", of.done, of.refused, of.unknown)
+fn outcomes(counts: &Outcomes) -> String {
+    format!("{} done, {} refused, {} unknown", counts.done, counts.refused, counts.unknown)
 }
 
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
 }
 
-fn counted(counts: &BTreeMap<String, u64>) -> String {
+fn format_counts(counts: &BTreeMap<String, u64>) -> String {
     counts.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
 }
 
 /// Kinds of faults, with counts where they were planned, by why they were left out.
-fn by_reason(left_out: &[LeftOut]) -> BTreeMap<&str, Vec<String>> {
+fn by_reason(left_out: &[OmittedFault]) -> BTreeMap<&str, Vec<String>> {
     let mut reasons = BTreeMap::<&str, Vec<String>>::new();
-    for LeftOut { fault, count, why } in left_out {
+    for OmittedFault { fault, count, why } in left_out {
         let times = if *count > 0 { format!(" {count}") } else { String::new() };
         reasons.entry(why).or_default().push(format!("{fault}{times}"));
     }

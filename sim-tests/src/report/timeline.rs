@@ -7,13 +7,13 @@ use serde::Serialize;
 
 use super::Summary;
 use crate::expectations::{fires, lateness_ms};
-use crate::history::{Action, Event, History, NodeEvent, Outcome, Told};
+use crate::history::{Action, ChangeOutcome, Event, History, NodeEvent, Outcome};
 use crate::verdict::Violation;
 
 /// Messages are drawn this long before the first violation and after it, in microseconds.
-const AROUND: u64 = 3_000_000;
+const MESSAGE_WINDOW: u64 = 3_000_000;
 /// More than this many messages are a black bar.
-const MESSAGES: usize = 5000;
+const MAX_MESSAGES: usize = 5000;
 
 #[derive(Serialize)]
 pub struct Timeline<'h> {
@@ -32,7 +32,7 @@ pub struct Timeline<'h> {
     tasks: Vec<String>,
     fires: Vec<Fire>,
     lapses: Vec<Lapse>,
-    deliveries: Vec<Delivered>,
+    deliveries: Vec<DeliveryTick>,
     operations: Vec<Operation>,
     messages: Vec<Message<'h>>,
     healed: Vec<u64>,
@@ -89,7 +89,7 @@ struct Lapse {
 }
 
 #[derive(Serialize)]
-struct Delivered {
+struct DeliveryTick {
     t: u64,
     node: NodeId,
     run: RunId,
@@ -117,12 +117,12 @@ struct Message<'h> {
 }
 
 impl<'h> Timeline<'h> {
-    pub fn of(history: &'h History, summary: &'h Summary) -> Self {
+    pub fn new(history: &'h History, summary: &'h Summary) -> Self {
         let end = history.end().max(1);
         let mut violations: Vec<&Violation> = summary.violations().collect();
         violations.sort_by_key(|violation| violation.t);
         let names = task_names(history);
-        let place: BTreeMap<TaskId, usize> = names.keys().copied().zip(0..).collect();
+        let task_index: BTreeMap<TaskId, usize> = names.keys().copied().zip(0..).collect();
         let mut timeline = Self {
             held: summary.held,
             scenario: &summary.scenario,
@@ -135,7 +135,7 @@ impl<'h> Timeline<'h> {
             nodes: lanes(history, end),
             faults: bands(history, end),
             tasks: names.into_values().collect(),
-            fires: fire_marks(history, &place),
+            fires: fire_ticks(history, &task_index),
             lapses: Vec::new(),
             deliveries: Vec::new(),
             operations: operations(history, end),
@@ -144,20 +144,20 @@ impl<'h> Timeline<'h> {
             converged: Vec::new(),
             violations,
         };
-        let mut answered = BTreeMap::new();
+        let mut delivery_index = BTreeMap::new();
         for timed in &history.events {
             let t = timed.t;
             match &timed.event {
-                Event::Lapse { task, count, reason, .. } => timeline.lapses.push(Lapse {
+                Event::Skipped { task, count, reason, .. } => timeline.lapses.push(Lapse {
                     t,
-                    task: place.get(task).copied().unwrap_or_default(),
+                    task: task_index.get(task).copied().unwrap_or_default(),
                     count: *count,
                     reason: format!("{reason:?}"),
                     missed: reason.kind() == Kind::Missed,
                 }),
                 Event::Deliver(delivery) => {
-                    answered.insert(delivery.delivery, timeline.deliveries.len());
-                    timeline.deliveries.push(Delivered {
+                    delivery_index.insert(delivery.delivery, timeline.deliveries.len());
+                    timeline.deliveries.push(DeliveryTick {
                         t,
                         node: delivery.node,
                         run: delivery.run,
@@ -166,7 +166,7 @@ impl<'h> Timeline<'h> {
                     });
                 }
                 Event::Answer { delivery, status, .. } => {
-                    if let Some(delivered) = answered.get(delivery) {
+                    if let Some(delivered) = delivery_index.get(delivery) {
                         timeline.deliveries[*delivered].status = Some(*status);
                     }
                 }
@@ -188,7 +188,7 @@ fn task_names(history: &History) -> BTreeMap<TaskId, String> {
             Event::FinalTask { task } => (task.id, Some(&task.name)),
             Event::Run(row) => (row.occurrence.task, None),
             Event::FinalRun { run } => (run.task_id, run.task.as_ref()),
-            Event::Lapse { task, .. } => (*task, None),
+            Event::Skipped { task, .. } => (*task, None),
             _ => continue,
         };
         let known = names.entry(task).or_default();
@@ -202,7 +202,7 @@ fn task_names(history: &History) -> BTreeMap<TaskId, String> {
     names
 }
 
-fn fire_marks(history: &History, place: &BTreeMap<TaskId, usize>) -> Vec<Fire> {
+fn fire_ticks(history: &History, task_index: &BTreeMap<TaskId, usize>) -> Vec<Fire> {
     let mut last: BTreeMap<RunId, (RunState, u32)> = BTreeMap::new();
     for timed in &history.events {
         match &timed.event {
@@ -211,11 +211,11 @@ fn fire_marks(history: &History, place: &BTreeMap<TaskId, usize>) -> Vec<Fire> {
             _ => {}
         }
     }
-    let mark = |(t, row): (u64, crate::history::RunRow)| {
+    let tick = |(t, row): (u64, crate::history::RunRow)| {
         let (state, attempts) = last.get(&row.run).copied().unwrap_or((row.state, row.attempt));
         Fire {
             t,
-            task: place.get(&row.occurrence.task).copied().unwrap_or_default(),
+            task: task_index.get(&row.occurrence.task).copied().unwrap_or_default(),
             late_ms: lateness_ms(history, t, &row),
             run: row.run,
             occurrence: row.occurrence.to_string(),
@@ -224,26 +224,26 @@ fn fire_marks(history: &History, place: &BTreeMap<TaskId, usize>) -> Vec<Fire> {
             attempts,
         }
     };
-    fires(history).into_iter().map(mark).collect()
+    fires(history).into_iter().map(tick).collect()
 }
 
 /// Up, down or paused, and who believes to lead. Two may believe it at once: that is what a partition looks like.
 fn lanes(history: &History, end: u64) -> Vec<Lane> {
     #[derive(Default)]
-    struct Open {
+    struct LaneBuilder {
         state: Option<(u64, &'static str, String)>,
         leads: Option<(u64, u64)>,
         states: Vec<Span>,
         spans: Vec<Span>,
     }
-    impl Open {
-        fn state(&mut self, t: u64, state: Option<(&'static str, String)>) {
+    impl LaneBuilder {
+        fn set_state(&mut self, t: u64, state: Option<(&'static str, String)>) {
             if let Some((from, kind, what)) = self.state.take() {
                 self.states.push(Span { from, to: t, what, kind });
             }
             self.state = state.map(|(kind, what)| (t, kind, what));
         }
-        fn leads(&mut self, t: u64, term: Option<u64>) {
+        fn set_leader_term(&mut self, t: u64, term: Option<u64>) {
             if self.leads.map(|(_, term)| term) == term {
                 return;
             }
@@ -254,24 +254,24 @@ fn lanes(history: &History, end: u64) -> Vec<Lane> {
         }
     }
     let has_raft = history.events.iter().any(|timed| matches!(timed.event, Event::Raft(_)));
-    let mut open: BTreeMap<NodeId, Open> = BTreeMap::new();
+    let mut open: BTreeMap<NodeId, LaneBuilder> = BTreeMap::new();
     for node in &history.header.nodes {
-        open.entry(*node).or_default().state(0, Some(("up", "up".into())));
+        open.entry(*node).or_default().set_state(0, Some(("up", "up".into())));
     }
     for timed in &history.events {
         let t = timed.t;
         match &timed.event {
-            Event::Raft(raft) => open.entry(raft.node).or_default().leads(t, raft.leads.then_some(raft.term)),
+            Event::Raft(raft) => open.entry(raft.node).or_default().set_leader_term(t, raft.leads.then_some(raft.term)),
             Event::Node { node, what: NodeEvent::Leads { term } } => {
                 if !has_raft {
-                    open.values_mut().for_each(|other| other.leads(t, None));
+                    open.values_mut().for_each(|other| other.set_leader_term(t, None));
                 }
-                open.entry(*node).or_default().leads(t, Some(*term));
+                open.entry(*node).or_default().set_leader_term(t, Some(*term));
             }
             Event::Node { node, what } => {
                 let (kind, label) = match what {
                     // Of a process that has died of it, its end follows.
-                    NodeEvent::Broke { how } => ("up", format!("broke: {how}")),
+                    NodeEvent::Crashed { how } => ("up", format!("broke: {how}")),
                     NodeEvent::Started | NodeEvent::Resumed | NodeEvent::Leads { .. } => ("up", "up".to_string()),
                     NodeEvent::Paused => ("paused", "paused".into()),
                     NodeEvent::Killed => ("down", "killed".into()),
@@ -280,16 +280,16 @@ fn lanes(history: &History, end: u64) -> Vec<Lane> {
                 };
                 let lane = open.entry(*node).or_default();
                 if kind == "down" {
-                    lane.leads(t, None);
+                    lane.set_leader_term(t, None);
                 }
-                lane.state(t, Some((kind, label)));
+                lane.set_state(t, Some((kind, label)));
             }
             _ => {}
         }
     }
-    let close = |(node, mut open): (NodeId, Open)| {
-        open.state(end, None);
-        open.leads(end, None);
+    let close = |(node, mut open): (NodeId, LaneBuilder)| {
+        open.set_state(end, None);
+        open.set_leader_term(end, None);
         Lane { node, states: open.states, leads: open.spans }
     };
     open.into_iter().map(close).collect()
@@ -323,16 +323,16 @@ fn bands(history: &History, end: u64) -> Vec<Band> {
 
 fn operations(history: &History, end: u64) -> Vec<Operation> {
     let mut operations: Vec<Operation> = Vec::new();
-    let (mut open, mut asked): (BTreeMap<u64, usize>, BTreeMap<u64, usize>) = Default::default();
+    let (mut open, mut operator_calls): (BTreeMap<u64, usize>, BTreeMap<u64, usize>) = Default::default();
     for timed in &history.events {
         match &timed.event {
             Event::Invoke { op, client, node, action } => {
                 open.insert(*op, operations.len());
-                let what = format!("client {client}: {}", told(action));
+                let what = format!("client {client}: {}", describe_action(action));
                 operations.push(Operation { t: timed.t, to: end, node: *node, what, outcome: "unknown" });
             }
             Event::Return { op, outcome } => {
-                if let Some(operation) = open.remove(op).map(|place| &mut operations[place]) {
+                if let Some(operation) = open.remove(op).map(|index| &mut operations[index]) {
                     operation.to = timed.t;
                     match outcome {
                         Outcome::Refused { status, code } => {
@@ -345,22 +345,22 @@ fn operations(history: &History, end: u64) -> Vec<Operation> {
                 }
             }
             Event::NotSent { client, node, action, reason } => {
-                let what = format!("client {client}: {} → not sent: {reason}", told(action));
+                let what = format!("client {client}: {} → not sent: {reason}", describe_action(action));
                 operations.push(Operation { t: timed.t, to: timed.t, node: *node, what, outcome: "unknown" });
             }
-            Event::Ask { call, node, wanted, .. } => {
-                asked.insert(*call, operations.len());
+            Event::ChangeRequested { call, node, request: wanted, .. } => {
+                operator_calls.insert(*call, operations.len());
                 let what = format!("operator: {wanted}");
                 operations.push(Operation { t: timed.t, to: end, node: *node, what, outcome: "unknown" });
             }
-            Event::Told { call, answer } => {
-                if let Some(operation) = asked.remove(call).map(|place| &mut operations[place]) {
+            Event::ChangeReturned { call, outcome: answer } => {
+                if let Some(operation) = operator_calls.remove(call).map(|index| &mut operations[index]) {
                     operation.to = timed.t;
                     operation.what += &format!(" → {answer}");
                     operation.outcome = match answer {
-                        Told::Done => "done",
-                        Told::Refused { .. } => "refused",
-                        Told::Unknown { .. } => "unknown",
+                        ChangeOutcome::Done => "done",
+                        ChangeOutcome::Refused { .. } => "refused",
+                        ChangeOutcome::Unknown { .. } => "unknown",
                     };
                 }
             }
@@ -371,7 +371,7 @@ fn operations(history: &History, end: u64) -> Vec<Operation> {
 }
 
 /// What a request asks for, and of what.
-fn told(action: &Action) -> String {
+fn describe_action(action: &Action) -> String {
     // An action is plain data: it always becomes JSON.
     let action = serde_json::to_value(action).unwrap_or_default();
     let subject = action["name"].as_str().or(action["run"].as_str()).unwrap_or_default();
@@ -380,10 +380,10 @@ fn told(action: &Action) -> String {
 
 /// Those around the failure; where nothing failed, the first ones.
 fn messages(history: &History, failure: Option<u64>) -> Vec<Message<'_>> {
-    let window = failure.map_or(0..=u64::MAX, |t| t.saturating_sub(AROUND)..=t + AROUND);
+    let window = failure.map_or(0..=u64::MAX, |t| t.saturating_sub(MESSAGE_WINDOW)..=t + MESSAGE_WINDOW);
     let messages = history.events.iter().filter(|timed| window.contains(&timed.t)).filter_map(|timed| {
         let Event::Message { from, to, what, dropped } = &timed.event else { return None };
         Some(Message { t: timed.t, from: *from, to: *to, what, dropped: *dropped })
     });
-    messages.take(MESSAGES).collect()
+    messages.take(MAX_MESSAGES).collect()
 }

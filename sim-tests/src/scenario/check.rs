@@ -5,32 +5,32 @@ use campanile_model::{Code, Millis, NodeId, Rejection, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
 use campanile_server::check_definition;
 
-use super::{DRAWN, Pace, Scenario, faults, nearest};
-use crate::drive::draw;
+use super::{NODES_FROM_SEED, Scenario, TimeScale, faults, nearest};
 use crate::history::{Action, UNNAMED};
-use crate::plan::{Fault as Kind, PlannedFault, RoleOf, Who};
+use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
+use crate::workload::generate;
 
 /// What is wrong, and where.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ValidationError {
     /// Keys and indices from the top of the file.
     pub path: Vec<String>,
     pub message: String,
 }
 
-impl Fault {
+impl ValidationError {
     pub fn new(path: impl IntoIterator<Item = impl ToString>, message: impl Into<String>) -> Self {
         Self { path: path.into_iter().map(|step| step.to_string()).collect(), message: message.into() }
     }
 }
 
-type Result<T = ()> = std::result::Result<T, Fault>;
+type Result<T = ()> = std::result::Result<T, ValidationError>;
 
-fn must(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> Result {
-    if condition { Ok(()) } else { Err(Fault::new(path, message())) }
+fn require(condition: bool, path: &[&str], message: impl FnOnce() -> String) -> Result {
+    if condition { Ok(()) } else { Err(ValidationError::new(path, message())) }
 }
 
-fn unknown<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
+fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str> + Clone) -> String {
     match nearest(given, known.clone()) {
         Some(near) => format!("unknown {what} {given:?}; did you mean {near:?}?"),
         None => format!("unknown {what} {given:?}; known are {}", known.into_iter().collect::<Vec<_>>().join(", ")),
@@ -38,132 +38,144 @@ fn unknown<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c str>
 }
 
 /// One entry of `[[faults]]`.
-pub fn fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
-    let at = |field: Option<&str>, message: String| {
+pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
+    let error_at = |field: Option<&str>, message: String| {
         let mut path = vec!["faults".to_string(), i.to_string()];
         path.extend(field.map(str::to_owned));
-        Fault { path, message }
+        ValidationError { path, message }
     };
     let name = match table.get("fault") {
         Some(toml::Value::String(name)) => name,
-        Some(_) => return Err(at(Some("fault"), "`fault` is the name of a fault".into())),
-        None => return Err(at(None, "this fault has no `fault` that names it".into())),
+        Some(_) => return Err(error_at(Some("fault"), "`fault` is the name of a fault".into())),
+        None => return Err(error_at(None, "this fault has no `fault` that names it".into())),
     };
-    let kind = faults::by_name(name)
-        .ok_or_else(|| at(Some("fault"), unknown("fault", name, faults::KINDS.iter().map(|kind| kind.name))))?;
-    let known = || faults::COMMON.iter().chain(kind.fields).copied();
+    let kind = faults::by_name(name).ok_or_else(|| {
+        error_at(Some("fault"), unknown_name("fault", name, faults::KINDS.iter().map(|kind| kind.name)))
+    })?;
+    let known = || faults::COMMON_FIELDS.iter().chain(kind.fields).copied();
     for field in table.keys() {
         if !known().any(|name| name == field) {
-            return Err(at(
+            return Err(error_at(
                 Some(field),
-                unknown(&format!("field of the fault {name}"), field, known().collect::<Vec<_>>()),
+                unknown_name(&format!("field of the fault {name}"), field, known().collect::<Vec<_>>()),
             ));
         }
     }
     for field in kind.fields.iter().chain(&["at"]) {
-        if !table.contains_key(*field) && !faults::OPTIONAL.contains(field) {
-            return Err(at(None, format!("the fault {name} lacks `{field}`")));
+        if !table.contains_key(*field) && !faults::OPTIONAL_FIELDS.contains(field) {
+            return Err(error_at(None, format!("the fault {name} lacks `{field}`")));
         }
     }
     if let Some(node) = table.get("node") {
         let roles = ["leader", "follower", "any"];
         match node {
             toml::Value::Integer(0..) => {}
-            toml::Value::Integer(id) => return Err(at(Some("node"), format!("there is no node {id}"))),
+            toml::Value::Integer(id) => return Err(error_at(Some("node"), format!("there is no node {id}"))),
             toml::Value::String(role) if roles.contains(&role.as_str()) => {}
-            toml::Value::String(role) => return Err(at(Some("node"), unknown("role", role, roles))),
-            _ => return Err(at(Some("node"), "`node` is a node's id, or leader, follower or any".into())),
+            toml::Value::String(role) => return Err(error_at(Some("node"), unknown_name("role", role, roles))),
+            _ => return Err(error_at(Some("node"), "`node` is a node's id, or leader, follower or any".into())),
         }
     }
     // Field by field first, so that an error has its place.
     for field in ["at", "for", "every", "sync", "min", "max", "by"] {
         if let Some(value) = table.get(field) {
-            value.clone().try_into::<Millis>().map_err(|error| at(Some(field), error.message().into()))?;
+            value.clone().try_into::<Millis>().map_err(|error| error_at(Some(field), error.message().into()))?;
         }
     }
-    toml::Value::Table(table.clone()).try_into().map_err(|error: toml::de::Error| at(None, error.message().into()))
+    toml::Value::Table(table.clone())
+        .try_into()
+        .map_err(|error: toml::de::Error| error_at(None, error.message().into()))
 }
 
 /// The whole.
-pub fn scenario(scenario: &Scenario) -> Result {
+pub fn validate(scenario: &Scenario) -> Result {
     let Scenario { nodes, span, .. } = scenario;
-    must(*nodes == DRAWN || (1..=7).contains(nodes), &["nodes"], || {
+    require(*nodes == NODES_FROM_SEED || (1..=7).contains(nodes), &["nodes"], || {
         format!("{nodes} nodes; a scenario has 1 to 7, or \"drawn\"")
     })?;
-    let by_hand = !scenario.faults.is_empty() || !scenario.workload.operations.is_empty();
-    must(*nodes != DRAWN || !by_hand, &["nodes"], || {
+    let is_explicit = !scenario.faults.is_empty() || !scenario.workload.operations.is_empty();
+    require(*nodes != NODES_FROM_SEED || !is_explicit, &["nodes"], || {
         "faults and operations written by hand need to know how many nodes there are".into()
     })?;
-    must(span.0 > 0, &["span"], || "the span is empty".into())?;
-    must(span.0 <= Millis::from_days(3660).0, &["span"], || format!("the span is {span}; ten years are the most"))?;
-    must(!scenario.closing || scenario.pace == Pace::Normal, &["closing"], || {
+    require(span.0 > 0, &["span"], || "the span is empty".into())?;
+    require(span.0 <= Millis::from_days(3660).0, &["span"], || format!("the span is {span}; ten years are the most"))?;
+    require(!scenario.closing || scenario.pace == TimeScale::Normal, &["closing"], || {
         "there is no closing round at coarse pace".into()
     })?;
-    workload(scenario)?;
+    check_workload(scenario)?;
     for (i, planned) in scenario.faults.iter().enumerate() {
-        planned_fault(scenario, planned).map_err(|(field, message)| {
+        check_fault(scenario, planned).map_err(|(field, message)| {
             let mut path = vec!["faults".to_string(), i.to_string()];
             path.push(field.into());
-            Fault { path, message: format!("{}: {message}", planned.fault.name()) }
+            ValidationError { path, message: format!("{}: {message}", planned.fault.name()) }
         })?;
     }
-    losses(scenario)?;
-    swarm(scenario)?;
-    bounds(scenario)?;
-    expectations(scenario)
+    check_lost_nodes(scenario)?;
+    check_swarm(scenario)?;
+    check_bounds(scenario)?;
+    check_expectations(scenario)
 }
 
 /// Bounds that there are, and none so small that promises cannot be kept.
-fn bounds(scenario: &Scenario) -> Result {
+fn check_bounds(scenario: &Scenario) -> Result {
     for (name, amount) in &scenario.bounds {
         let path = ["bounds", name.as_str()];
         let Some(bound) = Bound::by_name(name) else {
-            return Err(Fault::new(path, unknown("bound", name, Bound::ALL.iter().map(|bound| bound.name()))));
+            return Err(ValidationError::new(
+                path,
+                unknown_name("bound", name, Bound::ALL.iter().map(|bound| bound.name())),
+            ));
         };
-        let least = *bound.small().start();
-        must(*amount >= least, &path, || format!("{amount} is less than {least}, the least with which promises hold"))?;
+        let min = *bound.small().start();
+        require(*amount >= min, &path, || format!("{amount} is less than {min}, the least with which promises hold"))?;
     }
     Ok(())
 }
 
-fn workload(scenario: &Scenario) -> Result {
-    let work = &scenario.workload;
+fn check_workload(scenario: &Scenario) -> Result {
+    let workload = &scenario.workload;
     let path = |key| ["workload", key];
-    let is_empty =
-        work.tasks.is_empty() && work.clients == 0 && work.operations.is_empty() && !work.workshop && !work.porter;
-    must(!is_empty, &["workload"], || {
+    let is_empty = workload.tasks.is_empty()
+        && workload.clients == 0
+        && workload.operations.is_empty()
+        && !workload.workshop
+        && !workload.porter;
+    require(!is_empty, &["workload"], || {
         "the workload is empty: no tasks, no clients, no operations, no workshop, no porter".into()
     })?;
-    must(!work.workshop || scenario.pace == Pace::Normal, &path("workshop"), || {
+    require(!workload.workshop || scenario.pace == TimeScale::Normal, &path("workshop"), || {
         "workers are not as patient as nodes at coarse pace".into()
     })?;
-    must((work.clients == 0) == (work.operations_per_second == 0), &["workload"], || {
+    require((workload.clients == 0) == (workload.operations_per_second == 0), &["workload"], || {
         "`clients` and `operations_per_second` belong together: one of them is 0".into()
     })?;
-    must(work.clients <= 1000, &path("clients"), || "more than 1000 clients".into())?;
-    must(work.operations_per_second <= 10_000, &path("operations_per_second"), || "more than 10000 a second".into())?;
-    must(work.operations.is_empty() || work.clients == 0, &path("operations"), || {
+    require(workload.clients <= 1000, &path("clients"), || "more than 1000 clients".into())?;
+    require(workload.operations_per_second <= 10_000, &path("operations_per_second"), || {
+        "more than 10000 a second".into()
+    })?;
+    require(workload.operations.is_empty() || workload.clients == 0, &path("operations"), || {
         "operations written by hand exclude drawn ones: leave out `clients`".into()
     })?;
-    must(work.operations.is_empty() || scenario.swarm.is_none(), &path("operations"), || {
+    require(workload.operations.is_empty() || scenario.swarm.is_none(), &path("operations"), || {
         "operations written by hand exclude a swarm: write the faults out as well".into()
     })?;
-    for (name, spec) in &work.tasks {
-        definition(scenario, name, spec)
-            .map_err(|message| Fault::new(["workload", "tasks", name], format!("task {name:?}: {message}")))?;
+    for (name, spec) in &workload.tasks {
+        check_task(scenario, name, spec).map_err(|message| {
+            ValidationError::new(["workload", "tasks", name], format!("task {name:?}: {message}"))
+        })?;
     }
-    for (i, operation) in work.operations.iter().enumerate() {
-        let place = |field: &str| vec!["workload".into(), "operations".into(), i.to_string(), field.into()];
+    for (i, operation) in workload.operations.iter().enumerate() {
+        let field_path = |field: &str| vec!["workload".into(), "operations".into(), i.to_string(), field.into()];
         if operation.at >= scenario.span {
             let message = format!("the operation is at {}, and the span ends at {}", operation.at, scenario.span);
-            return Err(Fault { path: place("at"), message });
+            return Err(ValidationError { path: field_path("at"), message });
         }
         if operation.node > scenario.nodes {
             let message = format!("there is no node {}; the nodes are 1 to {}", operation.node, scenario.nodes);
-            return Err(Fault { path: place("node"), message });
+            return Err(ValidationError { path: field_path("node"), message });
         }
         let puts = match &operation.action {
-            Action::Batch { lines } => lines,
+            Action::Batch { items: lines } => lines,
             single => std::slice::from_ref(single),
         };
         for action in puts {
@@ -172,10 +184,11 @@ fn workload(scenario: &Scenario) -> Result {
             let checked = if name.is_empty() || name == UNNAMED { "unnamed" } else { name };
             match check_definition(checked, spec, scenario.start) {
                 // When it is sent its occurrences may all be over: the cluster says so then.
-                Err(refusal) if refusal.code == Code::NeverOccurs => {}
-                refusal => refusal
-                    .map_err(told)
-                    .map_err(|message| Fault { path: place("action"), message: format!("task {name:?}: {message}") })?,
+                Err(rejection) if rejection.code == Code::NeverOccurs => {}
+                result => result.map_err(describe_rejection).map_err(|message| ValidationError {
+                    path: field_path("action"),
+                    message: format!("task {name:?}: {message}"),
+                })?,
             }
         }
     }
@@ -183,25 +196,25 @@ fn workload(scenario: &Scenario) -> Result {
 }
 
 /// Whether the API takes it: else nothing would ever fire, and everything would hold.
-fn definition(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
-    check_definition(name, spec, scenario.start).map_err(told)
+fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
+    check_definition(name, spec, scenario.start).map_err(describe_rejection)
 }
 
-fn told(refusal: Rejection) -> String {
-    match refusal.field {
-        Some(field) => format!("{field}: {}", refusal.message),
-        None => refusal.message,
+fn describe_rejection(rejection: Rejection) -> String {
+    match rejection.field {
+        Some(field) => format!("{field}: {}", rejection.message),
+        None => rejection.message,
     }
 }
 
 type FieldResult = std::result::Result<(), (&'static str, String)>;
 
-fn planned_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
+fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
     let span = scenario.span;
     if planned.at >= span {
         return Err(("at", format!("begins at {}, and the span ends at {span}", planned.at)));
     }
-    if planned.lasts == Some(Millis(0)) {
+    if planned.duration == Some(Millis(0)) {
         return Err(("for", "lasts no time".into()));
     }
     let positive = |field, value: Millis| if value.0 > 0 { Ok(()) } else { Err((field, "must not be 0".into())) };
@@ -211,20 +224,20 @@ fn planned_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
     };
     planned.fault.every().map_or(Ok(()), |every| positive("every", every))?;
     match &planned.fault {
-        Kind::Partition { side } => side_of(scenario, "side", side)?,
+        Kind::Partition { side } => check_side(scenario, "side", side)?,
         Kind::OneWay { from, to } => {
-            side_of(scenario, "from", from)?;
-            side_of(scenario, "to", to)?;
+            check_side(scenario, "from", from)?;
+            check_side(scenario, "to", to)?;
             if let Some(node) = from.iter().find(|node| to.contains(node)) {
                 return Err(("to", format!("node {node} is on both sides")));
             }
         }
         Kind::Loss { per_mille: share } | Kind::Replay { per_mille: share } => per_mille(*share)?,
         Kind::ReceiverMoody { per_mille: share } => per_mille(*share)?,
-        Kind::Panic { part: Some(part), .. } if !faults::PARTS.contains(&part.as_str()) => {
-            return Err(("part", unknown("part", part, faults::PARTS)));
+        Kind::Panic { part: Some(part), .. } if !faults::COMPONENTS.contains(&part.as_str()) => {
+            return Err(("part", unknown_name("part", part, faults::COMPONENTS)));
         }
-        Kind::LoseNode { .. } if planned.lasts.is_some() => {
+        Kind::LoseNode { .. } if planned.duration.is_some() => {
             return Err(("for", "a lost node never comes back; one that does is killed".into()));
         }
         Kind::Delay { min, max } if min > max => return Err(("min", format!("{min} is more than max, {max}"))),
@@ -240,12 +253,12 @@ fn planned_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
         Kind::ReceiverSlow { by } => positive("by", *by)?,
         _ => {}
     }
-    who(&planned.fault).map_or(Ok(()), |node| exists(scenario, "node", node))
+    target_node(&planned.fault).map_or(Ok(()), |node| check_node(scenario, "node", node))
 }
 
 /// The node that a fault strikes by id.
-fn who(fault: &Kind) -> Option<NodeId> {
-    let who = match fault {
+fn target_node(fault: &Kind) -> Option<NodeId> {
+    let selector = match fault {
         Kind::InboundCut { node } | Kind::OutboundCut { node } => node,
         Kind::PeerPortClosed { node } | Kind::WrongAddress { node } => node,
         Kind::Isolate { node } | Kind::Flap { node, .. } | Kind::Clog { node } | Kind::Kill { node } => node,
@@ -258,14 +271,14 @@ fn who(fault: &Kind) -> Option<NodeId> {
         Kind::Panic { node, .. } | Kind::ClockFreeze { node } | Kind::RemoveNode { node } => node,
         _ => return None,
     };
-    match who {
-        Who::Node(node) => Some(*node),
-        Who::Role(RoleOf::Leader | RoleOf::Follower | RoleOf::Any) => None,
+    match selector {
+        NodeSelector::Node(node) => Some(*node),
+        NodeSelector::Role(NodeRole::Leader | NodeRole::Follower | NodeRole::Any) => None,
     }
 }
 
 /// Ids that the scenario can have: those of the start, and one for each node that joins.
-fn exists(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult {
+fn check_node(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult {
     let joins = |planned: &&PlannedFault| matches!(planned.fault, Kind::AddNode | Kind::WipeDisk { .. });
     let last = u64::from(scenario.nodes) + scenario.faults.iter().filter(joins).count() as u64;
     match node.0 {
@@ -274,8 +287,8 @@ fn exists(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult
     }
 }
 
-fn side_of(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> FieldResult {
-    side.iter().try_for_each(|node| exists(scenario, field, *node))?;
+fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> FieldResult {
+    side.iter().try_for_each(|node| check_node(scenario, field, *node))?;
     if side.is_empty() || side.len() >= scenario.nodes as usize {
         return Err((field, format!("has {} of {} nodes; a side is some of them", side.len(), scenario.nodes)));
     }
@@ -283,65 +296,68 @@ fn side_of(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> FieldRe
 }
 
 /// Without a majority nothing is served any more, and the second phase would wait for it in vain.
-fn losses(scenario: &Scenario) -> Result {
-    let most = (scenario.nodes.max(1) as usize - 1) / 2;
+fn check_lost_nodes(scenario: &Scenario) -> Result {
+    let max_lost = (scenario.nodes.max(1) as usize - 1) / 2;
     let mut losses = scenario.faults.iter().enumerate().filter(|(_, planned)| planned.fault.name() == "lose_node");
-    match losses.nth(most) {
+    match losses.nth(max_lost) {
         None => Ok(()),
         Some((i, _)) => {
-            let message = format!("lose_node: of {} nodes {most} can be lost; the rest is no majority", scenario.nodes);
-            Err(Fault::new(["faults", &i.to_string(), "fault"], message))
+            let message =
+                format!("lose_node: of {} nodes {max_lost} can be lost; the rest is no majority", scenario.nodes);
+            Err(ValidationError::new(["faults", &i.to_string(), "fault"], message))
         }
     }
 }
 
-fn swarm(scenario: &Scenario) -> Result {
+fn check_swarm(scenario: &Scenario) -> Result {
     let Some(swarm) = &scenario.swarm else { return Ok(()) };
     for (i, name) in swarm.kinds.iter().enumerate() {
         let message = match faults::by_name(name) {
-            None => unknown("fault", name, draw::KINDS),
-            Some(_) if draw::KINDS.contains(&name.as_str()) => continue,
+            None => unknown_name("fault", name, generate::KINDS),
+            Some(_) if generate::KINDS.contains(&name.as_str()) => continue,
             Some(_) => format!("{name} is never drawn; write it under [[faults]]"),
         };
-        return Err(Fault::new(["swarm", "kinds", &i.to_string()], message));
+        return Err(ValidationError::new(["swarm", "kinds", &i.to_string()], message));
     }
-    must(swarm.every.0 > 0, &["swarm", "every"], || "`every` must not be 0".into())?;
-    must(swarm.longest.0 > 0, &["swarm", "longest"], || "`longest` must not be 0".into())
+    require(swarm.every.0 > 0, &["swarm", "every"], || "`every` must not be 0".into())?;
+    require(swarm.longest.0 > 0, &["swarm", "longest"], || "`longest` must not be 0".into())
 }
 
 /// Those that no run could meet are mistakes, not tests.
-fn expectations(scenario: &Scenario) -> Result {
+fn check_expectations(scenario: &Scenario) -> Result {
     let expect = &scenario.expect;
     for (i, mark) in expect.marks.iter().enumerate() {
-        must(Mark::by_name(mark).is_some(), &["expect", "marks", &i.to_string()], || {
-            unknown("mark", mark, Mark::ALL.iter().map(|mark| mark.name()))
+        require(Mark::by_name(mark).is_some(), &["expect", "marks", &i.to_string()], || {
+            unknown_name("mark", mark, Mark::ALL.iter().map(|mark| mark.name()))
         })?;
     }
     if let Some(lateness) = expect.max_lateness {
-        must(lateness.0 >= 1, &["expect", "max_lateness"], || {
+        require(lateness.0 >= 1, &["expect", "max_lateness"], || {
             "can never be met: a fire takes a commit, and no clock here is finer than 1ms".into()
         })?;
     }
-    let ends = |planned: &PlannedFault| planned.lasts.is_some_and(|lasts| planned.at.0 + lasts.0 < scenario.span.0);
-    let deaf = |fault: &Kind| matches!(fault, Kind::ReceiverGone | Kind::ReceiverHangs);
-    let for_ever = scenario.faults.iter().find(|planned| deaf(&planned.fault) && !ends(planned));
+    let ends = |planned: &PlannedFault| planned.duration.is_some_and(|lasts| planned.at.0 + lasts.0 < scenario.span.0);
+    let is_unresponsive = |fault: &Kind| matches!(fault, Kind::ReceiverGone | Kind::ReceiverHangs);
+    let endless_outage = scenario.faults.iter().find(|planned| is_unresponsive(&planned.fault) && !ends(planned));
     let failing = |fault: &Kind| matches!(fault, Kind::ReceiverAnswers { status } if *status >= 300);
-    let fails = scenario.faults.iter().find(|planned| failing(&planned.fault) && !ends(planned));
-    for (asked, name) in
+    let endless_failure = scenario.faults.iter().find(|planned| failing(&planned.fault) && !ends(planned));
+    for (is_expected, name) in
         [(expect.no_missed, "no_missed"), (expect.all_succeed, "all_succeed"), (expect.no_repeats, "no_repeats")]
     {
-        if let Some(fault) = for_ever.filter(|_| asked) {
-            let (what, at) = (fault.fault.name(), fault.at);
-            return Err(Fault::new(
+        if let Some(fault) = endless_outage.filter(|_| is_expected) {
+            let (what, error_at) = (fault.fault.name(), fault.at);
+            return Err(ValidationError::new(
                 ["expect", name],
-                format!("can never be met: {what} begins at {at} and never ends, so nothing is delivered any more"),
+                format!(
+                    "can never be met: {what} begins at {error_at} and never ends, so nothing is delivered any more"
+                ),
             ));
         }
     }
-    match fails.filter(|_| expect.all_succeed) {
+    match endless_failure.filter(|_| expect.all_succeed) {
         Some(fault) => {
             let message = format!("can never be met: the receiver refuses everything from {} on", fault.at);
-            Err(Fault::new(["expect", "all_succeed"], message))
+            Err(ValidationError::new(["expect", "all_succeed"], message))
         }
         None => Ok(()),
     }

@@ -82,7 +82,7 @@ pub const KINDS: &[Kind] = &[
 ];
 
 /// The parts of a node that can be made to panic.
-pub const PARTS: [&str; 29] = [
+pub const COMPONENTS: [&str; 29] = [
     "beats",
     "flushes",
     "formation",
@@ -115,10 +115,10 @@ pub const PARTS: [&str; 29] = [
 ];
 
 /// The fields that every fault has.
-pub const COMMON: [&str; 3] = ["fault", "at", "for"];
+pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 
 /// The fields of kinds that need not be given: a switch that is off, or what is drawn then.
-pub const OPTIONAL: [&str; 2] = ["back", "part"];
+pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
@@ -133,11 +133,11 @@ mod tests {
     use campanile_model::{Millis, NodeId};
 
     use super::*;
-    use crate::plan::{Fault, RoleOf, Who};
+    use crate::plan::{Fault, NodeRole, NodeSelector};
 
     /// One of each. The match has no wildcard: a new fault does not compile until it stands here, and then in the table.
     fn one_of_each() -> Vec<Fault> {
-        let node = Who::Role(RoleOf::Any);
+        let node = NodeSelector::Role(NodeRole::Any);
         let every = Millis(1);
         let all = vec![
             Fault::Partition { side: vec![NodeId(1)] },
@@ -207,7 +207,7 @@ mod tests {
 
     /// The product names its parts where it starts them.
     #[test]
-    fn the_parts_are_those_of_the_product() {
+    fn component_names_match_the_product() {
         let mut started = BTreeSet::new();
         let mut folders: Vec<PathBuf> = vec!["../raft/src".into(), "../server/src".into()];
         while let Some(folder) = folders.pop() {
@@ -218,19 +218,19 @@ mod tests {
                 } else if path.extension().is_some_and(|extension| extension == "rs") {
                     let text = fs::read_to_string(path).unwrap();
                     for call in ["supervisor.start(", "supervisor.watch(", "supervisor,"] {
-                        let named =
+                        let first_literal =
                             |after: &str| Some(after.trim_start().strip_prefix('"')?.split_once('"')?.0.to_owned());
-                        started.extend(text.split(call).skip(1).filter_map(named));
+                        started.extend(text.split(call).skip(1).filter_map(first_literal));
                     }
                 }
             }
         }
-        assert_eq!(started, BTreeSet::from(PARTS.map(str::to_owned)));
+        assert_eq!(started, BTreeSet::from(COMPONENTS.map(str::to_owned)));
     }
 
     #[test]
-    fn the_table_is_the_enum() {
-        let of_the_enum: Vec<(String, Vec<String>)> = one_of_each()
+    fn the_table_matches_the_fault_enum() {
+        let from_enum: Vec<(String, Vec<String>)> = one_of_each()
             .iter()
             .map(|fault| {
                 let json = serde_json::to_value(fault).unwrap();
@@ -239,10 +239,10 @@ mod tests {
                 (fault.name().to_string(), fields)
             })
             .collect();
-        let of_the_table: Vec<(String, Vec<String>)> = KINDS
+        let from_table: Vec<(String, Vec<String>)> = KINDS
             .iter()
             .map(|kind| (kind.name.to_string(), kind.fields.iter().map(ToString::to_string).collect()))
             .collect();
-        assert_eq!(of_the_table, of_the_enum);
+        assert_eq!(from_table, from_enum);
     }
 }

@@ -15,13 +15,13 @@ mod stories_tests;
 pub use nearest::nearest;
 pub use read::{ScenarioError, read, read_str};
 
-use crate::plan::{Bounds, DrawnPlan, PlannedFault, PlannedOperation};
+use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation};
 
 /// The scenario of a run for which none is given.
 pub const DEFAULT: &str = include_str!("../../scenarios/default.toml");
 
 /// The number of nodes of a scenario that leaves it to the seed; written `"drawn"`.
-pub const DRAWN: u32 = 0;
+pub const NODES_FROM_SEED: u32 = 0;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -29,14 +29,14 @@ pub struct Scenario {
     pub name: String,
     /// What it shows, in a sentence.
     pub about: String,
-    /// 1 to 7, or [`DRAWN`].
+    /// 1 to 7, or [`NODES_FROM_SEED`].
     #[serde(with = "size")]
     pub nodes: u32,
     /// True wall clock at the start.
     pub start: Timestamp,
     /// How long load and faults go on, in simulated time.
     pub span: Millis,
-    pub pace: Pace,
+    pub pace: TimeScale,
     /// The seed of a run for which none is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
@@ -61,7 +61,7 @@ pub struct Scenario {
 /// verdict says so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Pace {
+pub enum TimeScale {
     /// The product's own timing.
     #[default]
     Normal,
@@ -94,7 +94,7 @@ pub struct Workload {
 #[serde(deny_unknown_fields, default)]
 pub struct Swarm {
     /// Names of kinds; all, where none is named.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "some")]
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "non_empty")]
     pub kinds: Vec<String>,
     /// Between two faults, on average.
     pub every: Millis,
@@ -103,7 +103,7 @@ pub struct Swarm {
 }
 
 /// A list that is written is not empty: who writes `[]` means none, and would get all.
-fn some<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let names = Vec::deserialize(deserializer)?;
     if names.is_empty() {
         return Err(serde::de::Error::custom("no kind is named; for all of them leave `kinds` out"));
@@ -144,7 +144,7 @@ impl Default for Scenario {
             // 2026-01-05T00:00:00Z, a Monday.
             start: Timestamp::from_millis(1_767_571_200_000),
             span: Millis::from_secs(60),
-            pace: Pace::Normal,
+            pace: TimeScale::Normal,
             seed: None,
             workload: Workload::default(),
             faults: Vec::new(),
@@ -158,8 +158,8 @@ impl Default for Scenario {
 
 impl Scenario {
     /// The plan, where the scenario has written it out: then a seed draws neither faults nor operations.
-    pub fn plan(&self) -> Option<DrawnPlan> {
-        (!self.workload.operations.is_empty()).then(|| DrawnPlan {
+    pub fn plan(&self) -> Option<Plan> {
+        (!self.workload.operations.is_empty()).then(|| Plan {
             faults: self.faults.clone(),
             operations: self.workload.operations.clone(),
             bounds: self.bounds.clone(),
@@ -167,7 +167,7 @@ impl Scenario {
     }
 
     /// The same scenario with this plan written out.
-    pub fn with_plan(&self, plan: &DrawnPlan) -> Self {
+    pub fn with_plan(&self, plan: &Plan) -> Self {
         let mut scenario = self.clone();
         scenario.faults.clone_from(&plan.faults);
         scenario.workload.operations.clone_from(&plan.operations);
@@ -187,13 +187,13 @@ impl Scenario {
 mod size {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::DRAWN;
+    use super::NODES_FROM_SEED;
 
     const WORD: &str = "drawn";
 
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a number of nodes, or \"drawn\"")]
-    enum Written {
+    enum NumberOrWord {
         Number(u32),
         Word(Word),
     }
@@ -205,15 +205,17 @@ mod size {
     }
 
     pub fn serialize<S: Serializer>(nodes: &u32, serializer: S) -> Result<S::Ok, S::Error> {
-        if *nodes == DRAWN { serializer.serialize_str(WORD) } else { serializer.serialize_u32(*nodes) }
+        if *nodes == NODES_FROM_SEED { serializer.serialize_str(WORD) } else { serializer.serialize_u32(*nodes) }
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-        match Written::deserialize(deserializer)? {
+        match NumberOrWord::deserialize(deserializer)? {
             // No nodes are none, and not any number of them.
-            Written::Number(DRAWN) => Err(serde::de::Error::custom("0 nodes; a scenario has 1 to 7, or \"drawn\"")),
-            Written::Number(nodes) => Ok(nodes),
-            Written::Word(Word::Drawn) => Ok(DRAWN),
+            NumberOrWord::Number(NODES_FROM_SEED) => {
+                Err(serde::de::Error::custom("0 nodes; a scenario has 1 to 7, or \"drawn\""))
+            }
+            NumberOrWord::Number(nodes) => Ok(nodes),
+            NumberOrWord::Word(Word::Drawn) => Ok(NODES_FROM_SEED),
         }
     }
 

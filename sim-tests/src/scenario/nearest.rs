@@ -2,11 +2,11 @@
 
 /// The candidate with the fewest letters to change, if they are few enough for a slip of the pen.
 pub fn nearest<'c>(given: &str, candidates: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
-    let most = (given.chars().count() / 3).max(1) + 1;
+    let max_distance = (given.chars().count() / 3).max(1) + 1;
     candidates
         .into_iter()
         .map(|candidate| (distance(given, candidate), candidate))
-        .filter(|(distance, _)| *distance <= most)
+        .filter(|(distance, _)| *distance <= max_distance)
         .min()
         .map(|(_, candidate)| candidate)
 }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_recognised_and_strangers_are_not() {
+    fn typos_get_a_suggestion_and_unrelated_words_do_not() {
         let names = ["partition", "pause", "power_cut", "power_cut_all"];
         for (given, expected) in [
             ("partitoin", Some("partition")),

@@ -12,8 +12,8 @@ use campanile_timer::crontab::{self, Job};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
-use super::check::{self, Fault as At};
-use super::{Expect, Pace, Scenario, Swarm, Workload, nearest};
+use super::check::{self, ValidationError as At};
+use super::{Expect, Scenario, Swarm, TimeScale, Workload, nearest};
 use crate::plan::{Bounds, PlannedOperation};
 
 #[derive(Debug, thiserror::Error)]
@@ -34,49 +34,49 @@ pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     let source = Source { file, text };
     let document = DeTable::parse(text).map_err(|error| source.error(&error))?;
     let document = document.into_inner();
-    let found: File = toml::from_str(text).map_err(|error| source.error(&error))?;
-    let refused = |at: At| source.at(position(&document, &at.path), at.message);
+    let parsed: File = toml::from_str(text).map_err(|error| source.error(&error))?;
+    let locate = |at: At| source.at(position(&document, &at.path), at.message);
 
-    let faults = found
+    let faults = parsed
         .faults
         .iter()
         .enumerate()
-        .map(|(i, table)| check::fault(i, table).map_err(refused))
+        .map(|(i, table)| check::parse_fault(i, table).map_err(locate))
         .collect::<Result<Vec<_>, _>>()?;
     let FileWorkload { mut tasks, crontab, tasks_dir, clients, operations_per_second, workshop, porter, operations } =
-        found.workload;
+        parsed.workload;
     let folder = file.parent().unwrap_or(Path::new(""));
     let mut add = |name: String, spec: TaskSpec, key: &str| match tasks.insert(name.clone(), spec) {
         None => Ok(()),
-        Some(_) => Err(refused(At::new(["workload", key], format!("the task {name:?} is defined twice")))),
+        Some(_) => Err(locate(At::new(["workload", key], format!("the task {name:?} is defined twice")))),
     };
     if let Some(path) = crontab {
-        let entries = read_crontab(&folder.join(path), |message| refused(At::new(["workload", "crontab"], message)))?;
+        let entries = read_crontab(&folder.join(path), |message| locate(At::new(["workload", "crontab"], message)))?;
         entries.into_iter().try_for_each(|(name, spec)| add(name, spec, "crontab"))?;
     }
     if let Some(path) = tasks_dir {
-        let read = read_tasks(&folder.join(path), |message| refused(At::new(["workload", "tasks_dir"], message)))?;
-        read.into_iter().try_for_each(|(name, spec)| add(name, spec, "tasks_dir"))?;
+        let dir_tasks = read_tasks(&folder.join(path), |message| locate(At::new(["workload", "tasks_dir"], message)))?;
+        dir_tasks.into_iter().try_for_each(|(name, spec)| add(name, spec, "tasks_dir"))?;
     }
 
     let default = Scenario::default();
     let stem = || file.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
     let scenario = Scenario {
-        name: found.name.unwrap_or_else(stem),
-        about: found.about,
-        nodes: found.nodes.unwrap_or(default.nodes),
-        start: found.start.unwrap_or(default.start),
-        span: found.span.unwrap_or(default.span),
-        pace: found.pace,
-        seed: found.seed,
+        name: parsed.name.unwrap_or_else(stem),
+        about: parsed.about,
+        nodes: parsed.nodes.unwrap_or(default.nodes),
+        start: parsed.start.unwrap_or(default.start),
+        span: parsed.span.unwrap_or(default.span),
+        pace: parsed.pace,
+        seed: parsed.seed,
         workload: Workload { tasks, clients, operations_per_second, workshop, porter, operations },
         faults,
-        swarm: found.swarm,
-        bounds: found.bounds,
-        closing: found.closing,
-        expect: found.expect,
+        swarm: parsed.swarm,
+        bounds: parsed.bounds,
+        closing: parsed.closing,
+        expect: parsed.expect,
     };
-    check::scenario(&scenario).map_err(refused)?;
+    check::validate(&scenario).map_err(locate)?;
     Ok(scenario)
 }
 
@@ -91,7 +91,7 @@ struct File {
     start: Option<Timestamp>,
     span: Option<Millis>,
     #[serde(default)]
-    pace: Pace,
+    pace: TimeScale,
     seed: Option<u64>,
     #[serde(default)]
     workload: FileWorkload,
@@ -127,7 +127,7 @@ fn read_text(file: &Path) -> Result<String, ScenarioError> {
 /// The tasks that `campanile import crontab` would make of a file.
 fn read_crontab(
     file: &Path,
-    refused: impl Fn(String) -> ScenarioError,
+    locate: impl Fn(String) -> ScenarioError,
 ) -> Result<Vec<(String, TaskSpec)>, ScenarioError> {
     let text = read_text(file)?;
     let mut tasks = Vec::new();
@@ -143,7 +143,7 @@ fn read_crontab(
         tasks.push((entry.name, TaskSpec::new(vec![entry.schedule], Target::Http(target))));
     }
     if tasks.is_empty() {
-        return Err(refused(format!("{} defines no task", file.display())));
+        return Err(locate(format!("{} defines no task", file.display())));
     }
     Ok(tasks)
 }
@@ -151,7 +151,7 @@ fn read_crontab(
 /// Every task file of a directory, by name. Other files are passed over.
 fn read_tasks(
     folder: &Path,
-    refused: impl Fn(String) -> ScenarioError,
+    locate: impl Fn(String) -> ScenarioError,
 ) -> Result<Vec<(String, TaskSpec)>, ScenarioError> {
     let unreadable = |error| ScenarioError::Unreadable { file: folder.into(), error };
     let mut files = Vec::new();
@@ -162,7 +162,7 @@ fn read_tasks(
         }
     }
     if files.is_empty() {
-        return Err(refused(format!("{} has no task file (.toml or .json)", folder.display())));
+        return Err(locate(format!("{} has no task file (.toml or .json)", folder.display())));
     }
     files.sort();
     files.iter().map(|file| read_task(file)).collect()
@@ -225,17 +225,17 @@ impl Source<'_> {
 
 /// Where a path of keys and indices stands, or as much of it as there is.
 fn position(document: &DeTable<'_>, path: &[String]) -> usize {
-    fn below(value: &DeValue<'_>, path: &[String], found: usize) -> usize {
-        let Some((step, rest)) = path.split_first() else { return found };
+    fn in_value(value: &DeValue<'_>, path: &[String], offset: usize) -> usize {
+        let Some((step, rest)) = path.split_first() else { return offset };
         if let Some(table) = value.as_table() {
-            return in_table(table, step, rest, found);
+            return in_table(table, step, rest, offset);
         }
         let element = step.parse().ok().and_then(|i: usize| value.as_array()?.get(i));
-        element.map_or(found, |element| below(element.get_ref(), rest, element.span().start))
+        element.map_or(offset, |element| in_value(element.get_ref(), rest, element.span().start))
     }
-    fn in_table(table: &DeTable<'_>, step: &str, rest: &[String], found: usize) -> usize {
+    fn in_table(table: &DeTable<'_>, step: &str, rest: &[String], offset: usize) -> usize {
         let entry = table.iter().find(|(key, _)| key.get_ref() == step);
-        entry.map_or(found, |(key, value)| below(value.get_ref(), rest, key.span().start))
+        entry.map_or(offset, |(key, value)| in_value(value.get_ref(), rest, key.span().start))
     }
     path.split_first().map_or(0, |(step, rest)| in_table(document, step, rest, 0))
 }
@@ -243,8 +243,8 @@ fn position(document: &DeTable<'_>, path: &[String]) -> usize {
 /// Adds the nearest known name to the message about an unknown one.
 fn with_hint(message: &str) -> String {
     let mut names = message.split('`').skip(1).step_by(2);
-    let known = message.starts_with("unknown field") || message.starts_with("unknown variant");
-    let near = names.next().filter(|_| known).and_then(|given| nearest(given, names));
+    let is_unknown_name = message.starts_with("unknown field") || message.starts_with("unknown variant");
+    let near = names.next().filter(|_| is_unknown_name).and_then(|given| nearest(given, names));
     // The caret and the copy of the line that some errors carry are not one line.
     let message = message.lines().next().unwrap_or_default();
     near.map_or_else(|| message.to_string(), |near| format!("{message}; did you mean `{near}`?"))

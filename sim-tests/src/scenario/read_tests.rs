@@ -11,11 +11,11 @@ fn read_text(text: &str) -> Result<Scenario, String> {
 }
 
 #[test]
-fn mistakes_are_named_with_their_place() {
+fn errors_give_their_position_and_cause() {
     let fault = |fields: &str| format!("{TASK}[[faults]]\n{fields}\n");
     let expect = |fields: &str| format!("{TASK}[expect]\n{fields}\n");
     let gone = "[[faults]]\nat = \"10s\"\nfault = \"receiver_gone\"\n";
-    for (text, place, said) in [
+    for (text, position, expected) in [
         ("nodes = 3\nsapn = \"60s\"\n".into(), "2:1", "did you mean `span`?"),
         ("nodes = [".into(), "1:10", ""),
         (format!("nodes = 8\n{TASK}"), "1:1", "8 nodes; a scenario has 1 to 7"),
@@ -90,20 +90,20 @@ fn mistakes_are_named_with_their_place() {
         ),
     ] {
         let error = read_text(&text).expect_err(&text);
-        assert!(error.starts_with(&format!("s.toml:{place}: ")) && error.contains(said), "{error}\nfor\n{text}");
+        assert!(error.starts_with(&format!("s.toml:{position}: ")) && error.contains(expected), "{error}\nfor\n{text}");
         assert!(!error.contains('\n'), "{error}");
     }
 }
 
 #[test]
-fn what_is_left_out_has_its_default() {
+fn omitted_keys_get_their_defaults() {
     let scenario = read_text(TASK).unwrap();
     assert_eq!((scenario.name.as_str(), scenario.nodes, scenario.span), ("s", 3, Millis::from_secs(60)));
-    assert_eq!((scenario.seed, scenario.pace, scenario.plan()), (None, Pace::Normal, None));
+    assert_eq!((scenario.seed, scenario.pace, scenario.plan()), (None, TimeScale::Normal, None));
 }
 
 #[test]
-fn every_part_is_read() {
+fn every_section_is_parsed() {
     let text = format!(
         "name = \"x\"\nnodes = 5\nstart = \"2026-03-29T00:00:00Z\"\nspan = \"2h\"\npace = \"coarse\"\nseed = 7\n{TASK}\
          [[faults]]\nat = \"10s\"\nfor = \"5s\"\nfault = \"partition\"\nside = [1, 2]\n\
@@ -111,8 +111,8 @@ fn every_part_is_read() {
          [swarm]\nkinds = [\"kill\"]\n[bounds]\nplans = 3\n[expect]\nmax_lateness = \"2s\"\nno_repeats = true\n"
     );
     let scenario = read_text(&text).unwrap();
-    assert_eq!((scenario.nodes, scenario.seed, scenario.pace), (5, Some(7), Pace::Coarse));
-    let faults: Vec<_> = scenario.faults.iter().map(|f| (f.fault.name(), f.at.0, f.lasts.map(|l| l.0))).collect();
+    assert_eq!((scenario.nodes, scenario.seed, scenario.pace), (5, Some(7), TimeScale::Coarse));
+    let faults: Vec<_> = scenario.faults.iter().map(|f| (f.fault.name(), f.at.0, f.duration.map(|l| l.0))).collect();
     assert_eq!(faults, [("partition", 10_000, Some(5000)), ("clock_jump", 60_000, None)]);
     assert_eq!(scenario.bounds, Bounds::from([("plans".to_owned(), 3)]));
     assert_eq!(scenario.expect.max_lateness, Some(Millis::from_secs(2)));
@@ -121,7 +121,7 @@ fn every_part_is_read() {
 }
 
 #[test]
-fn a_written_plan_is_the_plan() {
+fn explicit_operations_become_the_plan() {
     let text = format!(
         "{TASK}[[workload.operations]]\nat = \"1s\"\nclient = 1\nnode = 2\naction = {{ do = \"pause\", name = \"a\" }}\n"
     );
@@ -134,7 +134,7 @@ fn a_written_plan_is_the_plan() {
 }
 
 #[test]
-fn definitions_may_stand_in_a_crontab_and_in_a_directory() {
+fn tasks_load_from_a_crontab_and_a_directory() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("scenario.toml");
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
@@ -148,26 +148,26 @@ fn definitions_may_stand_in_a_crontab_and_in_a_directory() {
     let names: Vec<String> = read(&file).unwrap().workload.tasks.into_keys().collect();
     assert_eq!(names, ["by-file", "nightly", "own", "shown"]);
 
-    let said = || read(&file).unwrap_err().to_string();
+    let error = || read(&file).unwrap_err().to_string();
     write("tasks/bad.toml", "schedules = []\ntarget.http.url = \"http://r/\"\nprioritty = 1\n");
     assert!(
-        said().contains("tasks/bad.toml:3:1: unknown field `prioritty`") && said().contains("`priority`?"),
+        error().contains("tasks/bad.toml:3:1: unknown field `prioritty`") && error().contains("`priority`?"),
         "{}",
-        said()
+        error()
     );
     write("tasks/bad.toml", "name = \"own\"\nschedules = []\ntarget.http.url = \"http://r/\"\n");
-    assert!(said().contains("scenario.toml:3:1: the task \"own\" is defined twice"), "{}", said());
+    assert!(error().contains("scenario.toml:3:1: the task \"own\" is defined twice"), "{}", error());
     write("tab", "@hourly http://r/\n* * * * * /bin/true\n");
-    assert!(said().contains("tab:2:1: ") && said().contains("is not a webhook"), "{}", said());
+    assert!(error().contains("tab:2:1: ") && error().contains("is not a webhook"), "{}", error());
     write("scenario.toml", "[workload]\ncrontab = \"nowhere\"\n");
-    assert!(said().contains("cannot read") && said().contains("nowhere"), "{}", said());
+    assert!(error().contains("cannot read") && error().contains("nowhere"), "{}", error());
     write("tab", "# nothing\n");
     write("scenario.toml", "[workload]\ncrontab = \"tab\"\n");
-    assert!(said().contains("scenario.toml:2:1: ") && said().contains("defines no task"), "{}", said());
+    assert!(error().contains("scenario.toml:2:1: ") && error().contains("defines no task"), "{}", error());
 }
 
 #[test]
-fn every_worked_example_reads() {
+fn every_example_scenario_is_valid() {
     let folder = Path::new("scenarios");
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {

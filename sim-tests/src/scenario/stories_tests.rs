@@ -8,11 +8,11 @@ use campanile_seam::sim::Mark;
 use super::read;
 
 /// What no few lines bring about.
-const UNTOLD: [&str; 1] = ["outcome_after_fence"];
+const MARKS_WITHOUT_STORY: [&str; 1] = ["outcome_after_fence"];
 
 #[test]
 fn every_mark_has_a_short_story() {
-    let mut told: BTreeSet<String> = UNTOLD.map(str::to_owned).into();
+    let mut covered: BTreeSet<String> = MARKS_WITHOUT_STORY.map(str::to_owned).into();
     for entry in std::fs::read_dir("stories").expect("the stories are there") {
         let path = entry.expect("it can be read").path();
         let story = read(&path).unwrap_or_else(|error| panic!("{error}"));
@@ -20,8 +20,8 @@ fn every_mark_has_a_short_story() {
         assert!(lines <= 15 && !story.about.is_empty(), "{} is a story in a few lines", path.display());
         let name = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
         assert!(story.expect.marks.contains(&name), "{} tells of what it is called", path.display());
-        told.extend(story.expect.marks);
+        covered.extend(story.expect.marks);
     }
     let marks: BTreeSet<String> = Mark::ALL.iter().map(|mark| mark.name().to_owned()).collect();
-    assert_eq!(told, marks);
+    assert_eq!(covered, marks);
 }

@@ -15,7 +15,7 @@ pub fn allocations() -> u64 {
     ALLOCATIONS.get()
 }
 
-pub struct Counting;
+pub struct CountingAllocator;
 
 fn count() {
     // A thread that ends may allocate when its counter is gone.
@@ -23,7 +23,7 @@ fn count() {
 }
 
 // SAFETY: passes everything to mimalloc; the counter neither allocates nor panics.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
         // SAFETY: the caller's promise.

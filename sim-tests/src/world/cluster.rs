@@ -2,7 +2,7 @@
 //!
 //! What happens to a machine is ordered here (kill, power cut, wipe); what a node does when it runs is the product's.
 
-mod life;
+mod incarnation;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use campanile_model::{Grant, Labels, Level, NodeId, Part, RunId, Token, limits};
 use campanile_raft::{Limits, ReplicaConfig, SnapshotPolicy, Timing};
-use campanile_seam::{Clock, bound, sim};
+use campanile_seam::{Clock, knob, sim};
 use campanile_server::{
     CommandsConfig, Egress, FileToken, FileTokens, HandlerContext, HandlerError, Handlers, Issuer, Issuers, Networks,
     NodeConfig, Rules, read_token,
@@ -23,33 +23,33 @@ use rand::RngExt;
 use tokio::sync::{mpsc, watch};
 
 use super::keyring::Keyring;
-use super::observe::Names;
-use crate::drive::recorder::Recorder;
-use crate::drive::{draw, porter, workshop};
-use crate::history::{Access, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST, Event, NodeEvent};
-use crate::scenario::Pace;
-use life::live;
+use super::observe::NodeIds;
+use crate::history::{AuthEvent, CATCH_UP_RATE, CONNECTIONS, CONNECTIONS_PER_HOST, Event, NodeEvent};
+use crate::scenario::TimeScale;
+use crate::workload::recorder::Recorder;
+use crate::workload::{auth, generate, workers};
+use incarnation::run_node;
 
 /// How often a node's Raft state is looked at; at coarse pace, once in a minute.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Few, so that some wait.
-const COMMANDS_AT_ONCE: usize = 2;
+const EXEC_CONCURRENCY: usize = 2;
 
 /// What nodes have in their files of the key that everybody is known by.
-fn master_key() -> FileTokens {
-    let (name, hash) = read_token(porter::MASTER_KEY).expect("it is a token");
+fn master_token_file() -> FileTokens {
+    let (name, hash) = read_token(auth::MASTER_KEY).expect("it is a token");
     let grants = vec![Grant { role: "admin".into(), ..Grant::default() }];
     FileTokens::new([(name.to_owned(), FileToken { hash: Some(hash), grants, ..FileToken::default() })].into())
 }
 
 /// Who vouches for visitors, and for staff.
-fn desk() -> Issuers {
+fn test_issuers() -> Issuers {
     let grant = |role: &str, namespace: Option<&str>| {
         vec![Grant { role: role.into(), namespace: namespace.map(str::to_owned), queues: Vec::new() }]
     };
-    let visitors = ("visitors".to_owned(), grant("operator", Some(porter::NAMESPACE)));
-    let desk = Issuer {
+    let visitors = ("visitors".to_owned(), grant("operator", Some(auth::NAMESPACE)));
+    let issuer = Issuer {
         issuer: "desk".into(),
         audience: "sim".into(),
         keys: "desk.json".into(),
@@ -58,53 +58,53 @@ fn desk() -> Issuers {
         grants: [visitors, ("staff".to_owned(), grant("admin", None))].into(),
     };
     let issuers = Issuers::default();
-    issuers.replace([("desk".to_owned(), desk)].into());
-    issuers.learn("desk", "desk.json", porter::DESK_KEYS).expect("it has a key");
+    issuers.replace([("desk".to_owned(), issuer)].into());
+    issuers.learn("desk", "desk.json", auth::ISSUER_KEYS).expect("it has a key");
     issuers
 }
 
 /// What a node runs.
 fn programs(id: NodeId) -> Vec<String> {
-    if workshop::has_mill(id) { vec!["/bin/sleep".to_owned()] } else { Vec::new() }
+    if workers::has_exec_program(id) { vec!["/bin/sleep".to_owned()] } else { Vec::new() }
 }
 
 /// What a node says of itself.
 fn labels(id: NodeId) -> Labels {
-    [(workshop::WING.to_owned(), workshop::wing(id).to_owned())].into()
+    [(workers::ZONE_LABEL.to_owned(), workers::zone(id).to_owned())].into()
 }
 
 /// A function that takes two seconds, and now and then panics when it is called for the first time.
 fn handlers() -> Handlers {
-    struct Pressing {
+    struct HandlerGuard {
         run: RunId,
         token: Token,
-        began: tokio::time::Instant,
+        started_at: tokio::time::Instant,
         is_done: bool,
     }
-    impl Pressing {
-        async fn go_on(&mut self) {
-            tokio::time::sleep(Duration::from_millis(workshop::PRESSES_MS)).await;
+    impl HandlerGuard {
+        async fn work(&mut self) {
+            tokio::time::sleep(Duration::from_millis(workers::HANDLER_MS)).await;
             self.is_done = true;
         }
     }
-    impl Drop for Pressing {
+    impl Drop for HandlerGuard {
         fn drop(&mut self) {
-            let ended = workshop::pressed_ago(self.began.elapsed(), self.is_done);
-            sim::ran(sim::Ran { run: self.run, token: self.token, ended: Some(ended) });
+            let ended = workers::handler_ended_ago(self.started_at.elapsed(), self.is_done);
+            sim::record_execution(sim::Execution { run: self.run, token: self.token, ended: Some(ended) });
         }
     }
     let handlers = Handlers::default();
-    handlers.register(workshop::PRESS, |context: HandlerContext, (): ()| async move {
+    handlers.register(workers::HANDLER_TASK, |context: HandlerContext, (): ()| async move {
         if context.attempt == 1 && campanile_seam::rng().random_bool(0.2) {
             // `panic!` would be told as well, as a node that has broken.
             std::panic::resume_unwind(Box::new("the press is jammed"));
         }
         let HandlerContext { run, token, .. } = context;
-        let mut pressing = Pressing { run, token, began: tokio::time::Instant::now(), is_done: false };
-        sim::ran(sim::Ran { run, token, ended: None });
-        pressing.go_on().await;
+        let mut guard = HandlerGuard { run, token, started_at: tokio::time::Instant::now(), is_done: false };
+        sim::record_execution(sim::Execution { run, token, ended: None });
+        guard.work().await;
         match context.part {
-            Some(Part { index: 0, .. }) => Err(HandlerError::Refused(workshop::BARE.into())),
+            Some(Part { index: 0, .. }) => Err(HandlerError::Refused(workers::FIRST_CHILD_ERROR.into())),
             _ => Ok(()),
         }
     });
@@ -113,9 +113,9 @@ fn handlers() -> Handlers {
 
 /// What a node last said of itself.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct NodeSummary {
     pub term: u64,
-    pub leads: bool,
+    pub is_leader: bool,
     pub ready: bool,
     pub leader: Option<NodeId>,
     pub applied: u64,
@@ -126,10 +126,10 @@ pub struct Seen {
 
 /// A node ended by itself.
 #[derive(Debug)]
-pub struct Ended {
+pub struct NodeExit {
     pub node: NodeId,
     /// Told to, and not because anything failed.
-    pub asked: bool,
+    pub is_graceful: bool,
 }
 
 /// One machine.
@@ -140,7 +140,7 @@ pub struct Host {
     pub clock: Clock,
     terminate: watch::Sender<u64>,
     /// Its next life listens for peers where they do not look for it.
-    elsewhere: Arc<AtomicBool>,
+    wrong_peer_port: Arc<AtomicBool>,
     /// The newest feature level of the build on it.
     build: Arc<AtomicU16>,
     pub up: bool,
@@ -154,46 +154,46 @@ pub struct Cluster {
     pub founders: u32,
     /// What nodes sign with for tasks that have no secret.
     pub webhook_secret: Option<String>,
-    pace: Pace,
+    pace: TimeScale,
     recorder: Recorder,
-    names: Names,
-    ended: mpsc::UnboundedSender<Ended>,
-    seen: Arc<Mutex<BTreeMap<NodeId, Seen>>>,
+    names: NodeIds,
+    exit_sender: mpsc::UnboundedSender<NodeExit>,
+    summaries: Arc<Mutex<BTreeMap<NodeId, NodeSummary>>>,
     /// Added to the simulator's wall clock to get the scenario's.
     wall_shift_ms: i64,
     /// The newest feature level of the build that machines are given.
-    newest: Level,
+    newest_level: Level,
     /// Whether they ask callers who they are, and each other.
-    pub is_guarded: bool,
+    pub auth_enabled: bool,
     pub keyring: Keyring,
 }
 
 /// What a life on a machine needs.
 #[derive(Clone)]
-struct Life {
+struct Incarnation {
     config: NodeConfig,
     disk: MemDisk,
     clock: Clock,
     recorder: Recorder,
-    seen: Arc<Mutex<BTreeMap<NodeId, Seen>>>,
-    ended: mpsc::UnboundedSender<Ended>,
+    summaries: Arc<Mutex<BTreeMap<NodeId, NodeSummary>>>,
+    exit_sender: mpsc::UnboundedSender<NodeExit>,
     terminate: watch::Receiver<u64>,
-    elsewhere: Arc<AtomicBool>,
+    wrong_peer_port: Arc<AtomicBool>,
     build: Arc<AtomicU16>,
-    look_every: Duration,
+    poll_interval: Duration,
 }
 
 impl Cluster {
     pub fn new(
         founders: u32,
-        newest: Level,
-        pace: Pace,
+        newest_level: Level,
+        pace: TimeScale,
         recorder: Recorder,
-        names: Names,
+        names: NodeIds,
         wall_shift_ms: i64,
-    ) -> (Self, mpsc::UnboundedReceiver<Ended>) {
-        let (ended, endings) = mpsc::unbounded_channel();
-        let seen = Arc::default();
+    ) -> (Self, mpsc::UnboundedReceiver<NodeExit>) {
+        let (exit_sender, exits) = mpsc::unbounded_channel();
+        let summaries = Arc::default();
         let hosts = BTreeMap::new();
         (
             Self {
@@ -203,14 +203,14 @@ impl Cluster {
                 pace,
                 recorder,
                 names,
-                ended,
-                seen,
+                exit_sender,
+                summaries,
                 wall_shift_ms,
-                newest,
-                is_guarded: false,
+                newest_level,
+                auth_enabled: false,
                 keyring: Keyring::default(),
             },
-            endings,
+            exits,
         )
     }
 
@@ -218,66 +218,76 @@ impl Cluster {
     pub fn add(&mut self, id: NodeId) {
         let machine_ip = IpAddr::V4(Ipv4Addr::new(10, 0, 0, id.0 as u8));
         let disk = MemDisk::new();
-        usual_disk(&disk);
+        set_normal_sync_delay(&disk);
         let clock = Clock::system();
         clock.shift(self.wall_shift_ms);
         let (terminate, terminated) = watch::channel(0);
-        let elsewhere = Arc::new(AtomicBool::new(false));
-        let build = Arc::new(AtomicU16::new(self.newest.0));
-        let life = Life {
+        let wrong_peer_port = Arc::new(AtomicBool::new(false));
+        let build = Arc::new(AtomicU16::new(self.newest_level.0));
+        let incarnation = Incarnation {
             config: self.config(id),
             disk: disk.clone(),
             clock: clock.clone(),
             recorder: self.recorder.clone(),
-            seen: self.seen.clone(),
-            ended: self.ended.clone(),
+            summaries: self.summaries.clone(),
+            exit_sender: self.exit_sender.clone(),
             terminate: terminated,
-            elsewhere: elsewhere.clone(),
+            wrong_peer_port: wrong_peer_port.clone(),
             build: build.clone(),
-            look_every: if self.pace == Pace::Coarse { LOOK * 1200 } else { LOOK },
+            poll_interval: if self.pace == TimeScale::Coarse { POLL_INTERVAL * 1200 } else { POLL_INTERVAL },
         };
         let handle = Handle::current()
             .create_node()
             .name(format!("node-{id}"))
             .ip(machine_ip)
             .restart_on_panic()
-            .init(move || live(life.clone()))
+            .init(move || run_node(incarnation.clone()))
             .build();
         self.names.set(handle.id(), id);
         campanile_seam::links::set_address(handle.id(), machine_ip);
         self.hosts.insert(
             id,
-            Host { id, machine: handle.id(), disk, clock, terminate, elsewhere, build, up: true, stopping: false },
+            Host {
+                id,
+                machine: handle.id(),
+                disk,
+                clock,
+                terminate,
+                wrong_peer_port,
+                build,
+                up: true,
+                stopping: false,
+            },
         );
     }
 
     /// There is a newer build: machines that are added have it, the others when they are given it.
-    pub fn release(&mut self) {
-        self.newest = Level::NEWEST;
+    pub fn release_newest_build(&mut self) {
+        self.newest_level = Level::NEWEST;
     }
 
     /// Machines with an older build.
-    pub fn behind(&self) -> Vec<NodeId> {
-        let is_behind = |host: &&Host| host.build.load(Ordering::Relaxed) < self.newest.0;
-        self.hosts.values().filter(is_behind).map(|host| host.id).collect()
+    pub fn outdated(&self) -> Vec<NodeId> {
+        let is_outdated = |host: &&Host| host.build.load(Ordering::Relaxed) < self.newest_level.0;
+        self.hosts.values().filter(is_outdated).map(|host| host.id).collect()
     }
 
     /// Puts a machine that has the build before on the newest one, and one that has it back. If its process ran, it does
     /// not any more: whether it did.
-    pub fn change_build(&mut self, node: NodeId) -> bool {
-        let ran = self.hosts.get(&node).is_some_and(|host| host.up);
+    pub fn toggle_build(&mut self, node: NodeId) -> bool {
+        let was_running = self.hosts.get(&node).is_some_and(|host| host.up);
         self.kill(node);
         if let Some(host) = self.hosts.get(&node) {
-            let has_newest = host.build.load(Ordering::Relaxed) == self.newest.0;
-            host.build.store(if has_newest { Level::FIRST.0 } else { self.newest.0 }, Ordering::Relaxed);
+            let has_newest = host.build.load(Ordering::Relaxed) == self.newest_level.0;
+            host.build.store(if has_newest { Level::FIRST.0 } else { self.newest_level.0 }, Ordering::Relaxed);
         }
-        ran
+        was_running
     }
 
     /// Puts the newest build on all machines that do not have it.
     pub fn upgrade_all(&mut self) {
-        for node in self.behind() {
-            if self.change_build(node) {
+        for node in self.outdated() {
+            if self.toggle_build(node) {
                 self.start(node);
             }
         }
@@ -286,8 +296,9 @@ impl Cluster {
     /// Reads all disks as somebody does who has stolen them.
     pub fn search_disks(&self) {
         for host in self.hosts.values() {
-            let is_bare = [porter::SECRET].iter().chain(&draw::SECRETS).any(|secret| host.disk.shows(secret));
-            self.recorder.record(Event::Access(Access::Searched { node: host.id, is_bare }));
+            let has_plaintext =
+                [auth::SECRET_PREFIX].iter().chain(&generate::SECRETS).any(|secret| host.disk.contains_text(secret));
+            self.recorder.record(Event::Access(AuthEvent::DiskSearched { node: host.id, has_plaintext }));
         }
     }
 
@@ -298,15 +309,15 @@ impl Cluster {
         let mut replica = ReplicaConfig::new(id, peers, format!("10.0.0.{id}:7801"), api.clone());
         replica.join = !founder;
         replica.snapshots = SnapshotPolicy {
-            log_bytes: bound!(SnapshotLog, 64 << 10),
-            interval: bound!(SnapshotInterval, Duration::from_secs(20)),
-            keep_bytes: bound!(LogKept, 2 << 10),
-            keep_bytes_needed: bound!(LogKeptNeeded, 4 << 10),
+            log_bytes: knob!(SnapshotLog, 64 << 10),
+            interval: knob!(SnapshotInterval, Duration::from_secs(20)),
+            keep_bytes: knob!(LogKept, 2 << 10),
+            keep_bytes_needed: knob!(LogKeptNeeded, 4 << 10),
         };
         let limits = Limits::default();
-        replica.limits.log_cache_bytes = bound!(LogCache, limits.log_cache_bytes);
-        replica.limits.api_bytes = bound!(ApiLane, limits.api_bytes);
-        if self.pace == Pace::Coarse {
+        replica.limits.log_cache_bytes = knob!(LogCache, limits.log_cache_bytes);
+        replica.limits.api_bytes = knob!(ApiLane, limits.api_bytes);
+        if self.pace == TimeScale::Coarse {
             let slow = |span: Duration| span * 1000;
             replica.snapshots.interval = slow(replica.snapshots.interval);
             let timing = Timing::default();
@@ -320,31 +331,31 @@ impl Cluster {
                 keep_alive: slow(timing.keep_alive),
             };
         }
-        let (tls, vault) = self.is_guarded.then(|| self.keyring.give(id)).unzip();
+        let (tls, vault) = self.auth_enabled.then(|| self.keyring.keys_for(id)).unzip();
         replica.tls = tls;
         NodeConfig {
             listen: Some(api),
             replica,
-            catch_up_rate: bound!(CatchUpRate, CATCH_UP_RATE as u32),
-            delivery_weight: if id.0.is_multiple_of(2) { 100 } else { bound!(DeliveryWeight, 100) },
-            http_connections: bound!(Connections, CONNECTIONS as usize),
-            http_connections_per_host: bound!(ConnectionsPerHost, CONNECTIONS_PER_HOST as usize),
+            catch_up_rate: knob!(CatchUpRate, CATCH_UP_RATE as u32),
+            delivery_weight: if id.0.is_multiple_of(2) { 100 } else { knob!(DeliveryWeight, 100) },
+            http_connections: knob!(Connections, CONNECTIONS as usize),
+            http_connections_per_host: knob!(ConnectionsPerHost, CONNECTIONS_PER_HOST as usize),
             webhook_secret: self.webhook_secret.clone(),
             tls: None,
             insecure: false,
-            issuers: desk(),
-            access: self.is_guarded.then(master_key),
+            issuers: test_issuers(),
+            access: self.auth_enabled.then(master_token_file),
             vault: vault.unwrap_or_default(),
             networks: Networks::default(),
             egress: Egress::default(),
             audit_kept: limits::AUDIT_KEPT,
             trusted_proxies: Vec::new(),
-            requests_per_caller: Some(bound!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
+            requests_per_caller: Some(knob!(RequestsPerCaller, 0)).filter(|allowed| *allowed > 0),
             labels: labels(id),
             commands: Some(CommandsConfig {
                 runner: Default::default(),
                 rules: Rules { programs: programs(id), ..Rules::default() },
-                at_once: COMMANDS_AT_ONCE,
+                at_once: EXEC_CONCURRENCY,
                 logs: None,
             }),
             handlers: handlers(),
@@ -354,13 +365,15 @@ impl Cluster {
 
     /// The node that leads the highest term, as far as the nodes that run say.
     pub fn leader(&self) -> Option<NodeId> {
-        let seen = self.seen_all();
-        let leaders = seen.iter().filter(|(node, seen)| seen.leads && self.hosts.get(node).is_some_and(|host| host.up));
-        leaders.max_by_key(|(_, seen)| seen.term).map(|(node, _)| *node)
+        let summaries = self.summaries();
+        let leaders = summaries
+            .iter()
+            .filter(|(node, summary)| summary.is_leader && self.hosts.get(node).is_some_and(|host| host.up));
+        leaders.max_by_key(|(_, summary)| summary.term).map(|(node, _)| *node)
     }
 
-    pub fn seen_all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn summaries(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeSummary>> {
+        self.summaries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn running(&self) -> Vec<NodeId> {
@@ -371,9 +384,9 @@ impl Cluster {
     pub fn members(&self) -> Vec<NodeId> {
         // The leader first: it looks through the same lock.
         let leader = self.leader();
-        let members = leader.and_then(|leader| Some(self.seen_all().get(&leader)?.members.clone()));
-        let runs = |node: &NodeId| self.hosts.get(node).is_some_and(|host| host.up);
-        members.unwrap_or_default().into_iter().filter(runs).collect()
+        let members = leader.and_then(|leader| Some(self.summaries().get(&leader)?.members.clone()));
+        let is_running = |node: &NodeId| self.hosts.get(node).is_some_and(|host| host.up);
+        members.unwrap_or_default().into_iter().filter(is_running).collect()
     }
 
     fn stop(&mut self, node: NodeId, event: NodeEvent) {
@@ -383,7 +396,7 @@ impl Cluster {
             Handle::current().kill(host.machine);
             self.recorder.record(Event::Node { node, what: event });
         }
-        self.seen_all().remove(&node);
+        self.summaries().remove(&node);
     }
 
     /// The process dies. Its disk and what the system had of it stay.
@@ -401,7 +414,7 @@ impl Cluster {
     pub fn lose_unsynced(&mut self, node: NodeId) {
         let Some(host) = self.hosts.get(&node) else { return };
         let mut rng = campanile_seam::rng();
-        host.disk.power_off_sparing(|_, unsynced| match rng.random_range(0..3) {
+        host.disk.power_off_keeping(|_, unsynced| match rng.random_range(0..3) {
             0 => 0,
             1 => unsynced,
             _ => rng.random_range(0..=unsynced),
@@ -409,14 +422,14 @@ impl Cluster {
     }
 
     /// The node that ended by itself is no longer there.
-    pub fn note_ended(&mut self, node: NodeId) {
+    pub fn on_exit(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get_mut(&node)
             && host.up
         {
             (host.up, host.stopping) = (false, false);
             Handle::current().kill(host.machine);
         }
-        self.seen_all().remove(&node);
+        self.summaries().remove(&node);
     }
 
     /// Starts the node again, if it does not run.
@@ -428,9 +441,9 @@ impl Cluster {
     }
 
     /// Restarts a node that runs, under an address at which its peers do not look for it, or under the right one again.
-    pub fn move_peer_port(&mut self, node: NodeId, elsewhere: bool) {
+    pub fn move_peer_port(&mut self, node: NodeId, wrong_peer_port: bool) {
         let Some(host) = self.hosts.get(&node) else { return };
-        host.elsewhere.store(elsewhere, Ordering::Relaxed);
+        host.wrong_peer_port.store(wrong_peer_port, Ordering::Relaxed);
         if host.up {
             self.kill(node);
             self.start(node);
@@ -492,7 +505,7 @@ impl Cluster {
 }
 
 /// Syncs take what they take on a good disk.
-pub fn usual_disk(disk: &MemDisk) {
+pub fn set_normal_sync_delay(disk: &MemDisk) {
     disk.set_sync_delay(|| {
         let micros = campanile_seam::rng().random_range(200..2000);
         Box::pin(tokio::time::sleep(Duration::from_micros(micros)))

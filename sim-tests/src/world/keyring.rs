@@ -12,23 +12,23 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use campanile_model::NodeId;
-use campanile_raft::{is_let_in, is_member};
-use campanile_seam::tls::{Papers, Tls, node_name};
+use campanile_raft::{is_accepted_as_member, is_accepted_as_peer};
+use campanile_seam::tls::{Identity, Tls, node_name};
 use campanile_server::{Vault, VaultKeys};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use crate::drive::clients::connect;
-use crate::drive::porter::NAMESPACE;
-use crate::drive::recorder::Recorder;
-use crate::history::{Access, Event, Tried};
+use crate::history::{AuthEvent, AuthOutcome, Event};
+use crate::workload::auth::NAMESPACE;
+use crate::workload::clients::connect;
+use crate::workload::recorder::Recorder;
 
-const STEPS: u32 = 3;
+const STEPS_PER_ROTATION: u32 = 3;
 /// Longer than a write that was sealed with the old key takes to the leader.
-const UNDER_WAY: Duration = Duration::from_secs(10);
+const IN_FLIGHT_WAIT: Duration = Duration::from_secs(10);
 
 /// What lies beside the data of a node, whether it runs or not.
-struct Keys {
+struct NodeKeys {
     tls: Tls,
     vault: Vault,
     step: u32,
@@ -36,96 +36,96 @@ struct Keys {
 
 /// All of them. Clones are the same.
 #[derive(Clone, Default)]
-pub struct Keyring(Arc<Mutex<Ring>>);
+pub struct Keyring(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
-struct Ring {
-    by_node: BTreeMap<NodeId, Keys>,
+struct Inner {
+    by_node: BTreeMap<NodeId, NodeKeys>,
     /// Of sealing keys, the first that has not gone.
     oldest: u32,
 }
 
 /// The authorities that are believed after so many steps, and the one that vouches.
 fn authorities(step: u32) -> (Vec<u32>, u32) {
-    let (old, new) = (step / STEPS, step / STEPS + 1);
-    match step % STEPS {
+    let (old, new) = (step / STEPS_PER_ROTATION, step / STEPS_PER_ROTATION + 1);
+    match step % STEPS_PER_ROTATION {
         0 => (vec![old], old),
         1 => (vec![old, new], old),
         _ => (vec![old, new], new),
     }
 }
 
-fn papers(node: NodeId, step: u32) -> Papers {
+fn tls_identity(node: NodeId, step: u32) -> Identity {
     let name = |authority: &u32| format!("authority {authority}");
-    let (believed, by) = authorities(step);
-    Papers { name: node_name(node.0), by: name(&by), believes: believed.iter().map(name).collect() }
+    let (trusted, active) = authorities(step);
+    Identity { name: node_name(node.0), issuer: name(&active), trusted_cas: trusted.iter().map(name).collect() }
 }
 
 /// Old sealing keys go when the leader says that they can, however many steps that takes.
-fn sealing(step: u32, oldest: u32) -> VaultKeys {
-    let (believed, by) = authorities(step);
-    let last = believed.into_iter().max().unwrap_or_default();
-    let keys = (oldest..=last).map(|number| (sealing_key(number), STANDARD.encode([number as u8; 32])));
-    VaultKeys { active: sealing_key(by), keys: keys.collect() }
+fn vault_keys(step: u32, oldest: u32) -> VaultKeys {
+    let (trusted, active) = authorities(step);
+    let last = trusted.into_iter().max().unwrap_or_default();
+    let keys = (oldest..=last).map(|number| (key_name(number), STANDARD.encode([number as u8; 32])));
+    VaultKeys { active: key_name(active), keys: keys.collect() }
 }
 
-fn sealing_key(number: u32) -> String {
+fn key_name(number: u32) -> String {
     format!("k{number}")
 }
 
 /// Whether somebody was let in, if he was heard.
-fn told(answer: Option<bool>) -> Tried {
-    match answer {
-        Some(true) => Tried::Done,
-        Some(false) => Tried::Refused { code: "forbidden".into() },
-        None => Tried::Unknown,
+fn auth_outcome(accepted: Option<bool>) -> AuthOutcome {
+    match accepted {
+        Some(true) => AuthOutcome::Done,
+        Some(false) => AuthOutcome::Refused { code: "forbidden".into() },
+        None => AuthOutcome::Unknown,
     }
 }
 
 impl Keyring {
-    fn ring(&self) -> MutexGuard<'_, Ring> {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Those of a node. One that is new is as far as the one that is furthest behind.
-    pub fn give(&self, node: NodeId) -> (Tls, Vault) {
-        let Ring { by_node, oldest } = &mut *self.ring();
+    pub fn keys_for(&self, node: NodeId) -> (Tls, Vault) {
+        let Inner { by_node, oldest } = &mut *self.lock();
         let step = by_node.values().map(|keys| keys.step).min().unwrap_or(0);
-        let keys = by_node.entry(node).or_insert_with(|| Keys {
-            tls: Tls::new(papers(node, step)),
-            vault: Vault::new(sealing(step, *oldest)).expect("they are keys"),
+        let keys = by_node.entry(node).or_insert_with(|| NodeKeys {
+            tls: Tls::new(tls_identity(node, step)),
+            vault: Vault::new(vault_keys(step, *oldest)).expect("they are keys"),
             step,
         });
         (keys.tls.clone(), keys.vault.clone())
     }
 
     /// The node that is furthest behind takes its next step.
-    fn go_on(&self) {
-        let Ring { by_node, oldest } = &mut *self.ring();
+    fn advance(&self) {
+        let Inner { by_node, oldest } = &mut *self.lock();
         let Some((node, keys)) = by_node.iter_mut().min_by_key(|(node, keys)| (keys.step, **node)) else { return };
         keys.step += 1;
-        keys.tls.replace(papers(*node, keys.step));
-        keys.vault.replace(sealing(keys.step, *oldest)).expect("they are keys");
+        keys.tls.replace(tls_identity(*node, keys.step));
+        keys.vault.replace(vault_keys(keys.step, *oldest)).expect("they are keys");
     }
 
     /// The new sealing key, if all nodes use it, and there are older ones.
-    fn settled(&self) -> Option<u32> {
-        let Ring { by_node, oldest } = &*self.ring();
+    fn common_new_key(&self) -> Option<u32> {
+        let Inner { by_node, oldest } = &*self.lock();
         let mut used = by_node.values().map(|keys| authorities(keys.step).1);
         let first = used.next().filter(|first| first > oldest)?;
         used.all(|other| other == first).then_some(first)
     }
 
     /// Takes the older sealing keys away, if the leader says that nothing is sealed with them.
-    async fn forget(&self, nodes: &[String], new: u32) {
-        let wanted = format!("campanile_secrets_sealed{{key=\"{}\"}} 1", sealing_key(new));
+    async fn remove_old_keys(&self, nodes: &[String], new: u32) {
+        let expected_line = format!("campanile_secrets_sealed{{key=\"{}\"}} 1", key_name(new));
         for node in nodes {
             let Ok(client) = connect(node, NAMESPACE) else { continue };
-            if client.metrics().await.is_ok_and(|metrics| metrics.lines().any(|line| line == wanted)) {
-                let Ring { by_node, oldest } = &mut *self.ring();
+            if client.metrics().await.is_ok_and(|metrics| metrics.lines().any(|line| line == expected_line)) {
+                let Inner { by_node, oldest } = &mut *self.lock();
                 *oldest = new;
                 for keys in by_node.values() {
-                    keys.vault.replace(sealing(keys.step, new)).expect("they are keys");
+                    keys.vault.replace(vault_keys(keys.step, new)).expect("they are keys");
                 }
                 return;
             }
@@ -133,34 +133,47 @@ impl Keyring {
     }
 
     /// Changes keys until it is to stop.
-    pub async fn change(self, nodes: Vec<String>, stop: Arc<AtomicBool>, mut rng: SmallRng) {
+    pub async fn rotate(self, nodes: Vec<String>, stop: Arc<AtomicBool>, mut rng: SmallRng) {
         while !stop.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(rng.random_range(300..3000))).await;
-            if let Some(new) = self.settled() {
-                tokio::time::sleep(UNDER_WAY).await;
-                self.forget(&nodes, new).await;
+            if let Some(new) = self.common_new_key() {
+                tokio::time::sleep(IN_FLIGHT_WAIT).await;
+                self.remove_old_keys(&nodes, new).await;
             }
-            self.go_on();
+            self.advance();
         }
     }
 
     /// Calls one node after another, with the papers of another cluster, or with those of a node that is not the one he says he is; and
     /// with the right ones, though the node may have been removed.
-    pub async fn deceive(self, stop: Arc<AtomicBool>, mut rng: SmallRng, recorder: Recorder) {
+    pub async fn impersonate(self, stop: Arc<AtomicBool>, mut rng: SmallRng, recorder: Recorder) {
         while !stop.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(rng.random_range(1000..5000))).await;
-            let known: Vec<(NodeId, u32)> = self.ring().by_node.iter().map(|(node, keys)| (*node, keys.step)).collect();
-            let (to, step) = known[rng.random_range(0..known.len())];
-            let says = NodeId(to.0 % known.len() as u64 + 1);
-            let mut shown = papers(NodeId(99), step);
+            let nodes: Vec<(NodeId, u32)> = self.lock().by_node.iter().map(|(node, keys)| (*node, keys.step)).collect();
+            let (to, step) = nodes[rng.random_range(0..nodes.len())];
+            let claimed_id = NodeId(to.0 % nodes.len() as u64 + 1);
+            let mut identity = tls_identity(NodeId(99), step);
             let is_foreign = rng.random_bool(0.3);
             if is_foreign {
-                (shown.name, shown.by) = (node_name(says.0), "another cluster".into());
+                (identity.name, identity.issuer) = (node_name(claimed_id.0), "another cluster".into());
             }
-            let knocked = is_let_in(Tls::new(shown), says, (to, super::peer_address(to))).await;
-            recorder.record(Event::Access(Access::Knocked { is_foreign, told: told(knocked) }));
-            let called = is_member(Tls::new(papers(says, step)), says, (to, super::peer_address(to))).await;
-            recorder.record(Event::Access(Access::Called { node: says, to, told: told(called) }));
+            let forged_accepted =
+                is_accepted_as_peer(Tls::new(identity), claimed_id, (to, super::peer_address(to))).await;
+            recorder.record(Event::Access(AuthEvent::PeerImpersonation {
+                is_foreign,
+                outcome: auth_outcome(forged_accepted),
+            }));
+            let genuine_accepted = is_accepted_as_member(
+                Tls::new(tls_identity(claimed_id, step)),
+                claimed_id,
+                (to, super::peer_address(to)),
+            )
+            .await;
+            recorder.record(Event::Access(AuthEvent::PeerCall {
+                node: claimed_id,
+                to,
+                outcome: auth_outcome(genuine_accepted),
+            }));
         }
     }
 }

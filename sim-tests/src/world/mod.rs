@@ -5,14 +5,14 @@
 
 pub mod allocator;
 mod cluster;
+mod converge;
 mod keyring;
-mod lines;
+mod livelock;
 mod nemesis;
 mod network;
 mod observe;
 mod receiver;
-mod settle;
-mod standstill;
+mod run_stages;
 mod trace;
 
 use std::collections::BTreeMap;
@@ -23,68 +23,68 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use campanile_model::{DEFAULT_NAMESPACE, Level, Millis, NodeId};
 use campanile_seam::sim::{self, Bound, Bug};
-use campanile_store::engine::mem::DiskWork;
+use campanile_store::engine::mem::DiskStats;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use crate::drive::clients::{self, Clients};
-use crate::drive::draw;
-use crate::drive::final_state;
-use crate::drive::neighbour;
-use crate::drive::porter;
-use crate::drive::receiver::Receiver;
-use crate::drive::recorder::Recorder;
-use crate::drive::workshop::{self, Hours};
-use crate::history::{Emptied, Event, FORMAT, Header, History, LeftOut, Message, Source, Timed};
-use crate::order::{Order, Simulated, Work};
-use crate::plan::{DrawnPlan, Fault, PlannedOperation};
-use crate::scenario::{Pace, Scenario};
+use crate::history::{Event, FORMAT, Header, History, Message, NamespaceDeletion, OmittedFault, Source, Timed};
+use crate::job::{SimJob, SimResult, WorkCounts};
+use crate::plan::{Fault, Plan, PlannedOperation};
+use crate::scenario::{Scenario, TimeScale};
+use crate::workload::auth;
+use crate::workload::clients::{self, Clients};
+use crate::workload::final_state;
+use crate::workload::generate;
+use crate::workload::namespace_churn;
+use crate::workload::receiver::Receiver;
+use crate::workload::recorder::Recorder;
+use crate::workload::workers::{self, ActiveWindow};
 
 use cluster::Cluster;
 use keyring::Keyring;
 use nemesis::Nemesis;
-use observe::Names;
+use observe::NodeIds;
 
 /// Simulates. Call it once per process.
 ///
 /// The work is done in a thread of its own: std seeds its hash maps once per thread, and madsim can do that only where
 /// none has been made yet.
-pub fn simulate(order: &Order) -> Simulated {
-    let order = order.clone();
+pub fn simulate(job: &SimJob) -> SimResult {
+    let job = job.clone();
     // What the nodes log goes to standard error, if it is asked for by RUST_LOG. It does not touch the trace.
     // If it was set up already it stays as it is.
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "off".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().try_init().ok();
     // The plan is drawn here, so that the thread makes the same hash maps whether its plan was drawn or written by hand.
-    let scenario = draw::settled(&order.scenario, order.seed);
-    let plan = scenario.plan().unwrap_or_else(|| draw::plan(&scenario, scenario.start, order.seed));
-    standstill::watch();
-    let simulated = std::thread::spawn(move || simulate_here(&order, scenario, plan)).join();
-    standstill::over();
-    match simulated {
-        Ok(simulated) => simulated,
+    let scenario = generate::resolve_scenario(&job.scenario, job.seed);
+    let plan = scenario.plan().unwrap_or_else(|| generate::plan(&scenario, scenario.start, job.seed));
+    livelock::start();
+    let result = std::thread::spawn(move || simulate_on_this_thread(&job, scenario, plan)).join();
+    livelock::stop();
+    match result {
+        Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }
 
-fn simulate_here(order: &Order, scenario: Scenario, plan: DrawnPlan) -> Simulated {
-    let webhook_secret = draw::webhook_secret(order.seed);
-    let runtime = Runtime::with_seed_and_config(order.seed, madsim::Config::default());
+fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimResult {
+    let webhook_secret = generate::webhook_secret(job.seed);
+    let runtime = Runtime::with_seed_and_config(job.seed, madsim::Config::default());
     // The command line refuses names there are not.
-    sim::plant(order.planted.as_deref().and_then(Bug::by_name));
+    sim::plant(job.planted.as_deref().and_then(Bug::by_name));
     for (bound, amount) in &plan.bounds {
         sim::set_bound(Bound::by_name(bound).expect("a scenario names bounds that there are"), *amount);
     }
     let bounds = plan.bounds.clone();
-    let clock_error_ms = draw::clock_error_ms(&plan.faults, scenario.nodes);
-    let namespace = draw::namespace(&plan, order.seed);
+    let clock_error_ms = generate::clock_error_ms(&plan.faults, scenario.nodes);
+    let namespace = generate::namespace(&plan, job.seed);
     let allocated = allocator::allocations();
-    let Ran { events, messages, network_messages, simulated, disks, missed } =
-        runtime.block_on(World::run(scenario.clone(), plan, webhook_secret.clone(), namespace, order.seed));
-    let disk = |of: fn(&DiskWork) -> u64| disks.iter().map(of).sum();
-    let work = Work {
+    let Outcome { events, messages, network_messages, elapsed, disks, omitted } =
+        runtime.block_on(World::run(scenario.clone(), plan, webhook_secret.clone(), namespace, job.seed));
+    let disk = |field: fn(&DiskStats) -> u64| disks.iter().map(field).sum();
+    let work = WorkCounts {
         entries: events.iter().filter(|timed| matches!(timed.event, Event::Entry { .. })).count() as u64,
         calls: messages.len() as u64,
         packets: network_messages,
@@ -99,9 +99,9 @@ fn simulate_here(order: &Order, scenario: Scenario, plan: DrawnPlan) -> Simulate
         format: FORMAT,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         source: Source::Simulated,
-        scenario: order.scenario.name.clone(),
-        seed: Some(order.seed),
-        planted: order.planted.clone(),
+        scenario: job.scenario.name.clone(),
+        seed: Some(job.seed),
+        planted: job.planted.clone(),
         epoch_ms: scenario.start.as_millis(),
         nodes: (1..=u64::from(scenario.nodes)).map(NodeId).collect(),
         clock_error_ms,
@@ -109,135 +109,139 @@ fn simulate_here(order: &Order, scenario: Scenario, plan: DrawnPlan) -> Simulate
         bounds,
         webhook_secret,
         namespace: namespace.to_owned(),
-        left_out: missed,
+        left_out: omitted,
     };
     let trace_hash = trace::trace_hash(&events, network_messages);
-    Simulated { history: History { header, events }, messages, trace_hash, simulated, work }
+    SimResult { history: History { header, events }, messages, trace_hash, simulated: elapsed, work }
 }
 
 /// After the faults have ended, what is due fires within this time.
 fn lateness_bound(scenario: &Scenario) -> Millis {
     match scenario.pace {
-        Pace::Normal => Millis::from_secs(15),
-        Pace::Coarse => Millis::from_secs(6000),
+        TimeScale::Normal => Millis::from_secs(15),
+        TimeScale::Coarse => Millis::from_secs(6000),
     }
 }
 
 /// The machine that reads the final state.
 const READER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 6, 1));
 /// How often the final state is asked for, and the pause after a failure: a leader may change just then.
-const FINAL_READS: u32 = 5;
-const FINAL_PAUSE: Duration = Duration::from_secs(2);
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Items on one page of it: few, so that lists have pages.
-const FINAL_PAGE: usize = 7;
+const FINAL_PAGE_SIZE: usize = 7;
 
 /// So often it is looked whether the workshop has ended, with that pause: for longer than it waits for its runs, twice.
-const WORKSHOP_LOOKS: u32 = 110;
+const WORKER_WORKLOAD_POLLS: u32 = 110;
 
 /// After a cluster has converged, until nothing is left of what was wrong.
-const CALM_DOWN: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The same where checkers that judge only calm times are to judge the closing round.
-const CALM_LONG: Duration = Duration::from_secs(9);
+const LONG_SETTLE_TIME: Duration = Duration::from_secs(9);
 
 struct World;
 
 /// What came of it.
-struct Ran {
+struct Outcome {
     events: Vec<Timed>,
     /// Calls between nodes.
     messages: Vec<Message>,
     /// How many packets there were.
     network_messages: u64,
-    simulated: Duration,
+    elapsed: Duration,
     /// Of every machine's disk.
-    disks: Vec<DiskWork>,
+    disks: Vec<DiskStats>,
     /// Planned faults that struck nobody.
-    missed: Vec<LeftOut>,
+    omitted: Vec<OmittedFault>,
 }
 
 impl World {
     async fn run(
         scenario: Scenario,
-        plan: DrawnPlan,
+        plan: Plan,
         webhook_secret: Option<String>,
         namespace: &'static str,
         seed: u64,
-    ) -> Ran {
+    ) -> Outcome {
         let started = tokio::time::Instant::now();
         let recorder = Recorder::since(started);
-        let names = Names::default();
+        let names = NodeIds::default();
         let gauges = observe::start(recorder.clone(), names.clone());
         let shift = scenario.start.as_millis() - wall_ms();
-        let is_old = plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
-        let newest = if is_old { Level::FIRST } else { Level::NEWEST };
-        let (mut cluster, endings) =
-            Cluster::new(scenario.nodes, newest, scenario.pace, recorder.clone(), names, shift);
+        let starts_on_old_build =
+            plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
+        let newest = if starts_on_old_build { Level::FIRST } else { Level::NEWEST };
+        let (mut cluster, exits) = Cluster::new(scenario.nodes, newest, scenario.pace, recorder.clone(), names, shift);
         cluster.webhook_secret = webhook_secret;
-        let porter = draw::porter(&scenario, namespace, seed);
-        cluster.is_guarded = porter.is_some();
+        let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
+        cluster.auth_enabled = auth_rng.is_some();
         let receiver = start_receiver(recorder.clone());
         for id in 1..=u64::from(scenario.nodes) {
             cluster.add(NodeId(id));
         }
-        let mut nemesis = Nemesis::new(cluster, endings, receiver.clone(), recorder.clone(), plan.faults);
-        let patience = if scenario.pace == Pace::Coarse { 6000 } else { 20 };
+        let mut nemesis = Nemesis::new(cluster, exits, receiver.clone(), recorder.clone(), plan.faults);
+        let start_timeout_secs = if scenario.pace == TimeScale::Coarse { 6000 } else { 20 };
         let all: Vec<NodeId> = nemesis.cluster.running();
-        settle::converge(&mut nemesis, &all, Duration::from_secs(patience), &recorder).await;
+        converge::wait(&mut nemesis, &all, Duration::from_secs(start_timeout_secs), &recorder).await;
 
         let reader = Handle::current().create_node().name("reader").ip(READER).build();
         create_namespace(&mut nemesis, &reader, namespace, &recorder).await;
         let clients = ClientMachine::start(&recorder, namespace);
-        let operations = draw::all_operations(&scenario, plan.operations, receiver::ADDRESS);
-        let operations = if is_old { draw::as_at_first(operations) } else { operations };
+        let operations = generate::all_operations(&scenario, plan.operations, receiver::ADDRESS);
+        let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
         let founders: Vec<NodeId> = (1..=u64::from(scenario.nodes)).map(NodeId).collect();
-        let neighbour = (namespace != DEFAULT_NAMESPACE).then(|| Neighbour::start(scenario.nodes, &recorder));
-        let workshop = draw::workshop(&scenario, namespace, seed);
-        let workshop = workshop.map(|rng| Workshop::start(scenario.nodes, rng, &recorder));
-        let porter = porter.map(|rng| Porter::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
+        let churn = (namespace != DEFAULT_NAMESPACE).then(|| ChurnMachine::start(scenario.nodes, &recorder));
+        let workers_rng = generate::worker_workload_rng(&scenario, namespace, seed);
+        let workers = workers_rng.map(|rng| WorkerMachine::start(scenario.nodes, rng, &recorder));
+        let auth = auth_rng.map(|rng| AuthMachine::start(scenario.nodes, rng, &nemesis.cluster.keyring, &recorder));
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
         let nodes = nemesis.end_all();
         let bound = lateness_bound(&scenario).to_std() * 6;
-        nemesis.see_out(bound).await;
+        nemesis.wait_for_shutdowns(bound).await;
         recorder.record(Event::Healed { nodes: nodes.clone() });
-        if nemesis.cluster.is_guarded {
+        if nemesis.cluster.auth_enabled {
             nemesis.cluster.search_disks();
         }
         // A cluster in which there is always something to do never comes to rest.
-        workshop.iter().for_each(|workshop| workshop.hours.take_no_orders());
-        porter.iter().for_each(|porter| porter.stop.store(true, Ordering::Relaxed));
-        let converged = settle::converge(&mut nemesis, &nodes, bound, &recorder).await;
-        if let Some(neighbour) = neighbour
+        workers.iter().for_each(|workers| workers.window.stop_producing());
+        auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
+        let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
+        if let Some(churn) = churn
             && converged
         {
-            neighbour.leave(&mut nemesis, &recorder).await;
+            churn.finish(&mut nemesis, &recorder).await;
         }
-        if let Some(workshop) = workshop {
-            workshop.leave(&mut nemesis, &recorder).await;
+        if let Some(workers) = workers {
+            workers.finish(&mut nemesis, &recorder).await;
         }
         // Operators whose calls failed try for long. Whom they take out now would be asked, and could not answer.
-        let has_closing = converged && scenario.closing && nemesis.see_operators_out(bound * 4).await;
+        let has_final_phase = converged && scenario.closing && nemesis.wait_for_operators(bound * 4).await;
         // Who leads is known, but a clock that has just been put right has yet to be trusted again.
-        if has_closing {
-            nemesis.tend(if draw::has_crowd(&plan.bounds) { CALM_LONG } else { CALM_DOWN }).await;
+        if has_final_phase {
+            nemesis.wait(if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME }).await;
         }
-        let closing = has_closing.then(|| {
-            recorder.record(Event::Closing);
+        let final_phase = has_final_phase.then(|| {
+            recorder.record(Event::FinalPhase);
             // A node that came after the faults had ended may still be taken in.
             let members: Vec<NodeId> = nemesis.cluster.members().into_iter().filter(|id| nodes.contains(id)).collect();
-            let round =
-                draw::closing(&members, scenario.start.saturating_add(millis_of(recorder.now())), seed, &plan.bounds);
+            let operations = generate::final_phase_operations(
+                &members,
+                scenario.start.saturating_add(millis_of(recorder.now())),
+                seed,
+                &plan.bounds,
+            );
             // A voter that was lost with the first build holds the level down.
-            let round = if is_old { draw::as_at_first(round) } else { round };
-            clients.perform(draw::redirected(round, receiver::ADDRESS), members)
+            let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
+            clients.perform(generate::redirect_webhooks(operations, receiver::ADDRESS), members)
         });
         // Long enough for every fire that was due to show, and for the closing round; from here on a missing one is
         // missing.
-        nemesis.tend(lateness_bound(&scenario).to_std()).await;
-        settle::converge(&mut nemesis, &nodes, bound, &recorder).await;
+        nemesis.wait(lateness_bound(&scenario).to_std()).await;
+        converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
         load.abort();
-        closing.inspect(JoinHandle::abort);
+        final_phase.inspect(JoinHandle::abort);
         if converged {
             read_final_state(&mut nemesis, &reader, namespace, &recorder).await;
         }
@@ -245,34 +249,36 @@ impl World {
         // What follows is no part of the history: nobody asked for it.
         let (t, messages, mut events) = (recorder.now(), recorder.take_messages(), recorder.take());
         if converged && namespace != DEFAULT_NAMESPACE {
-            let event = match empty_namespace(&nemesis, &reader, namespace).await {
-                Ok(emptied) => Event::Emptied(emptied),
-                Err(error) => Event::Untold { node: NodeId(0), what: "how its namespace went".into(), error },
+            let event = match delete_namespace(&nemesis, &reader, namespace).await {
+                Ok(deletion) => Event::NamespaceDeleted(deletion),
+                Err(error) => {
+                    Event::ObservationFailed { node: NodeId(0), what: "how its namespace went".into(), error }
+                }
             };
             events.push(Timed { t, event });
         }
         let marks =
             sim::marks().into_iter().map(|(mark, count)| Event::Sometimes { mark: mark.name().to_owned(), count });
         events.extend(marks.map(|event| Timed { t, event }));
-        Ran {
+        Outcome {
             messages,
             events,
             network_messages: madsim::net::NetSim::current().stat().msg_count,
-            simulated: started.elapsed(),
-            disks: nemesis.cluster.hosts.values().map(|host| host.disk.work()).collect(),
-            missed: nemesis.missed(),
+            elapsed: started.elapsed(),
+            disks: nemesis.cluster.hosts.values().map(|host| host.disk.stats()).collect(),
+            omitted: nemesis.omitted(),
         }
     }
 }
 
 /// Reads the final state from a machine of its own: the simulator's has no address, and nobody could answer it.
 async fn read_final_state(nemesis: &mut Nemesis, machine: &NodeHandle, namespace: &'static str, recorder: &Recorder) {
-    for _ in 0..FINAL_READS {
+    for _ in 0..MAX_ATTEMPTS {
         // Where nobody leads there is nobody to ask: node 0 does not answer, and that is told like any other failure.
         let node = nemesis.cluster.leader().unwrap_or_default();
         final_state::begin(node, recorder);
         let reading = machine.spawn(async move {
-            let read = async { final_state::read(&connect(node, namespace)?, Some(FINAL_PAGE)).await };
+            let read = async { final_state::read(&connect(node, namespace)?, Some(FINAL_PAGE_SIZE)).await };
             read.await.map_err(|error: campanile_client::Error| error.to_string())
         });
         let read = reading.await.unwrap_or_else(|error| Err(error.to_string()));
@@ -281,7 +287,7 @@ async fn read_final_state(nemesis: &mut Nemesis, machine: &NodeHandle, namespace
         if !failed {
             return;
         }
-        nemesis.tend(FINAL_PAUSE).await;
+        nemesis.wait(RETRY_DELAY).await;
     }
 }
 
@@ -291,7 +297,7 @@ async fn create_namespace(nemesis: &mut Nemesis, machine: &NodeHandle, name: &'s
         return;
     }
     let mut error = String::new();
-    for _ in 0..FINAL_READS {
+    for _ in 0..MAX_ATTEMPTS {
         let node = nemesis.cluster.leader().unwrap_or_default();
         let creating = machine.spawn(async move { connect(node, name)?.create_namespace(name).await });
         error = match creating.await {
@@ -299,16 +305,24 @@ async fn create_namespace(nemesis: &mut Nemesis, machine: &NodeHandle, name: &'s
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        nemesis.tend(FINAL_PAUSE).await;
+        nemesis.wait(RETRY_DELAY).await;
     }
-    recorder.record(Event::Untold { node: NodeId(0), what: "that the clients have a namespace".into(), error });
+    recorder.record(Event::ObservationFailed {
+        node: NodeId(0),
+        what: "that the clients have a namespace".into(),
+        error,
+    });
 }
 
-async fn empty_namespace(nemesis: &Nemesis, machine: &NodeHandle, name: &'static str) -> Result<Emptied, String> {
+async fn delete_namespace(
+    nemesis: &Nemesis,
+    machine: &NodeHandle,
+    name: &'static str,
+) -> Result<NamespaceDeletion, String> {
     let node = nemesis.cluster.leader().unwrap_or_default();
-    let emptying = machine.spawn(async move { final_state::empty(&connect(node, name)?).await });
-    let emptied = emptying.await.map_err(|error| error.to_string())?;
-    emptied.map_err(|error: campanile_client::Error| error.to_string())
+    let deleting = machine.spawn(async move { final_state::delete_namespace(&connect(node, name)?).await });
+    let deletion = deleting.await.map_err(|error| error.to_string())?;
+    deletion.map_err(|error: campanile_client::Error| error.to_string())
 }
 
 fn wall_ms() -> i64 {
@@ -317,9 +331,9 @@ fn wall_ms() -> i64 {
 }
 
 fn start_receiver(recorder: Recorder) -> Receiver {
-    let receiver = Receiver::new(receiver::ELSEWHERE, recorder);
+    let receiver = Receiver::new(receiver::OTHER_ADDRESS, recorder);
     let machine = Handle::current().create_node().name("receiver").ip("10.0.9.1".parse().expect("an address")).build();
-    for address in [receiver::ADDRESS, receiver::ELSEWHERE] {
+    for address in [receiver::ADDRESS, receiver::OTHER_ADDRESS] {
         machine.spawn(receiver::serve(address, receiver.clone()));
     }
     receiver
@@ -340,92 +354,92 @@ impl ClientMachine {
 
     /// Performs operations when these are the nodes to ask.
     fn perform(&self, operations: Vec<PlannedOperation>, nodes: Vec<NodeId>) -> JoinHandle<()> {
-        let clients = self.clients.of(nodes.iter().map(|node| (*node, api_address(*node))).collect());
-        let any =
+        let clients = self.clients.with_nodes(nodes.iter().map(|node| (*node, api_address(*node))).collect());
+        let random_node =
             move || nodes.get(campanile_seam::rng().random_range(0..nodes.len().max(1))).copied().unwrap_or_default();
-        self.machine.spawn(clients.perform_all(operations, any))
+        self.machine.spawn(clients.perform_all(operations, random_node))
     }
 }
 
 /// The machine of somebody else, with a namespace of his own.
-struct Neighbour {
+struct ChurnMachine {
     stop: Arc<AtomicBool>,
-    living: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
-impl Neighbour {
+impl ChurnMachine {
     fn start(founders: u32, recorder: &Recorder) -> Self {
         let machine =
             Handle::current().create_node().name("neighbour").ip("10.0.8.2".parse().expect("an address")).build();
         let stop = Arc::<AtomicBool>::default();
-        let nodes = known(founders).collect();
-        Self { living: machine.spawn(neighbour::live(nodes, stop.clone(), recorder.clone())), stop }
+        let nodes = api_addresses(founders).collect();
+        Self { task: machine.spawn(namespace_churn::run(nodes, stop.clone(), recorder.clone())), stop }
     }
 
     /// Has him tidy up. In a cluster that has converged that takes no time.
-    async fn leave(self, nemesis: &mut Nemesis, recorder: &Recorder) {
+    async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
         self.stop.store(true, Ordering::Relaxed);
-        for _ in 0..FINAL_READS * 3 {
-            if self.living.is_finished() {
+        for _ in 0..MAX_ATTEMPTS * 3 {
+            if self.task.is_finished() {
                 return;
             }
-            nemesis.tend(FINAL_PAUSE).await;
+            nemesis.wait(RETRY_DELAY).await;
         }
         let (what, error) = ("how the neighbour's namespace went".to_owned(), "it is still there".to_owned());
-        recorder.record(Event::Untold { node: NodeId(0), what, error });
+        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
 
 /// The machine of the porter, and of his guests.
-struct Porter {
+struct AuthMachine {
     stop: Arc<AtomicBool>,
 }
 
-impl Porter {
+impl AuthMachine {
     fn start(founders: u32, mut rng: SmallRng, keyring: &Keyring, recorder: &Recorder) -> Self {
         let machine =
             Handle::current().create_node().name("porter").ip("10.0.8.4".parse().expect("an address")).build();
         let stop = Arc::<AtomicBool>::default();
-        let [changes, deceives] = std::array::from_fn(|_| SmallRng::from_rng(&mut rng));
-        machine.spawn(porter::live(known(founders).collect(), stop.clone(), rng, recorder.clone()));
-        machine.spawn(keyring.clone().change(known(founders).collect(), stop.clone(), changes));
-        machine.spawn(keyring.clone().deceive(stop.clone(), deceives, recorder.clone()));
+        let [rotation_rng, impersonation_rng] = std::array::from_fn(|_| SmallRng::from_rng(&mut rng));
+        machine.spawn(auth::run(api_addresses(founders).collect(), stop.clone(), rng, recorder.clone()));
+        machine.spawn(keyring.clone().rotate(api_addresses(founders).collect(), stop.clone(), rotation_rng));
+        machine.spawn(keyring.clone().impersonate(stop.clone(), impersonation_rng, recorder.clone()));
         Self { stop }
     }
 }
 
 /// The machine of the workshop, with all who work there.
-struct Workshop {
-    hours: Arc<Hours>,
-    living: JoinHandle<()>,
+struct WorkerMachine {
+    window: Arc<ActiveWindow>,
+    task: JoinHandle<()>,
 }
 
-impl Workshop {
+impl WorkerMachine {
     /// It knows the nodes that the neighbour knows.
     fn start(founders: u32, rng: SmallRng, recorder: &Recorder) -> Self {
         let machine =
             Handle::current().create_node().name("workshop").ip("10.0.8.3".parse().expect("an address")).build();
-        let hours = Arc::<Hours>::default();
-        let living = workshop::live(known(founders).collect(), None, hours.clone(), rng, recorder.clone());
-        Self { living: machine.spawn(living), hours }
+        let window = Arc::<ActiveWindow>::default();
+        let workload = workers::run(api_addresses(founders).collect(), None, window.clone(), rng, recorder.clone());
+        Self { task: machine.spawn(workload), window }
     }
 
     /// Waits until it has told what became of its runs, and tidied up.
-    async fn leave(self, nemesis: &mut Nemesis, recorder: &Recorder) {
-        for _ in 0..WORKSHOP_LOOKS {
-            if self.living.is_finished() {
+    async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
+        for _ in 0..WORKER_WORKLOAD_POLLS {
+            if self.task.is_finished() {
                 return;
             }
-            nemesis.tend(FINAL_PAUSE).await;
+            nemesis.wait(RETRY_DELAY).await;
         }
-        self.living.abort();
+        self.task.abort();
         let (what, error) = ("how the workshop went".to_owned(), "it is still open".to_owned());
-        recorder.record(Event::Untold { node: NodeId(0), what, error });
+        recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
 
 /// Where the founders are, and those that may take their places.
-fn known(founders: u32) -> impl Iterator<Item = String> {
+fn api_addresses(founders: u32) -> impl Iterator<Item = String> {
     (1..=u64::from(founders) + 3).map(|node| api_address(NodeId(node)))
 }
 

@@ -1,6 +1,6 @@
 //! Does to the cluster what the plan says, and undoes it.
 
-mod striking;
+mod inject;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,27 +12,27 @@ use madsim::runtime::{Handle, NodeHandle};
 use rand::RngExt;
 use tokio::sync::mpsc;
 
-use super::cluster::{Cluster, Ended};
+use super::cluster::{Cluster, NodeExit};
 use super::network::Network;
 use super::{api_address, peer_address};
-use crate::drive::operators::{Helper, Operators};
-use crate::drive::receiver::Receiver;
-use crate::drive::recorder::Recorder;
-use crate::history::{Event, LeftOut, Wanted};
-use crate::plan::{Fault, PlannedFault, RoleOf, Who, both_ways, may_go_back};
+use crate::history::{ClusterChange, Event, OmittedFault};
+use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault, both_ways, may_roll_back};
+use crate::workload::operators::{Endpoint, Operators};
+use crate::workload::receiver::Receiver;
+use crate::workload::recorder::Recorder;
 
 const OPERATOR: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 7, 1));
 /// Between the end of a node by itself and its restart.
-const RESTART: Duration = Duration::from_millis(1500);
+const RESTART_DELAY: Duration = Duration::from_millis(1500);
 /// Why a fault strikes nobody.
-const NOBODY: &str = "there was no node to strike";
+const NO_TARGET: &str = "there was no node to strike";
 
 /// A step of a fault: what is done now, and what later.
 enum Step {
     Begin(usize),
     End(usize),
     /// A repeating fault strikes again.
-    Again(usize),
+    Repeat(usize),
     Restart(NodeId),
     /// The disk of a node that stopped lies: the operator replaces it.
     Replace(NodeId),
@@ -41,7 +41,7 @@ enum Step {
 }
 
 /// A fault that has begun.
-struct Active {
+struct ActiveFault {
     planned: PlannedFault,
     nodes: Vec<NodeId>,
     links: Vec<(NodeId, NodeId)>,
@@ -57,33 +57,33 @@ pub struct Nemesis {
     operators: Operators,
     receiver: Receiver,
     recorder: Recorder,
-    endings: mpsc::UnboundedReceiver<Ended>,
+    exits: mpsc::UnboundedReceiver<NodeExit>,
     plan: Vec<PlannedFault>,
-    active: BTreeMap<usize, Active>,
+    active: BTreeMap<usize, ActiveFault>,
     /// Steps to come, by time in microseconds and order of planning.
-    agenda: BTreeMap<(u64, u64), Step>,
-    planned: u64,
+    pending: BTreeMap<(u64, u64), Step>,
+    sequence: u64,
     /// Nodes that never come back.
     lost: BTreeSet<NodeId>,
     /// The silent links as they were last recorded.
-    silent: Vec<(NodeId, NodeId)>,
+    blocked_links: Vec<(NodeId, NodeId)>,
     /// Planned faults that struck nobody, by kind and reason.
-    missed: BTreeMap<(&'static str, &'static str), u64>,
-    over: bool,
+    omitted: BTreeMap<(&'static str, &'static str), u64>,
+    faults_ended: bool,
 }
 
 impl Nemesis {
     pub fn new(
         cluster: Cluster,
-        endings: mpsc::UnboundedReceiver<Ended>,
+        exits: mpsc::UnboundedReceiver<NodeExit>,
         receiver: Receiver,
         recorder: Recorder,
         plan: Vec<PlannedFault>,
     ) -> Self {
-        let network = Network::usual();
+        let network = Network::healthy();
         let operator = Handle::current().create_node().name("operator").ip(OPERATOR).build();
         let operators = Operators::new(recorder.clone(), peer_address);
-        let (active, agenda, planned, lost, silent, missed, over) = Default::default();
+        let (active, pending, sequence, lost, blocked_links, omitted, faults_ended) = Default::default();
         Self {
             cluster,
             network,
@@ -91,109 +91,109 @@ impl Nemesis {
             operators,
             receiver,
             recorder,
-            endings,
+            exits,
             plan,
             active,
-            agenda,
-            planned,
+            pending,
+            sequence,
             lost,
-            silent,
-            missed,
-            over,
+            blocked_links,
+            omitted,
+            faults_ended,
         }
     }
 
     /// Planned faults that struck nobody.
-    pub fn missed(&self) -> Vec<LeftOut> {
-        let left_out = |((fault, why), count): (&(&str, &str), &u64)| LeftOut {
+    pub fn omitted(&self) -> Vec<OmittedFault> {
+        let to_omitted = |((fault, why), count): (&(&str, &str), &u64)| OmittedFault {
             fault: (*fault).to_owned(),
             count: *count,
             why: (*why).to_owned(),
         };
-        self.missed.iter().map(left_out).collect()
+        self.omitted.iter().map(to_omitted).collect()
     }
 
     /// Records which links are silent, if they have changed.
-    fn note_links(&mut self) {
-        let silent = self.network.silent(&self.cluster);
-        if silent != self.silent {
-            self.recorder.record(Event::Links { silent: silent.clone() });
-            self.silent = silent;
+    fn record_links(&mut self) {
+        let blocked_links = self.network.blocked_links(&self.cluster);
+        if blocked_links != self.blocked_links {
+            self.recorder.record(Event::Links { silent: blocked_links.clone() });
+            self.blocked_links = blocked_links;
         }
     }
 
-    fn later(&mut self, after: Duration, step: Step) {
+    fn schedule(&mut self, after: Duration, step: Step) {
         let at = self.recorder.now() + u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.planned += 1;
-        self.agenda.insert((at, self.planned), step);
+        self.sequence += 1;
+        self.pending.insert((at, self.sequence), step);
     }
 
     /// Carries the plan out for so long.
     pub async fn run(&mut self, span: Duration) {
         for id in 0..self.plan.len() {
-            self.later(self.plan[id].at.to_std(), Step::Begin(id));
+            self.schedule(self.plan[id].at.to_std(), Step::Begin(id));
         }
         let end = self.recorder.now() + u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
-        self.until(end).await;
+        self.run_until(end).await;
     }
 
     /// Goes on without new faults; what ends by itself is started again.
-    pub async fn tend(&mut self, span: Duration) {
+    pub async fn wait(&mut self, span: Duration) {
         let end = self.recorder.now() + u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
-        self.until(end).await;
+        self.run_until(end).await;
     }
 
-    async fn until(&mut self, end: u64) {
+    async fn run_until(&mut self, end: u64) {
         loop {
             let now = self.recorder.now();
             if now >= end {
                 return;
             }
-            let next = self.agenda.keys().next().map_or(end, |(at, _)| (*at).min(end));
+            let next = self.pending.keys().next().map_or(end, |(at, _)| (*at).min(end));
             if next > now {
                 let wait = tokio::time::sleep(Duration::from_micros(next - now));
                 tokio::select! {
                     biased;
-                    Some(ended) = self.endings.recv() => self.ended(&ended),
+                    Some(exit) = self.exits.recv() => self.on_exit(&exit),
                     () = wait => {}
                 }
                 continue;
             }
-            if let Some((_, step)) = self.agenda.pop_first() {
+            if let Some((_, step)) = self.pending.pop_first() {
                 self.step(step).await;
             }
         }
     }
 
-    fn ended(&mut self, ended: &Ended) {
-        self.cluster.note_ended(ended.node);
-        if !ended.asked {
+    fn on_exit(&mut self, exit: &NodeExit) {
+        self.cluster.on_exit(exit.node);
+        if !exit.is_graceful {
             // Whatever made it end, what it had not synced may be gone.
-            self.cluster.lose_unsynced(ended.node);
+            self.cluster.lose_unsynced(exit.node);
         }
-        if self.lost.contains(&ended.node) {
+        if self.lost.contains(&exit.node) {
             return;
         }
-        if self.cluster.hosts.get(&ended.node).is_some_and(|host| host.disk.is_damaged()) {
-            return self.later(RESTART, Step::Replace(ended.node));
+        if self.cluster.hosts.get(&exit.node).is_some_and(|host| host.disk.is_damaged()) {
+            return self.schedule(RESTART_DELAY, Step::Replace(exit.node));
         }
-        let held = self.active.values().any(|active| active.down.contains(&ended.node));
-        if !held {
-            self.later(RESTART, Step::Restart(ended.node));
+        let is_kept_down = self.active.values().any(|active| active.down.contains(&exit.node));
+        if !is_kept_down {
+            self.schedule(RESTART_DELAY, Step::Restart(exit.node));
         }
     }
 
     async fn step(&mut self, step: Step) {
         match step {
-            Step::Begin(_) if self.over => {}
+            Step::Begin(_) if self.faults_ended => {}
             Step::Begin(id) => self.begin(id),
             Step::End(id) => self.end(id),
-            Step::Again(id) => self.again(id),
+            Step::Repeat(id) => self.repeat(id),
             Step::Restart(node) => self.start(node),
             Step::Replace(node) => self.replace(node, true),
             Step::Rejoin(id, node) => self.rejoin(id, node),
         }
-        self.note_links();
+        self.record_links();
     }
 
     /// Starts a node again, unless it is lost.
@@ -203,16 +203,16 @@ impl Nemesis {
         }
     }
 
-    fn find(&self, who: Who) -> Option<NodeId> {
+    fn resolve(&self, selector: NodeSelector) -> Option<NodeId> {
         let running = self.cluster.running();
-        match who {
-            Who::Node(node) => running.contains(&node).then_some(node),
-            Who::Role(RoleOf::Leader) => self.cluster.leader(),
-            Who::Role(RoleOf::Follower) => {
+        match selector {
+            NodeSelector::Node(node) => running.contains(&node).then_some(node),
+            NodeSelector::Role(NodeRole::Leader) => self.cluster.leader(),
+            NodeSelector::Role(NodeRole::Follower) => {
                 let leader = self.cluster.leader();
                 running.into_iter().find(|node| Some(*node) != leader)
             }
-            Who::Role(RoleOf::Any) => {
+            NodeSelector::Role(NodeRole::Any) => {
                 if running.is_empty() {
                     None
                 } else {
@@ -224,10 +224,10 @@ impl Nemesis {
 
     fn begin(&mut self, id: usize) {
         let planned = self.plan[id].clone();
-        let active = match self.strike(&planned) {
+        let active = match self.inject(&planned) {
             Ok(active) => active,
             Err(why) => {
-                *self.missed.entry((planned.fault.name(), why)).or_default() += 1;
+                *self.omitted.entry((planned.fault.name(), why)).or_default() += 1;
                 return;
             }
         };
@@ -241,16 +241,16 @@ impl Nemesis {
             return;
         }
         self.active.insert(id, active);
-        if let Some(lasts) = planned.lasts {
-            self.later(lasts.to_std(), Step::End(id));
+        if let Some(duration) = planned.duration {
+            self.schedule(duration.to_std(), Step::End(id));
         }
         if planned.fault.every().is_some() {
-            self.again(id);
+            self.repeat(id);
         }
     }
 
     /// A repeating fault strikes its next node.
-    fn again(&mut self, id: usize) {
+    fn repeat(&mut self, id: usize) {
         let Some(active) = self.active.get_mut(&id) else { return };
         let Some(every) = active.planned.fault.every().map(Millis::to_std) else { return };
         let Some(node) = active.nodes.first().copied() else { return };
@@ -263,55 +263,55 @@ impl Nemesis {
                 for (from, to) in links {
                     self.network.cut(&self.cluster, from, to);
                 }
-                let back = every / 2 + every.mul_f64(f64::from(seam::rng().random_range(0..100_u32)) / 100.0);
-                self.later(back, Step::Rejoin(id, node));
+                let rejoin_after = every / 2 + every.mul_f64(f64::from(seam::rng().random_range(0..100_u32)) / 100.0);
+                self.schedule(rejoin_after, Step::Rejoin(id, node));
             }
             Fault::RollingRestart { .. } => {
                 active.nodes.remove(0);
                 self.cluster.kill(node);
-                self.later(every / 2, Step::Restart(node));
+                self.schedule(every / 2, Step::Restart(node));
             }
             Fault::RollingUpgrade { .. } => {
                 active.nodes.remove(0);
-                let behind = self.cluster.behind();
+                let outdated = self.cluster.outdated();
                 // Back only if its turn to go on comes again.
-                let goes_back = active.nodes.contains(&node) && may_go_back(&self.cluster.members(), &behind);
-                if (behind.contains(&node) || goes_back) && self.cluster.change_build(node) {
-                    self.later(every / 2, Step::Restart(node));
+                let rolls_back = active.nodes.contains(&node) && may_roll_back(&self.cluster.members(), &outdated);
+                if (outdated.contains(&node) || rolls_back) && self.cluster.toggle_build(node) {
+                    self.schedule(every / 2, Step::Restart(node));
                 }
             }
             _ => {
                 self.cluster.kill(node);
-                self.later(every / 2, Step::Restart(node));
+                self.schedule(every / 2, Step::Restart(node));
             }
         }
-        self.later(every, Step::Again(id));
+        self.schedule(every, Step::Repeat(id));
     }
 
     fn rejoin(&mut self, id: usize, node: NodeId) {
         let Some(active) = self.active.get_mut(&id) else { return };
-        let (mend, keep) =
+        let (to_restore, keep) =
             std::mem::take(&mut active.links).into_iter().partition(|(from, to)| *from == node || *to == node);
-        let mend: Vec<(NodeId, NodeId)> = mend;
+        let to_restore: Vec<(NodeId, NodeId)> = to_restore;
         active.links = keep;
-        for (from, to) in mend {
-            self.network.mend(&self.cluster, from, to);
+        for (from, to) in to_restore {
+            self.network.restore(&self.cluster, from, to);
         }
     }
 
     fn end(&mut self, id: usize) {
         let Some(active) = self.active.remove(&id) else { return };
         for (from, to) in &active.links {
-            self.network.mend(&self.cluster, *from, *to);
+            self.network.restore(&self.cluster, *from, *to);
         }
         for node in &active.down {
             self.start(*node);
         }
         for node in &active.nodes {
             match active.planned.fault {
-                Fault::PeerPortClosed { .. } => self.network.open(*node),
+                Fault::PeerPortClosed { .. } => self.network.open_peer_port(*node),
                 Fault::WrongAddress { .. } => {
-                    self.network.open(*node);
+                    self.network.open_peer_port(*node);
                     self.cluster.move_peer_port(*node, false);
                 }
                 _ => {}
@@ -319,7 +319,7 @@ impl Nemesis {
             let Some(host) = self.cluster.hosts.get(node) else { continue };
             match active.planned.fault {
                 Fault::Pause { .. } => self.cluster.resume(*node),
-                Fault::SlowDisk { .. } => super::cluster::usual_disk(&host.disk),
+                Fault::SlowDisk { .. } => super::cluster::set_normal_sync_delay(&host.disk),
                 Fault::DiskErrors { .. } => host.disk.set_failing(false),
                 Fault::DiskFull { .. } => host.disk.set_full(false),
                 Fault::ClockJump { .. } => self.cluster.shift_clock(*node, 0),
@@ -329,8 +329,8 @@ impl Nemesis {
             }
         }
         match active.planned.fault {
-            Fault::Loss { .. } => self.network.lose(0),
-            Fault::Delay { .. } => self.network.no_delay(),
+            Fault::Loss { .. } => self.network.set_loss(0),
+            Fault::Delay { .. } => self.network.reset_latency(),
             Fault::Replay { .. } => seam::links::set_replay(0),
             Fault::RollingUpgrade { .. } => self.cluster.upgrade_all(),
             _ => {}
@@ -341,14 +341,14 @@ impl Nemesis {
 
     /// Ends every fault. The nodes that run afterwards: all but the lost.
     pub fn end_all(&mut self) -> Vec<NodeId> {
-        self.over = true;
-        self.agenda.clear();
+        self.faults_ended = true;
+        self.pending.clear();
         for id in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(id);
         }
         // A node that stood still or had nothing to write would be struck when all is said to be well.
-        self.cluster.hosts.values().for_each(|host| host.disk.spare_next_sync());
-        self.note_links();
+        self.cluster.hosts.values().for_each(|host| host.disk.cancel_sync_failure());
+        self.record_links();
         self.receiver.heal();
         let nodes = self.cluster.hosts.keys().copied().filter(|node| !self.lost.contains(node)).collect::<Vec<_>>();
         for node in &nodes {
@@ -358,44 +358,44 @@ impl Nemesis {
     }
 
     /// Waits for those that were asked to end and are still about it: until they are back, not all is healed.
-    pub async fn see_out(&mut self, within: Duration) {
-        let end = self.recorder.now() + u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
+    pub async fn wait_for_shutdowns(&mut self, timeout: Duration) {
+        let end = self.recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         while self.cluster.is_any_stopping() && self.recorder.now() < end {
-            self.tend(RESTART).await;
+            self.wait(RESTART_DELAY).await;
         }
     }
 
     /// Waits until nobody tries to change the members any more. Answers whether it is so.
-    pub async fn see_operators_out(&mut self, within: Duration) -> bool {
-        let end = self.recorder.now() + u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
+    pub async fn wait_for_operators(&mut self, timeout: Duration) -> bool {
+        let end = self.recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         while self.operators.are_busy() && self.recorder.now() < end {
-            self.tend(RESTART).await;
+            self.wait(RESTART_DELAY).await;
         }
         !self.operators.are_busy()
     }
 
     /// Takes a node out of the cluster; if its disk was lost, a new one takes its place.
     fn replace(&mut self, node: NodeId, wiped: bool) {
-        let newcomer = wiped.then(|| self.cluster.next_id());
+        let replacement = wiped.then(|| self.cluster.next_id());
         if wiped {
             self.cluster.discard(node);
         }
-        if let Some(newcomer) = newcomer {
-            self.cluster.add(newcomer);
+        if let Some(replacement) = replacement {
+            self.cluster.add(replacement);
         }
-        let added = newcomer.map(|id| Wanted::AddNode { id });
-        let wanted = added.into_iter().chain([Wanted::RemoveNode { id: node }]).collect();
-        self.operate(self.helpers(None), wanted);
+        let added = replacement.map(|id| ClusterChange::AddNode { id });
+        let changes = added.into_iter().chain([ClusterChange::RemoveNode { id: node }]).collect();
+        self.change_members(self.endpoints(None), changes);
     }
 
     /// Who can be asked: all that run, but one.
-    fn helpers(&self, but: Option<NodeId>) -> Vec<Helper> {
-        let running = self.cluster.running().into_iter().filter(|node| Some(*node) != but);
+    fn endpoints(&self, except: Option<NodeId>) -> Vec<Endpoint> {
+        let running = self.cluster.running().into_iter().filter(|node| Some(*node) != except);
         running.map(|node| (node, api_address(node))).collect()
     }
 
-    fn operate(&self, helpers: Vec<Helper>, wanted: Vec<Wanted>) {
+    fn change_members(&self, endpoints: Vec<Endpoint>, changes: Vec<ClusterChange>) {
         let operators = self.operators.clone();
-        self.operator.spawn(async move { operators.change_members(helpers, wanted).await });
+        self.operator.spawn(async move { operators.change_members(endpoints, changes).await });
     }
 }

@@ -10,7 +10,7 @@ use madsim::net::NetSim;
 use super::cluster::Cluster;
 
 /// What a message takes between machines when nothing is wrong.
-const USUAL: std::ops::Range<Duration> = Duration::from_micros(1000)..Duration::from_micros(4000);
+const NORMAL_LATENCY: std::ops::Range<Duration> = Duration::from_micros(1000)..Duration::from_micros(4000);
 
 /// Links as they are.
 #[derive(Default)]
@@ -22,9 +22,9 @@ pub struct Network {
 
 impl Network {
     /// As it should be at the start.
-    pub fn usual() -> Self {
+    pub fn healthy() -> Self {
         NetSim::current().update_config(|config| {
-            config.send_latency = USUAL;
+            config.send_latency = NORMAL_LATENCY;
             config.packet_loss_rate = 0.0;
         });
         Self::default()
@@ -35,26 +35,26 @@ impl Network {
         let count = self.cuts.entry((from, to)).or_default();
         *count += 1;
         if *count == 1 {
-            set(cluster, from, to, true);
+            set_cut(cluster, from, to, true);
         }
     }
 
-    pub fn mend(&mut self, cluster: &Cluster, from: NodeId, to: NodeId) {
+    pub fn restore(&mut self, cluster: &Cluster, from: NodeId, to: NodeId) {
         let Some(count) = self.cuts.get_mut(&(from, to)) else { return };
         *count -= 1;
         if *count == 0 {
             self.cuts.remove(&(from, to));
-            set(cluster, from, to, false);
+            set_cut(cluster, from, to, false);
         }
     }
 
     /// Nobody can connect to the node's peer port, and who was connected is not any more.
-    pub fn close(&mut self, node: NodeId) {
+    pub fn close_peer_port(&mut self, node: NodeId) {
         *self.closed.entry(node).or_default() += 1;
         campanile_seam::links::set_closed(peer_port(node), true);
     }
 
-    pub fn open(&mut self, node: NodeId) {
+    pub fn open_peer_port(&mut self, node: NodeId) {
         let Some(count) = self.closed.get_mut(&node) else { return };
         *count -= 1;
         if *count == 0 {
@@ -64,27 +64,27 @@ impl Network {
     }
 
     /// The links on which nothing arrives that a node sends of itself: cut, or closed at the far end.
-    pub fn silent(&self, cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
+    pub fn blocked_links(&self, cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
         let closed = self.closed.keys().flat_map(|to| cluster.hosts.keys().map(move |from| (*from, *to)));
         let all: BTreeSet<_> = self.cuts.keys().copied().chain(closed.filter(|(from, to)| from != to)).collect();
         all.into_iter().collect()
     }
 
-    pub fn delay(&self, min: Millis, max: Millis) {
+    pub fn set_latency(&self, min: Millis, max: Millis) {
         let max = max.to_std().max(min.to_std() + Duration::from_micros(1));
         NetSim::current().update_config(|config| config.send_latency = min.to_std()..max);
     }
 
-    pub fn no_delay(&self) {
-        NetSim::current().update_config(|config| config.send_latency = USUAL);
+    pub fn reset_latency(&self) {
+        NetSim::current().update_config(|config| config.send_latency = NORMAL_LATENCY);
     }
 
-    pub fn lose(&self, per_mille: u32) {
+    pub fn set_loss(&self, per_mille: u32) {
         NetSim::current().update_config(|config| config.packet_loss_rate = f64::from(per_mille) / 1000.0);
     }
 }
 
-fn set(cluster: &Cluster, from: NodeId, to: NodeId, cut: bool) {
+fn set_cut(cluster: &Cluster, from: NodeId, to: NodeId, cut: bool) {
     let (Some(from_host), Some(to_host)) = (cluster.hosts.get(&from), cluster.hosts.get(&to)) else { return };
     let network = NetSim::current();
     if cut {

@@ -10,33 +10,33 @@ use campanile_model::Level;
 use campanile_model::codec::{self, Versioned};
 use campanile_model::{Command, Entry, NodeId, TaskId, TaskState};
 use campanile_seam::links;
-use campanile_seam::sim::{self, Applied, Grant, Ran, Row};
+use campanile_seam::sim::{self, Applied, Execution, Grant, Row};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::lines::Lines;
-use crate::drive::recorder::Recorder;
-use crate::drive::{neighbour, porter, workshop};
-use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, Work};
-use crate::postconditions::{Judged, Known};
+use super::run_stages::StageTracker;
+use crate::history::{Event, Message, NodeEvent, RunRow, TaskRow, WorkEvent};
+use crate::postconditions::{CheckResult, Tracker};
+use crate::workload::recorder::Recorder;
+use crate::workload::{auth, namespace_churn, workers};
 
 /// A leader's own lease is told again when it has grown by so many microseconds.
-const LEASE_GROWS: u64 = 500;
+const MIN_LEASE_EXTENSION_US: u64 = 500;
 
 /// Which node a madsim node is. Clones share it.
 #[derive(Clone, Default)]
-pub struct Names {
-    names: Arc<Mutex<BTreeMap<madsim::task::NodeId, NodeId>>>,
+pub struct NodeIds {
+    by_machine: Arc<Mutex<BTreeMap<madsim::task::NodeId, NodeId>>>,
 }
 
-impl Names {
+impl NodeIds {
     pub fn set(&self, machine: madsim::task::NodeId, node: NodeId) {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).insert(machine, node);
+        self.by_machine.lock().unwrap_or_else(PoisonError::into_inner).insert(machine, node);
     }
 
     fn current(&self) -> NodeId {
         let machine = madsim::plugin::node();
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        names.get(&machine).copied().unwrap_or_default()
+        let node_ids = self.by_machine.lock().unwrap_or_else(PoisonError::into_inner);
+        node_ids.get(&machine).copied().unwrap_or_default()
     }
 }
 
@@ -51,64 +51,66 @@ pub struct Gauges {
 
 #[derive(Default)]
 struct Gauge {
-    most: u64,
+    peak: u64,
     limit: u64,
 }
 
 impl Gauges {
-    fn note(&self, node: NodeId, name: &'static str, most: usize, limit: usize) {
+    fn observe(&self, node: NodeId, name: &'static str, used: usize, limit: usize) {
         let mut gauges = self.gauges.lock().unwrap_or_else(PoisonError::into_inner);
         let gauge = gauges.entry((node, name)).or_default();
-        gauge.most = gauge.most.max(most as u64);
+        gauge.peak = gauge.peak.max(used as u64);
         gauge.limit = limit as u64;
     }
 
-    fn count(&self, entry: &Entry) {
+    fn count_commands(&self, entry: &Entry) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         for command in &entry.commands {
-            *commands.entry(command.itself().into()).or_default() += 1;
+            *commands.entry(command.inner().into()).or_default() += 1;
         }
     }
 
     /// Records them all.
     pub fn record(&self, recorder: &Recorder) {
         for ((node, name), gauge) in &*self.gauges.lock().unwrap_or_else(PoisonError::into_inner) {
-            let (name, most, limit) = ((*name).to_owned(), gauge.most, gauge.limit);
-            recorder.record(Event::Bound { node: *node, name, most, limit });
+            let (name, peak, limit) = ((*name).to_owned(), gauge.peak, gauge.limit);
+            recorder.record(Event::Bound { node: *node, name, most: peak, limit });
         }
         let commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         for name in Command::names() {
             let count = commands.get(name).copied().unwrap_or_default();
-            recorder.record(Event::Commanded { command: (*name).to_owned(), count });
+            recorder.record(Event::CommandCount { command: (*name).to_owned(), count });
         }
-        recorder.record(Event::Met { count: self.postconditions.load(Ordering::Relaxed) });
+        recorder.record(Event::PostconditionsHeld { count: self.postconditions.load(Ordering::Relaxed) });
     }
 }
 
 /// Records everything that is applied from now on.
-pub fn start(recorder: Recorder, names: Names) -> Gauges {
-    watch_panics(recorder.clone(), names.clone());
-    watch_messages(recorder.clone(), names.clone());
+pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
+    watch_panics(recorder.clone(), node_ids.clone());
+    watch_messages(recorder.clone(), node_ids.clone());
     let gauges = Gauges::default();
-    let (noted, of) = (gauges.clone(), names.clone());
-    sim::gauge(move |name, most, limit| noted.note(of.current(), name, most, limit));
-    watch_leases(recorder.clone(), names.clone());
-    let programs = recorder.clone();
-    sim::programs(move |Ran { run, token, ended }| {
-        let ended = ended.map(|ago| programs.now().saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
-        programs.record(Event::Work(Work::Ran { run, token, ended }));
+    let (gauge_sink, gauge_node_ids) = (gauges.clone(), node_ids.clone());
+    sim::observe_fill(move |name, used, limit| gauge_sink.observe(gauge_node_ids.current(), name, used, limit));
+    watch_leases(recorder.clone(), node_ids.clone());
+    let program_recorder = recorder.clone();
+    sim::observe_executions(move |Execution { run, token, ended }| {
+        let ended =
+            ended.map(|ago| program_recorder.now().saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
+        program_recorder.record(Event::Work(WorkEvent::NodeExecuted { run, token, ended }));
     });
-    let (mut seen, mut neighbours, mut lines) = (BTreeSet::new(), BTreeSet::new(), Lines::default());
-    let (counted, mut known) = (gauges.clone(), Known::default());
+    let (mut seen_indexes, mut ignored_tasks, mut stages) = (BTreeSet::new(), BTreeSet::new(), StageTracker::default());
+    let (counters, mut tracker) = (gauges.clone(), Tracker::default());
     sim::observe(move |applied| {
-        let (node, index, hash) = (names.current(), applied.index, hash(&applied));
-        if seen.insert(index) {
-            counted.count(applied.entry);
-            record_rows(&recorder, &applied, &mut neighbours);
-            lines.follow(&recorder, &applied);
-            let Judged { held, unmet } = known.judge(index, applied.entry, applied.replies, applied.rows);
-            counted.postconditions.fetch_add(held, Ordering::Relaxed);
-            unmet.into_iter().for_each(|what| recorder.record(Event::Unmet { index, what }));
+        let (node, index, hash) = (node_ids.current(), applied.index, hash(&applied));
+        if seen_indexes.insert(index) {
+            counters.count_commands(applied.entry);
+            record_rows(&recorder, &applied, &mut ignored_tasks);
+            stages.record_changes(&recorder, &applied);
+            let CheckResult { held, violations } =
+                tracker.check_entry(index, applied.entry, applied.replies, applied.rows);
+            counters.postconditions.fetch_add(held, Ordering::Relaxed);
+            violations.into_iter().for_each(|what| recorder.record(Event::PostconditionFailed { index, what }));
         }
         recorder.record(Event::Apply { node, index, hash });
     });
@@ -116,74 +118,78 @@ pub fn start(recorder: Recorder, names: Names) -> Gauges {
 }
 
 /// A node that panics is a finding. Its machine restarts it, and the simulation goes on.
-fn watch_panics(recorder: Recorder, names: Names) {
-    let print = std::panic::take_hook();
+fn watch_panics(recorder: Recorder, node_ids: NodeIds) {
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
+        previous_hook(panic);
         // Outside a simulated task the panic is the simulator's own, and ends it.
         if madsim::runtime::Handle::try_current().is_ok() {
-            let node = names.current();
+            let node = node_ids.current();
             if node != NodeId::default() {
-                recorder.record(Event::Node { node, what: NodeEvent::Broke { how: panic.to_string() } });
+                recorder.record(Event::Node { node, what: NodeEvent::Crashed { how: panic.to_string() } });
             }
         }
     }));
 }
 
 /// A leader counts its own lease whenever it delivers: told is what is new of it.
-fn watch_leases(recorder: Recorder, names: Names) {
-    let mut own: BTreeMap<NodeId, u64> = BTreeMap::new();
-    sim::grants(move |Grant { node, incarnation, term, lasts }| {
-        let by = names.current();
+fn watch_leases(recorder: Recorder, node_ids: NodeIds) {
+    let mut own_lease_ends: BTreeMap<NodeId, u64> = BTreeMap::new();
+    sim::observe_grants(move |Grant { node, incarnation, term, duration: lasts }| {
+        let grantor = node_ids.current();
         let lasts_us = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
-        if by == node {
-            let (now, told) = (recorder.now(), own.entry(node).or_default());
+        if grantor == node {
+            let (now, recorded_end) = (recorder.now(), own_lease_ends.entry(node).or_default());
             let until = now.saturating_add(lasts_us);
-            let is_new = if lasts_us == 0 { *told > now } else { until >= told.saturating_add(LEASE_GROWS) };
+            let is_new = if lasts_us == 0 {
+                *recorded_end > now
+            } else {
+                until >= recorded_end.saturating_add(MIN_LEASE_EXTENSION_US)
+            };
             if !is_new {
                 return;
             }
-            *told = until;
+            *recorded_end = until;
         } else if lasts_us == 0 {
             return;
         }
-        recorder.record(Event::Lease { node, incarnation, by, term, lasts_us });
+        recorder.record(Event::Lease { node, incarnation, by: grantor, term, lasts_us });
     });
 }
 
-fn watch_messages(recorder: Recorder, names: Names) {
+fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
     links::watch(move |address, what, dropped| {
         let to = address.parse().map(|address: SocketAddr| address.ip());
         let Ok(IpAddr::V4(to)) = to else { return };
         let what = what.rsplit('/').next().unwrap_or(what);
         let to = NodeId(u64::from(to.octets()[3]));
-        recorder.record_message(Message { t: recorder.now(), from: names.current(), to, what, dropped });
+        recorder.record_message(Message { t: recorder.now(), from: node_ids.current(), to, what, dropped });
     });
 }
 
 /// The `neighbours` are tasks that are no part of the history.
-fn record_rows(recorder: &Recorder, applied: &Applied<'_>, neighbours: &mut BTreeSet<TaskId>) {
+fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
-    neighbours.extend(applied.rows.iter().filter_map(|row| match row {
+    ignored_tasks.extend(applied.rows.iter().filter_map(|row| match row {
         Row::Task(task)
-            if [neighbour::NAMESPACE, workshop::NAMESPACE, porter::NAMESPACE].contains(&task.namespace.as_str()) =>
+            if [namespace_churn::NAMESPACE, workers::NAMESPACE, auth::NAMESPACE].contains(&task.namespace.as_str()) =>
         {
             Some(task.id)
         }
         _ => None,
     }));
-    let is_neighbours = |row: &Row| match row {
-        Row::Task(task) => neighbours.contains(&task.id),
-        Row::Run(run) => neighbours.contains(&run.task),
-        Row::Lapse(lapse) => neighbours.contains(&lapse.task),
-        Row::Gone(task) => neighbours.contains(task),
+    let is_ignored = |row: &Row| match row {
+        Row::Task(task) => ignored_tasks.contains(&task.id),
+        Row::Run(run) => ignored_tasks.contains(&run.task),
+        Row::Lapse(lapse) => ignored_tasks.contains(&lapse.task),
+        Row::TaskDeleted(task) => ignored_tasks.contains(task),
         Row::Node(_) | Row::Detail(_) => false,
     };
     recorder.record(Event::Entry { index, term: applied.term, time: applied.entry.time });
-    if applied.rows.iter().any(is_neighbours) || applied.entry.commands.iter().any(is_of_workers) {
-        recorder.record(Event::Neighbour { index });
+    if applied.rows.iter().any(is_ignored) || applied.entry.commands.iter().any(writes_unrecorded_rows) {
+        recorder.record(Event::UnrecordedRows { index });
     }
-    for row in applied.rows.iter().filter(|row| !is_neighbours(row)) {
+    for row in applied.rows.iter().filter(|row| !is_ignored(row)) {
         recorder.record(match row {
             Row::Task(task) => Event::Task(task_row(index, task)),
             Row::Run(run) => Event::Run(RunRow {
@@ -202,7 +208,7 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, neighbours: &mut BTre
                 finished_at: run.finished_at,
                 last: run.attempts.last().cloned(),
             }),
-            Row::Lapse(lapse) => Event::Lapse {
+            Row::Lapse(lapse) => Event::Skipped {
                 index,
                 task: lapse.task,
                 version: lapse.version,
@@ -214,14 +220,14 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, neighbours: &mut BTre
             Row::Node(node) => {
                 Event::NodeRow { index, node: node.id, incarnation: node.incarnation, fence: node.fence, up: node.up }
             }
-            Row::Gone(_) => Event::Neighbour { index },
+            Row::TaskDeleted(_) => Event::UnrecordedRows { index },
             Row::Detail(_) => continue,
         });
     }
 }
 
 /// Whether it may write rows of queues, workers and tokens, which nobody is told of.
-fn is_of_workers(command: &Command) -> bool {
+fn writes_unrecorded_rows(command: &Command) -> bool {
     matches!(
         command,
         // It has a row in the audit.
@@ -266,7 +272,7 @@ fn hash(applied: &Applied<'_>) -> u64 {
             Row::Run(run) => update(&mut hasher, run.as_ref()),
             Row::Node(node) => update(&mut hasher, node),
             Row::Lapse(lapse) => hasher.update(format!("{lapse:?}").as_bytes()),
-            Row::Gone(task) => hasher.update(&task.0.to_be_bytes()),
+            Row::TaskDeleted(task) => hasher.update(&task.0.to_be_bytes()),
             Row::Detail(_) => {}
         }
     }

@@ -8,18 +8,18 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 
-use crate::drive::receiver::Receiver;
+use crate::workload::receiver::Receiver;
 
 /// Where it listens, and where it does so as another host.
 pub const ADDRESS: &str = "10.0.9.1:9000";
-pub const ELSEWHERE: &str = "10.0.9.1:9001";
+pub const OTHER_ADDRESS: &str = "10.0.9.1:9001";
 
 /// Serves for ever.
 pub async fn serve(address: &'static str, receiver: Receiver) {
     let listener = seam::Listener::bind(address).await.expect("the receiver's address is free");
     loop {
         let Ok((stream, SocketAddr::V4(from))) = listener.accept().await else { continue };
-        if !receiver.is_there() {
+        if !receiver.is_up() {
             continue;
         }
         let from = NodeId(u64::from(from.ip().octets()[3]));
@@ -27,7 +27,7 @@ pub async fn serve(address: &'static str, receiver: Receiver) {
         seam::spawn(async move {
             let service = service_fn(move |request| {
                 let receiver = receiver.clone();
-                async move { receiver.answer(request, from).await }
+                async move { receiver.respond(request, from).await }
             });
             let builder = auto::Builder::new(seam::Executor);
             // A connection that breaks is the sender's trouble; what arrived and was answered is recorded by then.

@@ -1,6 +1,6 @@
 //! The parts of the simulator that run in a native build.
 
-mod drive;
+mod commands;
 mod oracle;
 mod real;
 mod stored;

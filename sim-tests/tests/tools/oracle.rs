@@ -2,7 +2,7 @@
 //! wrong.
 
 use campanile_model::{Dst, HttpTarget, Millis, Schedule, Target, TaskSpec, Timestamp};
-use campanile_sim::expect::{self, Anchors};
+use campanile_sim::oracle::{self, Anchors};
 use campanile_timer::Plan;
 use proptest::prelude::*;
 
@@ -22,35 +22,36 @@ fn spec(schedules: Vec<Schedule>) -> TaskSpec {
 }
 
 /// What the oracle has, or why it has nothing.
-type Told = Result<Vec<String>, String>;
+type OracleResult = Result<Vec<String>, String>;
 
 /// Asks both for every occurrence in an interval. `None`: the product refuses the definition.
-fn both(spec: &TaskSpec, spread: u64, at: i64, until: i64) -> Option<(Vec<String>, Told)> {
+fn occurrences_from_both(spec: &TaskSpec, spread: u64, at: i64, until: i64) -> Option<(Vec<String>, OracleResult)> {
     let at = Timestamp::from_millis(at * 1000);
     let until = Timestamp::from_millis(until * 1000);
     let anchors = campanile_timer::Anchors::new(at, spread);
     let plan = Plan::compile(spec, anchors).ok()?;
-    let mut products = Vec::new();
+    let mut product = Vec::new();
     let mut last = Timestamp::MIN;
     while let Some(next) = plan.next_after(last).filter(|next| *next <= until) {
-        products.push(next.to_string());
+        product.push(next.to_string());
         last = next;
     }
     let anchors = Anchors { created_at: at, version_at: at, since: at, spread };
-    let ours = expect::occurrences(spec, anchors, Timestamp::MIN, until);
-    let ours = ours.map(|found| found.iter().map(Timestamp::to_string).collect()).map_err(|error| error.to_string());
-    Some((products, ours))
+    let oracle = oracle::occurrences(spec, anchors, Timestamp::MIN, until);
+    let oracle =
+        oracle.map(|found| found.iter().map(Timestamp::to_string).collect()).map_err(|error| error.to_string());
+    Some((product, oracle))
 }
 
-fn agree(spec: &TaskSpec, at: i64, until: i64) -> Result<(), TestCaseError> {
-    if let Some((products, ours)) = both(spec, 7, at, until) {
-        prop_assert!(ours.is_ok(), "{:?}: {:?}", spec.schedules, ours);
-        let ours = ours.unwrap_or_default();
-        let only_products: Vec<_> = products.iter().filter(|at| ours.binary_search(at).is_err()).take(3).collect();
-        let only_ours: Vec<_> = ours.iter().filter(|at| products.binary_search(at).is_err()).take(3).collect();
+fn assert_agree(spec: &TaskSpec, at: i64, until: i64) -> Result<(), TestCaseError> {
+    if let Some((product, oracle)) = occurrences_from_both(spec, 7, at, until) {
+        prop_assert!(oracle.is_ok(), "{:?}: {:?}", spec.schedules, oracle);
+        let oracle = oracle.unwrap_or_default();
+        let only_product: Vec<_> = product.iter().filter(|at| oracle.binary_search(at).is_err()).take(3).collect();
+        let only_oracle: Vec<_> = oracle.iter().filter(|at| product.binary_search(at).is_err()).take(3).collect();
         prop_assert!(
-            only_products.is_empty() && only_ours.is_empty(),
-            "{:?}: only the product has {only_products:?}, only we have {only_ours:?}",
+            only_product.is_empty() && only_oracle.is_empty(),
+            "{:?}: only the product has {only_product:?}, only we have {only_oracle:?}",
             spec.schedules
         );
     }
@@ -163,7 +164,7 @@ proptest! {
         let (minute, hour, day, month, weekday) = fields;
         let expression = format!("{minute} {hour} {day} {month} {weekday}");
         let schedule = Schedule::Cron { expression, time_zone: zone.into(), dst };
-        agree(&spec(vec![schedule]), at, at + 4 * 86_400)?;
+        assert_agree(&spec(vec![schedule]), at, at + 4 * 86_400)?;
     }
 
     #[test]
@@ -174,7 +175,7 @@ proptest! {
         let (day, month, weekday, year) = fields;
         let expression = format!("CRON_TZ={zone} 0 30 2 {day} {month} {weekday}{year}");
         let schedule = Schedule::Cron { expression, time_zone: "UTC".into(), dst };
-        agree(&spec(vec![schedule]), at, at + 3 * 366 * 86_400)?;
+        assert_agree(&spec(vec![schedule]), at, at + 3 * 366 * 86_400)?;
     }
 
     #[test]
@@ -184,7 +185,7 @@ proptest! {
         let (second, minute, hour) = fields;
         let expression = format!("{second} {minute} {hour} * * *");
         let schedule = Schedule::Cron { expression, time_zone: zone.into(), dst };
-        agree(&spec(vec![schedule]), at, at + 6 * 3600)?;
+        assert_agree(&spec(vec![schedule]), at, at + 6 * 3600)?;
     }
 
     #[test]
@@ -200,7 +201,7 @@ proptest! {
         let schedule = Schedule::Repeat(format!("R{count}/{start}/{period}"));
         // As many occurrences as can be compared quickly.
         let span = if period == "PT0.5S" { 3600 } else if period.starts_with("PT") { 2 * 86_400 } else { 900 * 86_400 };
-        agree(&spec(vec![schedule]), at, at + span)?;
+        assert_agree(&spec(vec![schedule]), at, at + span)?;
     }
 
     #[test]
@@ -217,7 +218,7 @@ proptest! {
         let mut spec = spec(schedules);
         spec.start_at = start_by.map(|by| Timestamp::from_millis((at + by) * 1000));
         spec.end_at = length.map(|length| Timestamp::from_millis((at + start_by.unwrap_or(0) + length) * 1000));
-        agree(&spec, at, at + 100_000)?;
+        assert_agree(&spec, at, at + 100_000)?;
     }
 }
 

@@ -53,28 +53,29 @@ no_missed = true
 
 /// The program that `make test` has built beside this one, or another by name. Without either there is nothing to test,
 /// as where this package is built alone.
-fn campanile() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_BIN_EXE_campanile-sim")).with_file_name("campanile");
-    let named = std::env::var_os("CAMPANILE_BINARY").map(PathBuf::from);
-    named.or_else(|| beside.exists().then_some(beside))
+fn campanile_binary() -> Option<PathBuf> {
+    let sibling = Path::new(env!("CARGO_BIN_EXE_campanile-sim")).with_file_name("campanile");
+    let from_env = std::env::var_os("CAMPANILE_BINARY").map(PathBuf::from);
+    from_env.or_else(|| sibling.exists().then_some(sibling))
 }
 
 fn sim(arguments: &[&str]) -> (Option<i32>, Value, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_campanile-sim"));
-    let output = command.args(arguments).arg("--json").env(MARK, std::process::id().to_string()).output().unwrap();
+    let output =
+        command.args(arguments).arg("--json").env(MARKER_VAR, std::process::id().to_string()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
     (output.status.code(), serde_json::from_str(&stdout).unwrap_or_default(), stderr)
 }
 
 /// The names of what was violated.
-fn broken(verdict: &Value) -> Vec<&str> {
+fn failed_checks(verdict: &Value) -> Vec<&str> {
     let lines = verdict["findings"].as_array().unwrap().iter();
     lines.filter(|line| line["judgement"] == "violated").map(|line| line["name"].as_str().unwrap()).collect()
 }
 
 #[test]
-fn real_processes_keep_what_is_promised_and_the_checkers_would_notice_if_not() {
-    let Some(binary) = campanile() else {
+fn real_processes_pass_and_tampered_histories_fail() {
+    let Some(binary) = campanile_binary() else {
         println!("skipped: no program campanile beside the tests, and CAMPANILE_BINARY names none");
         return;
     };
@@ -94,30 +95,30 @@ fn real_processes_keep_what_is_promised_and_the_checkers_would_notice_if_not() {
         verdict["left_out"].as_array().unwrap().iter().map(|left| left["fault"].as_str().unwrap()).collect();
     assert!(left_out.contains(&"clock_jump"), "{left_out:?}");
     assert_eq!(left_out.contains(&"isolate"), verdict["faults"]["isolate"].is_null(), "{left_out:?}");
-    another_leads_in_each_fault(&history);
-    work_is_done(&history);
+    assert_failover_in_each_fault(&history);
+    assert_work_was_done(&history);
     assert_no_process_is_left();
-    tampered_with(&history, &path("tampered.jsonl"));
+    assert_tampering_is_detected(&history, &path("tampered.jsonl"));
 }
 
 /// Each fault takes the leader's leadership, or it did not do what it says.
-fn another_leads_in_each_fault(history: &str) {
+fn assert_failover_in_each_fault(history: &str) {
     let text = std::fs::read_to_string(history).unwrap();
-    let (mut struck, mut followed): (Option<Value>, bool) = (None, false);
+    let (mut active_fault, mut failed_over): (Option<Value>, bool) = (None, false);
     for event in text.lines().skip(1).map(|line| serde_json::from_str::<Value>(line).unwrap()) {
         match event["event"].as_str().unwrap() {
-            "fault_begins" => (struck, followed) = (Some(event), false),
+            "fault_begins" => (active_fault, failed_over) = (Some(event), false),
             "node" if event["what"]["is"] == "leads" => {
-                followed |= struck.as_ref().is_some_and(|fault| fault["nodes"][0] != event["node"]);
+                failed_over |= active_fault.as_ref().is_some_and(|fault| fault["nodes"][0] != event["node"]);
             }
-            "fault_ends" => assert!(followed, "nobody followed the leader struck by {struck:?}"),
+            "fault_ends" => assert!(failed_over, "nobody followed the leader struck by {active_fault:?}"),
             _ => {}
         }
     }
 }
 
 /// Nodes have run commands, and worker processes have done runs and were struck. That it was right the verdict says.
-fn work_is_done(history: &str) {
+fn assert_work_was_done(history: &str) {
     let text = std::fs::read_to_string(history).unwrap();
     for did in ["ran", "served", "struck"] {
         assert!(text.contains(&format!(r#""did":"{did}""#)), "{did}");
@@ -125,11 +126,11 @@ fn work_is_done(history: &str) {
 }
 
 /// Every process of a run has this in its environment.
-const MARK: &str = "REAL_PROCESSES_TEST";
+const MARKER_VAR: &str = "REAL_PROCESSES_TEST";
 
 /// No node outlives the run.
 fn assert_no_process_is_left() {
-    let mark = format!("{MARK}={}", std::process::id());
+    let mark = format!("{MARKER_VAR}={}", std::process::id());
     for process in std::fs::read_dir("/proc").unwrap().flatten() {
         // Most of what is there is no process, or not ours to read.
         let Ok(environment) = std::fs::read(process.path().join("environ")) else { continue };
@@ -139,7 +140,7 @@ fn assert_no_process_is_left() {
 }
 
 /// A real history that says something else is refused.
-fn tampered_with(history: &str, file: &str) {
+fn assert_tampering_is_detected(history: &str, file: &str) {
     let lines: Vec<String> = std::fs::read_to_string(history).unwrap().lines().map(str::to_owned).collect();
     let events: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
     // Of a task that nobody changes, by its schedule: then the schedule alone tells what is missing.
@@ -160,36 +161,36 @@ fn tampered_with(history: &str, file: &str) {
         std::fs::write(file, lines.join("\n")).unwrap();
         let (code, verdict, stderr) = sim(&["check", file]);
         assert_eq!(code, Some(1), "{name}: {stderr}");
-        let broken = broken(&verdict);
-        assert!(broken.contains(&name), "{name}: {broken:?}");
+        let failed = failed_checks(&verdict);
+        assert!(failed.contains(&name), "{name}: {failed:?}");
     };
 
-    let without = |places: &dyn Fn(usize, &Value) -> bool| -> Vec<String> {
-        let kept = lines.iter().zip(&events).enumerate().filter(|(place, (_, event))| !places(*place, event));
+    let without = |should_drop: &dyn Fn(usize, &Value) -> bool| -> Vec<String> {
+        let kept = lines.iter().zip(&events).enumerate().filter(|(index, (_, event))| !should_drop(*index, event));
         kept.map(|(_, (line, _))| line.clone()).collect()
     };
     let run = &events[deliver]["run"];
     // Lost: it succeeded, and never arrived.
     let number = &events[deliver]["delivery"];
     check(
-        without(&|place, event| place == deliver || event["event"] == "answer" && event["delivery"] == *number),
+        without(&|index, event| index == deliver || event["event"] == "answer" && event["delivery"] == *number),
         "delivery_complete",
     );
     // Lost without a trace: nothing tells of it but the schedule.
-    let of_it =
+    let is_about_run =
         |event: &Value| event["delivery"] == *number || event["event"] == "final_run" && event["run"]["id"] == *run;
     check(
         (lines.iter().zip(&events))
-            .filter(|(_, event)| !of_it(event))
+            .filter(|(_, event)| !is_about_run(event))
             .map(|(line, event)| if event["event"] == "final_ledger" { without_run(event, run) } else { line.clone() })
             .collect(),
         "no_lost_fire",
     );
     // Doubled.
     let mut doubled = lines.clone();
-    let mut again = events[deliver].clone();
-    again["delivery"] = 1_000_000.into();
-    doubled.insert(deliver + 1, again.to_string());
+    let mut duplicate = events[deliver].clone();
+    duplicate["delivery"] = 1_000_000.into();
+    doubled.insert(deliver + 1, duplicate.to_string());
     check(doubled, "unique_fire");
     // A task that was acknowledged and is gone.
     let task = &events[deliver]["task"];

@@ -12,7 +12,7 @@ fn sim(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn a_stored_history_is_judged_with_the_expectations_of_its_scenario() {
+fn check_applies_the_scenarios_expectations() {
     let folder = tempfile::tempdir().unwrap();
     let junit = folder.path().join("junit.xml");
     let (code, stdout, stderr) =
@@ -30,7 +30,7 @@ fn a_stored_history_is_judged_with_the_expectations_of_its_scenario() {
 }
 
 #[test]
-fn a_stored_history_is_drawn() {
+fn report_renders_a_stored_history() {
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().join("page.html");
     let (code, stdout, stderr) = sim(&["report", HISTORY, "--scenario", SCENARIO, "--out", page.to_str().unwrap()]);
@@ -43,11 +43,11 @@ fn a_stored_history_is_drawn() {
 }
 
 #[test]
-fn what_is_no_history_is_named() {
+fn invalid_history_gives_a_one_line_error() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("h.jsonl");
     let header = std::fs::read_to_string(HISTORY).unwrap().lines().next().unwrap().to_string();
-    for (text, said) in [
+    for (text, expected) in [
         (String::new(), "the history is empty"),
         ("{}\n".into(), "line 1 of the history"),
         (format!("{header}\n"), "breaks off after line 1"),
@@ -62,7 +62,7 @@ fn what_is_no_history_is_named() {
         for verb in [&["check"][..], &["report", "--out", "/dev/null"]] {
             let (code, _, stderr) = sim(&[verb, &[file.to_str().unwrap()]].concat());
             assert_eq!(code, Some(2), "{stderr}");
-            assert!(stderr.contains("h.jsonl") && stderr.contains(said) && stderr.lines().count() == 1, "{stderr}");
+            assert!(stderr.contains("h.jsonl") && stderr.contains(expected) && stderr.lines().count() == 1, "{stderr}");
         }
     }
 }

@@ -21,9 +21,9 @@ fn token(role: &str, namespace: Option<&str>) -> Box<AccessToken> {
     })
 }
 
-fn by(name: &str, command: Command) -> Command {
+fn as_actor(name: &str, command: Command) -> Command {
     let by = Actor { name: name.into(), from: Some("10.0.0.1".into()), ..Actor::default() };
-    Command::By(Box::new(Acting { by, command }))
+    Command::By(Box::new(Authenticated { by, command }))
 }
 
 fn audit(m: &Machine) -> Vec<(String, String, String, Option<Code>)> {
@@ -32,23 +32,23 @@ fn audit(m: &Machine) -> Vec<(String, String, String, Option<Code>)> {
 }
 
 #[test]
-fn whatever_somebody_does_is_written_down_with_it() {
+fn audit_records_callers_changes_and_rejections() {
     let mut m = Machine::new();
-    m.create("a", by_hand(), None);
+    m.create("a", manual_task(), None);
     let pause = |name: &str| Command::PauseTask(PauseTask { task: named(name), if_version: None });
-    m.run(by("token:ci", pause("a")));
-    m.run(by("token:ci", pause("a")));
-    m.run(by("token:ci", pause("b")));
-    m.run(by("cluster", Command::CreateNamespace { namespace: "x".into() }));
-    m.run(by("token:w", Command::Claim(Box::new(claim_of("w", None, 1)))));
-    m.run(by("file:admin", Command::CreateToken { name: "ci".into(), token: token("viewer", None) }));
+    m.run(as_actor("token:ci", pause("a")));
+    m.run(as_actor("token:ci", pause("a")));
+    m.run(as_actor("token:ci", pause("b")));
+    m.run(as_actor("cluster", Command::CreateNamespace { namespace: "x".into() }));
+    m.run(as_actor("token:w", Command::Claim(Box::new(claim_of("w", None, 1)))));
+    m.run(as_actor("file:admin", Command::CreateToken { name: "ci".into(), token: token("viewer", None) }));
     let expected = [
         ("file:admin", "create_token", "ci", None),
         ("token:ci", "pause_task", "b", Some(Code::TaskNotFound)),
         ("token:ci", "pause_task", "a", None),
     ];
     assert_eq!(audit(&m), expected.map(|(by, did, to, code)| (by.into(), did.into(), to.into(), code)), "newest first");
-    m.run(by("token:ci", pause(&"ü".repeat(9999))));
+    m.run(as_actor("token:ci", pause(&"ü".repeat(9999))));
     assert_eq!(audit(&m)[0].2.len(), limits::NAME_BYTES, "no row is as long as somebody likes");
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 9 };
     // His first two rows are of before there was such a token, and in the room of those that are gone.
@@ -56,143 +56,143 @@ fn whatever_somebody_does_is_written_down_with_it() {
         assert_eq!(m.run(trim(1)), Reply::Lines { done });
     }
     assert_eq!(audit(&m).len(), 1);
-    assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
 #[test]
-fn a_request_that_is_repeated_is_written_down_once() {
+fn repeated_request_is_audited_once() {
     for (level, rows) in [(Level::ROOM, 2), (Level::TENANCY, 3)] {
         let mut m = Machine::at_level(level).with_node();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         for key in ["x", "x", "y"] {
             let idempotency = Some(Idempotency { key: key.into(), fingerprint: 1 });
-            m.run(by("token:ci", Command::TriggerTask(TriggerTask { task: named("a"), idempotency })));
+            m.run(as_actor("token:ci", Command::TriggerTask(TriggerTask { task: named("a"), idempotency })));
         }
         assert_eq!(audit(&m).len(), rows, "{level}");
     }
 }
 
 #[test]
-fn until_all_members_know_better_they_write_down_the_same() {
+fn no_ops_are_audited_only_at_old_levels() {
     for (level, rows) in [(Level::ROOM, 1), (Level::TENANCY, 2)] {
         let mut m = Machine::at_level(level).with_node();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let pause = || Command::PauseTask(PauseTask { task: named("a"), if_version: None });
-        m.run_all(vec![by("token:ci", pause()), by("token:ci", pause())]);
+        m.run_all(vec![as_actor("token:ci", pause()), as_actor("token:ci", pause())]);
         assert_eq!(audit(&m).len(), rows, "{level}");
     }
 }
 
 /// So many rows of this name.
-fn told(name: &str, count: usize) -> Command {
+fn audit_rows(name: &str, count: usize) -> Command {
     let by = Actor { name: name.into(), ..Actor::default() };
     Command::Audit { rows: vec![AuditRow { by, count: 1, ..AuditRow::default() }; count] }
 }
 
 /// Whose rows are there.
-fn left(m: &Machine) -> BTreeMap<String, usize> {
-    assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
-    let mut left = BTreeMap::new();
-    audit(m).into_iter().for_each(|(by, ..)| *left.entry(by).or_default() += 1);
-    left
+fn rows_by_actor(m: &Machine) -> BTreeMap<String, usize> {
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+    let mut counts = BTreeMap::new();
+    audit(m).into_iter().for_each(|(by, ..)| *counts.entry(by).or_default() += 1);
+    counts
 }
 
 #[test]
-fn who_writes_the_most_leaves_the_others_their_rows() {
+fn busy_actor_does_not_evict_rows_of_others() {
     let trim = |kept, max_rows| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows };
     let mut m = Machine::new();
-    m.run(told("token:quiet", 3));
-    m.run(told("token:loud", 40));
-    m.run(told("nobody", 20));
+    m.run(audit_rows("token:quiet", 3));
+    m.run(audit_rows("token:loud", 40));
+    m.run(audit_rows("nobody", 20));
     while m.run(trim(12, 9)) != (Reply::Lines { done: 0 }) {}
-    let all = left(&m);
+    let all = rows_by_actor(&m);
     assert_eq!((all["token:quiet"], all.values().sum::<usize>()), (3, 12), "{all:?}");
     assert!(all["token:loud"] >= 4 && all["nobody"] >= 4, "an equal share is everybody's: {all:?}");
     // What is too old goes all the same.
     m.now = at(60);
-    m.run(told("token:loud", 1));
+    m.run(audit_rows("token:loud", 1));
     let old = Command::TrimAudit { before: at(60), kept: 12, max_rows: 99 };
     while m.run(old.clone()) != (Reply::Lines { done: 0 }) {}
-    assert_eq!(left(&m), BTreeMap::from([("token:loud".to_owned(), 1)]));
+    assert_eq!(rows_by_actor(&m), BTreeMap::from([("token:loud".to_owned(), 1)]));
 }
 
 #[test]
-fn who_makes_many_tokens_leaves_the_others_their_rows() {
+fn creating_many_tokens_does_not_evict_rows_of_others() {
     // Until all members know better, each of them has a room of its own.
     for (level, quiet) in [(Level::PACE, 3), (Level::ACCOUNTS, 9)] {
         let mut m = Machine::at_level(level).with_node();
-        m.run(told("token:quiet", 9));
-        let made = (0..200).flat_map(|number| {
+        m.run(audit_rows("token:quiet", 9));
+        let commands = (0..200).flat_map(|number| {
             let (name, mut token) = (format!("made-{number}"), token("viewer", None));
             token.created_by = "token:boss".into();
-            let does = told(&format!("token:{name}"), 5);
-            [Command::CreateToken { name, token }, does]
+            let activity = audit_rows(&format!("token:{name}"), 5);
+            [Command::CreateToken { name, token }, activity]
         });
-        m.run_all(made.collect());
+        m.run_all(commands.collect());
         let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 700, max_rows: 999 };
         while m.run(trim.clone()) != (Reply::Lines { done: 0 }) {}
-        let query = AuditQuery { by: Some("token:quiet".into()), max: 99, ..AuditQuery::default() };
+        let query = AuditQuery { actor: Some("token:quiet".into()), max: 99, ..AuditQuery::default() };
         assert_eq!(m.view().list_audit(&query).unwrap().items.len(), quiet, "{level}");
-        assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
+        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     }
 }
 
 #[test]
-fn tokens_that_revoke_themselves_have_no_room_of_their_own() {
+fn self_revoking_tokens_share_audit_buckets() {
     let mut m = Machine::new();
-    let made = (0..200).flat_map(|number| {
+    let commands = (0..200).flat_map(|number| {
         let name = format!("made-{number}");
-        let revoke = by(&format!("token:{name}"), Command::RevokeToken { name: name.clone() });
+        let revoke = as_actor(&format!("token:{name}"), Command::RevokeToken { name: name.clone() });
         [Command::CreateToken { name, token: token("viewer", None) }, revoke]
     });
-    m.run_all(made.collect());
+    m.run_all(commands.collect());
     let rows = m.view().list_audit(&AuditQuery { max: 999, ..AuditQuery::default() }).unwrap().items;
-    let shares: BTreeSet<u64> = rows.iter().map(|(_, row)| row.by.share()).collect();
-    assert!(rows.len() == 200 && shares.len() <= 64, "{} rows, {} shares", rows.len(), shares.len());
-    assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
+    let buckets: BTreeSet<u64> = rows.iter().map(|(_, row)| row.by.audit_bucket()).collect();
+    assert!(rows.len() == 200 && buckets.len() <= 64, "{} rows, {} shares", rows.len(), buckets.len());
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
 #[test]
-fn who_has_the_most_keeps_an_equal_share_and_no_more() {
+fn fullest_bucket_is_trimmed_to_an_equal_part() {
     let mut m = Machine::new();
     for (name, rows) in [("token:quiet", 3), ("token:loud", 40), ("nobody", 20)] {
-        m.run(told(name, rows));
+        m.run(audit_rows(name, rows));
     }
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 12, max_rows: 99 };
     // Of all 63 rows twelve are to stay: four are a third of them.
     for (done, expected) in [(36, [4, 20, 3]), (15, [4, 5, 3]), (0, [4, 5, 3])] {
         assert_eq!(m.run(trim.clone()), Reply::Lines { done });
-        let left = left(&m);
-        assert_eq!(["token:loud", "nobody", "token:quiet"].map(|name| left[name]), expected);
+        let counts = rows_by_actor(&m);
+        assert_eq!(["token:loud", "nobody", "token:quiet"].map(|name| counts[name]), expected);
     }
 }
 
 #[test]
-fn what_is_too_old_goes_from_an_audit_that_is_just_full() {
+fn old_rows_are_trimmed_when_the_audit_is_exactly_full() {
     let mut m = Machine::new();
-    m.run(told("token:quiet", 1));
+    m.run(audit_rows("token:quiet", 1));
     m.now = at(60);
-    m.run(told("token:loud", 3));
+    m.run(audit_rows("token:loud", 3));
     assert_eq!(m.run(Command::TrimAudit { before: at(60), kept: 4, max_rows: 9 }), Reply::Lines { done: 1 });
-    assert_eq!(left(&m), BTreeMap::from([("token:loud".to_owned(), 3)]));
+    assert_eq!(rows_by_actor(&m), BTreeMap::from([("token:loud".to_owned(), 3)]));
 }
 
 #[test]
-fn what_was_written_before_anybody_counted_goes_as_if_it_were_one_more_s() {
+fn rows_from_before_buckets_count_as_one_bucket() {
     let mut m = Machine::at_level(Level::TENANCY);
-    m.run(told("token:old", 9));
+    m.run(audit_rows("token:old", 9));
     m.run(Command::RaiseLevel { to: Level::ROOM });
-    m.run(told("token:new", 5));
-    assert_eq!(left(&m).values().sum::<usize>(), 14);
+    m.run(audit_rows("token:new", 5));
+    assert_eq!(rows_by_actor(&m).values().sum::<usize>(), 14);
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 99 };
     m.run(trim(11));
-    assert_eq!(left(&m), BTreeMap::from([("token:new".to_owned(), 5), ("token:old".to_owned(), 6)]));
+    assert_eq!(rows_by_actor(&m), BTreeMap::from([("token:new".to_owned(), 5), ("token:old".to_owned(), 6)]));
     while m.run(trim(2)) != (Reply::Lines { done: 0 }) {}
-    assert_eq!(left(&m), BTreeMap::from([("token:new".to_owned(), 1), ("token:old".to_owned(), 1)]));
+    assert_eq!(rows_by_actor(&m), BTreeMap::from([("token:new".to_owned(), 1), ("token:old".to_owned(), 1)]));
 }
 
 #[test]
-fn a_token_is_what_it_was_granted_until_it_is_revoked() {
+fn token_and_role_lifecycle() {
     let mut m = Machine::new();
     let create =
         |name: &str, role: &str, namespace| Command::CreateToken { name: name.into(), token: token(role, namespace) };
@@ -213,27 +213,27 @@ fn a_token_is_what_it_was_granted_until_it_is_revoked() {
 }
 
 #[test]
-fn a_namespace_has_no_more_than_its_quota() {
+fn namespace_quota_is_enforced() {
     let mut m = Machine::new();
     let quota = |tasks, live_runs| {
         let quota = Quota { tasks, live_runs, payload_bytes: Some(9), ..Quota::default() };
         Command::SetQuota { namespace: "default".into(), quota }
     };
     m.run(quota(Some(1), Some(1)));
-    m.create("a", by_hand(), None);
-    let put = m.prepared_put("b", by_hand(), PutMode::Create, None);
+    m.create("a", manual_task(), None);
+    let put = m.prepared_put("b", manual_task(), PutMode::Create, None);
     assert_eq!(code(&m.run(Command::PutTask(Box::new(put)))), Some(Code::QuotaExceeded));
     m.trigger("a");
     let again = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
     assert_eq!(code(&m.run(again.clone())), Some(Code::QuotaExceeded));
     m.run(quota(None, None));
     assert_eq!(code(&m.run(again)), None);
-    m.create("b", by_hand(), None);
-    let with = |payload: &str| TaskSpec { payload: Some(Json::from_value(&payload.into())), ..by_hand() };
-    assert_eq!(code(&m.put("b", with("8 and two"), None)), Some(Code::QuotaExceeded));
-    assert_eq!(code(&m.put("b", with("7 chars"), None)), None);
+    m.create("b", manual_task(), None);
+    let with_payload = |payload: &str| TaskSpec { payload: Some(Json::from_value(&payload.into())), ..manual_task() };
+    assert_eq!(code(&m.put("b", with_payload("8 and two"), None)), Some(Code::QuotaExceeded));
+    assert_eq!(code(&m.put("b", with_payload("7 chars"), None)), None);
     let payload = Some(Json::from_value(&"too many".into()));
-    let what = Started::Task("b".into());
+    let what = RunSource::Task("b".into());
     let (namespace, run, idempotency) = ("default".to_owned(), RunId(5), None);
     let retry = RetryRun { namespace: namespace.clone(), run, payload: payload.clone(), idempotency: None };
     assert_eq!(code(&m.run(Command::RetryRun(Box::new(retry)))), Some(Code::QuotaExceeded));
@@ -242,9 +242,9 @@ fn a_namespace_has_no_more_than_its_quota() {
 }
 
 #[test]
-fn what_stands_sealed_in_a_definition_is_sealed_anew() {
+fn secrets_in_a_definition_are_resealed() {
     let mut m = Machine::new();
-    let mut spec = by_hand();
+    let mut spec = manual_task();
     for http in spec.receivers_mut().into_iter().flatten() {
         http.signing_secret = Some("sealed:old:x".into());
     }
@@ -262,10 +262,11 @@ fn what_stands_sealed_in_a_definition_is_sealed_anew() {
 }
 
 #[test]
-fn a_page_of_definitions_ends_early_where_they_are_large() {
+fn page_of_large_definitions_ends_early() {
     let mut m = Machine::new();
     let payload = Some(Json::from_value(&"x".repeat(limits::PAGE_BYTES / 2).into()));
-    let tasks = ["a", "b", "c"].map(|name| m.create(name, TaskSpec { payload: payload.clone(), ..by_hand() }, None));
+    let tasks =
+        ["a", "b", "c"].map(|name| m.create(name, TaskSpec { payload: payload.clone(), ..manual_task() }, None));
     let (page, last) = m.view().all_specs(None, 9).unwrap();
     assert_eq!((page.len(), last), (2, Some((tasks[1], 1))));
     let (page, last) = m.view().all_specs(last, 9).unwrap();
@@ -273,42 +274,44 @@ fn a_page_of_definitions_ends_early_where_they_are_large() {
 }
 
 #[test]
-fn a_namespace_takes_the_grants_with_it() {
+fn deleting_a_namespace_removes_its_grants() {
     let mut m = Machine::new();
     m.run(Command::CreateNamespace { namespace: "x".into() });
     m.run(Command::CreateToken { name: "ci".into(), token: token("operator", Some("x")) });
     m.run(Command::DeleteNamespace { namespace: "x".into(), force: false, max_keys: 9 });
     assert_eq!(m.view().namespace("x").unwrap(), None);
     assert_eq!(m.view().token("ci").unwrap().unwrap().grants, []);
-    assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
+    assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
 }
 
 #[test]
-fn a_namespace_that_comes_and_goes_is_written_down_once_each() {
+fn namespace_creation_and_deletion_are_audited_once() {
     let mut m = Machine::new();
     let namespace = || "x".to_owned();
-    let create = || by("token:ci", Command::CreateNamespace { namespace: namespace() });
+    let create = || as_actor("token:ci", Command::CreateNamespace { namespace: namespace() });
     m.run_all(vec![create(), create()]);
     let task = TaskName { namespace: namespace(), name: "a".into() };
-    let put = m.prepared(task, by_hand(), PutMode::Create, None);
+    let put = m.prepared(task, manual_task(), PutMode::Create, None);
     m.run(Command::PutTask(Box::new(put)));
     let closing = Reply::Namespace(NamespaceChange::Closing);
     let delete = Command::DeleteNamespace { namespace: namespace(), force: true, max_keys: 9 };
-    assert_eq!(m.run(by("token:ci", delete)), closing);
+    assert_eq!(m.run(as_actor("token:ci", delete)), closing);
     // The leader goes on with it in the same name.
-    assert_eq!(m.run(by("token:ci", Command::FinishNamespace { namespace: namespace(), max_keys: 9 })), closing);
-    let told: Vec<String> = audit(&m).into_iter().map(|(_, did, ..)| did).collect();
-    assert_eq!(told, ["delete_namespace", "create_namespace"], "newest first");
+    assert_eq!(m.run(as_actor("token:ci", Command::FinishNamespace { namespace: namespace(), max_keys: 9 })), closing);
+    let actions: Vec<String> = audit(&m).into_iter().map(|(_, did, ..)| did).collect();
+    assert_eq!(actions, ["delete_namespace", "create_namespace"], "newest first");
 }
 
 #[test]
-fn the_audit_says_which_task_came_of_it() {
+fn audit_records_the_id_of_a_created_task() {
     let mut m = Machine::new();
-    let put = m.prepared_put("", by_hand(), PutMode::Create, None);
+    let put = m.prepared_put("", manual_task(), PutMode::Create, None);
     let unprepared = PutTask { prepared: None, ..put.clone() };
-    assert_eq!(code(&m.run(by("token:ci", Command::PutTask(Box::new(unprepared))))), Some(Code::Conflict));
+    assert_eq!(code(&m.run(as_actor("token:ci", Command::PutTask(Box::new(unprepared))))), Some(Code::Conflict));
     assert_eq!(audit(&m), [], "it is prepared again");
-    let Reply::Task(made) = m.run(by("token:ci", Command::PutTask(Box::new(put)))) else { panic!("it is made") };
+    let Reply::Task(created) = m.run(as_actor("token:ci", Command::PutTask(Box::new(put)))) else {
+        panic!("it is made")
+    };
     let page = m.view().list_audit(&AuditQuery { max: 9, ..AuditQuery::default() }).unwrap();
     let expected = AuditRow {
         by: Actor {
@@ -319,7 +322,7 @@ fn the_audit_says_which_task_came_of_it() {
         },
         did: "put_task".into(),
         namespace: Some("default".into()),
-        to: made.id.to_string(),
+        to: created.id.to_string(),
         version: Some(1),
         refused: None,
         count: 1,
@@ -328,14 +331,14 @@ fn the_audit_says_which_task_came_of_it() {
 }
 
 #[test]
-fn a_task_that_is_called_by_its_id_is_found_by_its_name() {
+fn task_addressed_by_id_is_found_in_the_audit_by_name() {
     for (level, found) in [(Level::PACE, 0), (Level::ACCOUNTS, 1)] {
         let mut m = Machine::at_level(level).with_node();
-        let id = m.create("backup", by_hand(), None).to_string();
+        let id = m.create("backup", manual_task(), None).to_string();
         let delete = DeleteTask { task: named(&id), if_version: None, cancel_runs: false };
-        m.run(by("token:ci", Command::DeleteTask(delete)));
+        m.run(as_actor("token:ci", Command::DeleteTask(delete)));
         let rows = ["backup", "default/backup", &id].map(|to| {
-            let query = AuditQuery { to: Some(to.into()), max: 9, ..AuditQuery::default() };
+            let query = AuditQuery { resource: Some(to.into()), max: 9, ..AuditQuery::default() };
             m.view().list_audit(&query).unwrap().items.len()
         });
         assert_eq!(rows, [found, found, 1], "{level}");
@@ -344,24 +347,24 @@ fn a_task_that_is_called_by_its_id_is_found_by_its_name() {
 
 /// A node that has to catch up applies many entries at once.
 #[test]
-fn what_comes_and_goes_in_one_batch_leaves_what_it_leaves_in_two() {
+fn add_and_remove_give_the_same_state_in_one_batch_or_two() {
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 0, max_rows: 9 };
     let create = Command::CreateToken { name: "ci".into(), token: token("viewer", None) };
-    for commands in [[told("token:ci", 2), trim], [create, Command::RevokeToken { name: "ci".into() }]] {
-        let (mut m, mut late) = (Machine::new(), Machine::new());
+    for commands in [[audit_rows("token:ci", 2), trim], [create, Command::RevokeToken { name: "ci".into() }]] {
+        let (mut m, mut lagging) = (Machine::new(), Machine::new());
         for command in commands {
-            late.index += 1;
-            let entry = Entry { time: late.now, commands: vec![command.clone()] };
-            late.applier.apply(late.index, &entry).unwrap();
+            lagging.index += 1;
+            let entry = Entry { time: lagging.now, commands: vec![command.clone()] };
+            lagging.applier.apply(lagging.index, &entry).unwrap();
             m.run(command);
         }
-        late.applier.commit(late.index, b"mark").unwrap();
-        assert_eq!(late.view().digest().unwrap(), m.view().digest().unwrap());
+        lagging.applier.commit(lagging.index, b"mark").unwrap();
+        assert_eq!(lagging.view().digest().unwrap(), m.view().digest().unwrap());
     }
 }
 
 #[test]
-fn old_rows_of_the_audit_go_a_few_at_a_time() {
+fn audit_is_trimmed_in_bounded_steps() {
     let mut m = Machine::new();
     for secs in 1..=5 {
         m.now = at(secs);
@@ -373,7 +376,7 @@ fn old_rows_of_the_audit_go_a_few_at_a_time() {
 }
 
 #[test]
-fn there_are_so_many_tokens_roles_and_secrets_and_no_more() {
+fn tokens_roles_and_secrets_are_limited() {
     let mut m = Machine::new();
     let create = |name: String| Command::CreateToken { name, token: token("viewer", None) };
     let role = |name: String| Command::PutRole { name, role: Role::default() };
@@ -383,8 +386,8 @@ fn there_are_so_many_tokens_roles_and_secrets_and_no_more() {
     };
     let all: [(usize, &dyn Fn(String) -> Command); 3] =
         [(limits::TOKENS as usize, &create), (limits::ROLES, &role), (limits::SECRETS, &secret)];
-    for (most, put) in all {
-        let replies = m.run_all((0..most).map(|number| put(format!("n{number}"))).collect());
+    for (limit, put) in all {
+        let replies = m.run_all((0..limit).map(|number| put(format!("n{number}"))).collect());
         assert!(replies.iter().all(|reply| *reply == Reply::Done));
         assert_eq!(code(&m.run(put("more".into()))), Some(Code::LimitExceeded));
     }
@@ -394,7 +397,7 @@ fn there_are_so_many_tokens_roles_and_secrets_and_no_more() {
 }
 
 #[test]
-fn a_secret_is_sealed_anew_only_if_it_is_still_the_same() {
+fn secret_is_resealed_only_if_unchanged() {
     let mut m = Machine::new();
     let put = |value: &str, instead_of: Option<&str>| {
         let secret = Box::new(Secret { hosts: Vec::new(), value: value.into(), before: None, changed_at: at(0) });
@@ -405,7 +408,7 @@ fn a_secret_is_sealed_anew_only_if_it_is_still_the_same() {
         [("a", Some("a"), None), ("a", None, Some("a")), ("b", Some("x"), Some("a")), ("b", Some("a"), Some("b"))];
     for (value, instead_of, expected) in cases {
         assert_eq!(m.run(put(value, instead_of)), Reply::Done);
-        let there = m.view().secret("default", "s").unwrap().map(|secret| secret.value);
-        assert_eq!(there.as_deref(), expected);
+        let stored = m.view().secret("default", "s").unwrap().map(|secret| secret.value);
+        assert_eq!(stored.as_deref(), expected);
     }
 }

@@ -1,12 +1,12 @@
 //! What every command handler works with: the state as the entry has left it so far, ids, effects, rejections.
 
 use campanile_model::{
-    Code, Command, Level, LogPlace, Millis, Next, NodeId, Partition, Rejection, Reply, Run, ShardId, ShardOwner,
+    Code, Command, Level, LogPosition, Millis, Next, NodeId, Partition, Rejection, Reply, Run, ShardId, ShardOwner,
     TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token,
 };
-use campanile_seam::{planted, sometimes, wrote};
+use campanile_seam::{planted, probe_row, sometimes};
 
-use super::Cached;
+use super::StateCache;
 use crate::database::Database;
 use crate::effect::{Effect, RunChange, TaskTimer};
 use crate::engine::Read;
@@ -15,51 +15,52 @@ use crate::overlay::{Layered, Overlay};
 use crate::tables;
 
 /// The ledger of a task that was just paused is brought up to date so often, and that of one that is changed then.
-const PAUSED_EVERY: Millis = Millis::from_secs(5);
+const PAUSED_MIN_INTERVAL: Millis = Millis::from_secs(5);
 /// That doubles as often, at most, while the task stays paused: to 43 minutes.
-const PAUSED_DOUBLES: u32 = 9;
+const PAUSED_MAX_DOUBLINGS: u32 = 9;
 /// So long after a multiple of that, when hardly anything else is due: most schedules name whole seconds.
-const PAUSED_AT: Millis = Millis(2700);
+const PAUSED_WAKE_OFFSET: Millis = Millis(2700);
 /// About so many occurrences come together at most, where the leader has to go through them one by one.
-const PAUSED_TOGETHER: u64 = 500;
+const PAUSED_MAX_OCCURRENCES: u64 = 500;
 
 /// How long a paused task is left alone: about as long as it has been paused, from five seconds to 43 minutes.
-fn paused_every(task: &TaskState, next: Next, now: Timestamp) -> Millis {
+fn paused_interval(task: &TaskState, next: Next, now: Timestamp) -> Millis {
     let paused_for = task.open_line.map_or(Millis(0), |open| now.since(open.first));
-    let apart = next.scheduled_at.since(task.decided_until);
-    let countable = if task.period.is_some() { u64::MAX } else { apart.0.saturating_mul(PAUSED_TOGETHER) };
+    let spacing = next.scheduled_at.since(task.decided_until);
+    let enumeration_cap =
+        if task.period.is_some() { u64::MAX } else { spacing.0.saturating_mul(PAUSED_MAX_OCCURRENCES) };
     // If an entry could not decide all that is due, a resume has to wait until others have.
-    let most = if next.due_at <= now { 0 } else { paused_for.0.min(countable) };
-    let doubled = (0..=PAUSED_DOUBLES).map(|times| PAUSED_EVERY.0 << times);
-    Millis(doubled.take_while(|every| *every <= most).last().unwrap_or(PAUSED_EVERY.0))
+    let max_interval = if next.due_at <= now { 0 } else { paused_for.0.min(enumeration_cap) };
+    let doubled = (0..=PAUSED_MAX_DOUBLINGS).map(|times| PAUSED_MIN_INTERVAL.0 << times);
+    Millis(doubled.take_while(|interval| *interval <= max_interval).last().unwrap_or(PAUSED_MIN_INTERVAL.0))
 }
 
 /// When paused tasks are looked at next, from an instant on: all of them together, so that they share an entry. So are
 /// those that are looked at more seldom, because each of these times is a multiple of the shorter ones.
-fn paused_look(from: Timestamp, every: Millis) -> Timestamp {
-    let every = every.0 as i64;
-    let left = (PAUSED_AT.0 as i64 - from.as_millis().rem_euclid(every)).rem_euclid(every);
-    from.saturating_add(Millis(left as u64))
+fn paused_wake_at(from: Timestamp, interval: Millis) -> Timestamp {
+    let interval = interval.0 as i64;
+    let delay = (PAUSED_WAKE_OFFSET.0 as i64 - from.as_millis().rem_euclid(interval)).rem_euclid(interval);
+    from.saturating_add(Millis(delay as u64))
 }
 
 /// Why a handler stops early.
-pub(super) enum Stop {
+pub(super) enum ApplyError {
     /// The command is refused; nothing has been written for it.
     Rejected(Rejection),
     /// The node cannot go on.
     Failed(StoreError),
 }
 
-impl From<StoreError> for Stop {
+impl From<StoreError> for ApplyError {
     fn from(error: StoreError) -> Self {
         Self::Failed(error)
     }
 }
 
-pub(super) type Answer<T = Reply> = Result<T, Stop>;
+pub(super) type ApplyResult<T = Reply> = Result<T, ApplyError>;
 
-pub(super) fn reject<T>(code: Code, message: impl Into<String>) -> Answer<T> {
-    Err(Stop::Rejected(Rejection::new(code, message)))
+pub(super) fn reject<T>(code: Code, message: impl Into<String>) -> ApplyResult<T> {
+    Err(ApplyError::Rejected(Rejection::new(code, message)))
 }
 
 /// One entry being applied.
@@ -67,7 +68,7 @@ pub(super) struct Apply<'a> {
     /// The state before this batch.
     pub base: &'a dyn Read,
     pub overlay: &'a mut Overlay,
-    pub cached: &'a mut Cached,
+    pub cached: &'a mut StateCache,
     effects: &'a mut Vec<Effect>,
     pub partition: Partition,
     index: u64,
@@ -75,11 +76,11 @@ pub(super) struct Apply<'a> {
     pub time: Timestamp,
     next_position: u32,
     /// See [`Apply::shared_token`].
-    pub shared_place: Option<LogPlace>,
-    /// Runs that it has let in because limits were raised, or times had come: see [`Apply::fill_line`].
-    pub filled: u32,
+    pub shared_position: Option<LogPosition>,
+    /// Runs that it has let in because limits were raised, or times had come: see [`Apply::on_concurrency_changed`].
+    pub admitted_in_entry: u32,
     /// Whether a caller with a token is behind the command, and not the cluster itself.
-    pub is_callers: bool,
+    pub is_external: bool,
     /// The command was answered as the first time, and nothing was done.
     pub is_repeated: bool,
 }
@@ -88,7 +89,7 @@ impl<'a> Apply<'a> {
     pub fn new(
         database: &'a Database,
         overlay: &'a mut Overlay,
-        cached: &'a mut Cached,
+        cached: &'a mut StateCache,
         effects: &'a mut Vec<Effect>,
         index: u64,
         time: Timestamp,
@@ -103,15 +104,15 @@ impl<'a> Apply<'a> {
             index,
             time,
             next_position: 0,
-            shared_place: None,
-            filled: 0,
-            is_callers: false,
+            shared_position: None,
+            admitted_in_entry: 0,
+            is_external: false,
             is_repeated: false,
         }
     }
 
     pub fn command(&mut self, command: &Command) -> StoreResult<Reply> {
-        let answer = match command {
+        let result = match command {
             Command::PutTask(put) => self.put_task(put),
             Command::PauseTask(pause) => self.pause_task(pause),
             Command::ResumeTask(resume) => self.resume_task(resume, false),
@@ -119,12 +120,12 @@ impl<'a> Apply<'a> {
             Command::DeleteTask(delete) => self.delete_task(delete),
             Command::TriggerTask(trigger) => self.trigger_task(trigger),
             Command::CancelRun { namespace, run } => self.cancel_run(namespace, *run),
-            Command::Fire { lines } => self.fire(lines),
-            Command::Outcomes { lines } => self.outcomes(lines),
-            Command::Attempts { lines } => self.attempts(lines),
+            Command::Fire { lines: items } => self.fire(items),
+            Command::Outcomes { lines: items } => self.handle_outcomes(items),
+            Command::Attempts { lines: items } => self.handle_attempts(items),
             Command::NodeUp { node, incarnation, shards } => self.node_up(*node, *incarnation, shards),
             Command::NodeLost { node, shards } => self.node_lost(*node, shards),
-            Command::MoveShards { shards } => self.shards_given(shards),
+            Command::MoveShards { shards } => self.handle_move_shards(shards),
             Command::NodeRemoved { node } => self.node_removed(*node),
             Command::TrimTimers { before } => self.trim_timers(*before),
             Command::TrimLedger { task, before, max_lines } => self.trim_ledger(*task, *before, *max_lines),
@@ -139,19 +140,19 @@ impl<'a> Apply<'a> {
             }
             Command::PutQueue { namespace, queue, settings } => self.put_queue(namespace, queue, *settings),
             Command::DeleteQueue { namespace, queue } => self.delete_queue(namespace, queue),
-            Command::Claim(claim) => self.claim(claim),
-            Command::Beat(beat) => self.beat(beat),
-            Command::Complete(complete) => self.complete(complete),
+            Command::Claim(claim) => self.handle_claim(claim),
+            Command::Beat(beat) => self.handle_heartbeat(beat),
+            Command::Complete(complete) => self.handle_complete(complete),
             Command::RetryRun(retry) => self.retry_run(retry),
-            Command::ForgetDead { namespace, runs } => self.forget_dead(namespace, runs),
-            Command::HearWorkers { workers } => self.hear_workers(workers),
-            Command::ForgetWorkers { workers } => self.forget_workers(workers),
-            Command::OrderWorker { worker, order } => self.order_worker(worker, *order),
-            Command::StartRun(start) => self.start_by(start),
-            Command::StopRun { namespace, run, within } => self.ask_to_stop(namespace, *run, *within),
+            Command::ForgetDead { namespace, runs } => self.purge_dead_letters(namespace, runs),
+            Command::HearWorkers { workers } => self.handle_touch_workers(workers),
+            Command::ForgetWorkers { workers } => self.expire_workers(workers),
+            Command::OrderWorker { worker, order } => self.set_worker_mode(worker, *order),
+            Command::StartRun(start) => self.handle_start_run(start),
+            Command::StopRun { namespace, run, within } => self.handle_stop_run(namespace, *run, *within),
             Command::PrioritizeRun { namespace, run, priority } => self.prioritize_run(namespace, *run, *priority),
             Command::RetryNow { namespace, run } => self.retry_now(namespace, *run),
-            Command::By(acting) => return self.acting(acting),
+            Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),
             Command::RevokeToken { name } => self.revoke_token(name),
@@ -162,16 +163,16 @@ impl<'a> Apply<'a> {
             Command::DeleteSecret { namespace, name } => self.delete_secret(namespace, name),
             Command::SetQuota { namespace, quota } => self.set_quota(namespace, *quota),
             Command::SetNetworks { namespace, networks } => self.set_networks(namespace, networks),
-            Command::SealTask { task, version, sealed } => self.seal_task((*task, *version), sealed),
+            Command::SealTask { task, version, sealed } => self.reseal_task_secrets((*task, *version), sealed),
             Command::PutRole { name, role } => self.put_role(name, role),
             Command::DeleteRole { name } => self.delete_role(name),
             Command::Audit { rows } => self.audit(rows),
             Command::TrimAudit { before, kept, max_rows } => self.trim_audit(*before, *kept, *max_rows),
         };
-        match answer {
+        match result {
             Ok(reply) => Ok(reply),
-            Err(Stop::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
-            Err(Stop::Failed(error)) => Err(error),
+            Err(ApplyError::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
+            Err(ApplyError::Failed(error)) => Err(error),
         }
     }
 
@@ -186,31 +187,31 @@ impl<'a> Apply<'a> {
     }
 
     /// A place of the log that nothing else is named after.
-    pub fn next_place(&mut self) -> LogPlace {
-        let place = LogPlace::new(self.partition, self.index, self.next_position);
+    pub fn next_log_position(&mut self) -> LogPosition {
+        let position = LogPosition::new(self.partition, self.index, self.next_position);
         if !planted!(ReuseRunId) {
             self.next_position += 1;
         }
-        place
+        position
     }
 
     pub fn emit(&mut self, effect: Effect) {
-        wrote!(Detail, campanile_seam::sim::Detail::Hint(effect.hint()));
+        probe_row!(Detail, campanile_seam::sim::Detail::Hint(effect.hint()));
         self.effects.push(effect);
     }
 
     /// For those who follow what happens to runs.
-    pub fn announce(&mut self, run: &Run) {
+    pub fn emit_run_changed(&mut self, run: &Run) {
         let Run { id, task, state, attempt, .. } = *run;
         self.emit(Effect::RunChanged(RunChange { index: self.index, at: self.time, run: id, task, state, attempt }));
     }
 
-    pub fn put(&mut self, task: &TaskState) {
+    pub fn save_task(&mut self, task: &TaskState) {
         tables::put_task(self.overlay, task);
     }
 
     /// The task a client names, which must be there.
-    pub fn existing_task(&self, name: &TaskName) -> Answer<TaskState> {
+    pub fn existing_task(&self, name: &TaskName) -> ApplyResult<TaskState> {
         self.check_namespace(&name.namespace)?;
         match tables::find_task(&self.read(), self.partition, name)? {
             Some(task) => Ok(task),
@@ -219,7 +220,7 @@ impl<'a> Apply<'a> {
     }
 
     /// No command may overtake an occurrence that is due: preparation decides it first, in the same entry.
-    pub fn check_settled(&self, task: &TaskState) -> Answer<()> {
+    pub fn check_nothing_due(&self, task: &TaskState) -> ApplyResult<()> {
         match task.next.filter(|_| !task.is_held(self.level())) {
             Some(next) if next.due_at <= self.time && !planted!(ChangeOvertakes) => {
                 sometimes!(NotSettled);
@@ -232,7 +233,7 @@ impl<'a> Apply<'a> {
     /// Enters the task's next occurrence, if there is one, in the time index. Those of a paused task lapse in ranges, with
     /// those of all other paused tasks, and ever more seldom: one that is due every 100 ms would otherwise cost ten
     /// entries a second, for nothing.
-    pub fn arm(&mut self, task: &TaskState) {
+    pub fn arm_task_timer(&mut self, task: &TaskState) {
         let Some(next) = task.next else { return };
         if task.is_held(self.level()) {
             return self.emit(Effect::TaskDisarmed { task: task.id });
@@ -240,40 +241,42 @@ impl<'a> Apply<'a> {
         let wake_at = next.due_at.max(self.time);
         let wake_at = match task.status {
             TaskStatus::Paused if self.cached.globals.level >= Level::PACE => {
-                paused_look(wake_at, paused_every(task, next, self.time))
+                paused_wake_at(wake_at, paused_interval(task, next, self.time))
             }
-            TaskStatus::Paused if self.cached.globals.level >= Level::ROOM => paused_look(wake_at, PAUSED_EVERY),
+            TaskStatus::Paused if self.cached.globals.level >= Level::ROOM => {
+                paused_wake_at(wake_at, PAUSED_MIN_INTERVAL)
+            }
             // As builds before this level have it: each by itself.
-            TaskStatus::Paused => wake_at.max(self.time.saturating_add(PAUSED_EVERY)),
+            TaskStatus::Paused => wake_at.max(self.time.saturating_add(PAUSED_MIN_INTERVAL)),
             _ => wake_at,
         };
-        self.arm_at(task, next, wake_at);
+        self.arm_task_timer_at(task, next, wake_at);
     }
 
-    fn arm_at(&mut self, task: &TaskState, next: Next, wake_at: Timestamp) {
+    fn arm_task_timer_at(&mut self, task: &TaskState, next: Next, wake_at: Timestamp) {
         let timer = TaskTimer::of(task, next);
         tables::put_task_timer(self.overlay, wake_at, task.id, &timer);
         self.emit(Effect::TaskArmed { task: task.id, wake_at, timer });
     }
 
     /// Replies the number of timers entered: one or none.
-    pub fn postpone_timer(&mut self, id: TaskId, version: u32, wake_at: Timestamp) -> Answer {
+    pub fn postpone_timer(&mut self, id: TaskId, version: u32, wake_at: Timestamp) -> ApplyResult {
         let task = tables::task(&self.read(), id)?.filter(|task| task.version == version);
         let Some((task, next)) = task.and_then(|task| task.next.map(|next| (task, next))) else {
             return Ok(Reply::Lines { done: 0 });
         };
-        self.arm_at(&task, next, wake_at.max(next.due_at).max(self.time));
+        self.arm_task_timer_at(&task, next, wake_at.max(next.due_at).max(self.time));
         Ok(Reply::Lines { done: 1 })
     }
 
-    pub fn arm_expiry(&mut self, task: TaskId, kept: Millis) {
-        let wake_at = self.time.saturating_add(kept);
+    pub fn arm_expiry(&mut self, task: TaskId, delay: Millis) {
+        let wake_at = self.time.saturating_add(delay);
         tables::put_expiry_timer(self.overlay, wake_at, task);
         self.emit(Effect::ExpiryArmed { task, wake_at });
     }
 
     /// The reply to a change of a task that has cancelled `cancelled` buffered runs.
-    pub fn changed(&self, task: &TaskState, change: TaskChange, cancelled: u32) -> Reply {
+    pub fn task_reply(&self, task: &TaskState, change: TaskChange, cancelled: u32) -> Reply {
         let cancelled = if self.level() >= Level::V16 { cancelled } else { 0 };
         let TaskState { id, version, status, next, .. } = *task;
         Reply::Task(TaskReply { id, version, change, status, next, cancelled })
@@ -285,13 +288,13 @@ impl<'a> Apply<'a> {
     }
 
     /// Whether nobody can be working on the attempt any more: its node has been fenced since, or it never had one.
-    pub fn is_void(&self, owner: NodeId, token: Token) -> bool {
+    pub fn is_fenced(&self, owner: NodeId, token: Token) -> bool {
         owner == NodeId::default() || self.cached.nodes.get(&owner).is_some_and(|node| token < node.fence)
     }
 }
 
-pub(super) fn check_version(task: &TaskState, wanted: Option<u32>) -> Answer<()> {
-    match wanted {
+pub(super) fn check_version(task: &TaskState, expected: Option<u32>) -> ApplyResult<()> {
+    match expected {
         Some(version) if version != task.version => {
             reject(Code::VersionMismatch, format!("the task is at version {}, not {version}", task.version))
         }
@@ -304,11 +307,11 @@ mod tests {
     use campanile_model::*;
 
     use super::super::testing::*;
-    use super::{PAUSED_AT, PAUSED_EVERY, paused_look};
+    use super::{PAUSED_MIN_INTERVAL, PAUSED_WAKE_OFFSET, paused_wake_at};
     use crate::Effect;
 
     /// When the task's timer rings that the last entry has armed.
-    fn rings(m: &Machine) -> Option<Timestamp> {
+    fn armed_at(m: &Machine) -> Option<Timestamp> {
         m.effects.iter().find_map(|effect| match effect {
             Effect::TaskArmed { wake_at, .. } => Some(*wake_at),
             _ => None,
@@ -316,93 +319,93 @@ mod tests {
     }
 
     #[test]
-    fn paused_tasks_are_looked_at_together_every_few_seconds_only() {
+    fn paused_tasks_wake_together_every_few_seconds() {
         let mut m = Machine::new();
-        let look = |secs| at(secs).saturating_add(PAUSED_AT);
+        let wake_time = |secs| at(secs).saturating_add(PAUSED_WAKE_OFFSET);
         let id = m.create("a", recurring(), next(1));
-        assert_eq!(rings(&m), Some(at(1)));
+        assert_eq!(armed_at(&m), Some(at(1)));
         m.pause("a");
-        assert_eq!(rings(&m), Some(look(0)));
+        assert_eq!(armed_at(&m), Some(wake_time(0)));
         m.now = at(1);
         m.create("b", recurring(), next(2));
         m.pause("b");
-        assert_eq!(rings(&m), Some(look(0)), "they share an entry");
-        m.now = look(0);
+        assert_eq!(armed_at(&m), Some(wake_time(0)), "they share an entry");
+        m.now = wake_time(0);
         m.decide(id, Decision::Lapse { last: at(2), count: 2, reason: Reason::Paused }, next(3));
-        assert_eq!(rings(&m), Some(look(5)));
-        m.now = look(5);
+        assert_eq!(armed_at(&m), Some(wake_time(5)));
+        m.now = wake_time(5);
         m.decide(id, Decision::Lapse { last: at(7), count: 5, reason: Reason::Paused }, next(100));
-        assert_eq!(rings(&m), Some(look(100)), "there is nothing before that");
+        assert_eq!(armed_at(&m), Some(wake_time(100)), "there is nothing before that");
     }
 
     #[test]
     fn fifty_paused_tasks_wake_as_often_as_one() {
         // Whenever each of them is due.
-        let looks = |every: Millis| {
-            let after = |ms| paused_look(at(0).saturating_add(Millis(ms)), every);
-            let mut looks: Vec<Timestamp> = (0..100_000).step_by(100).map(after).collect();
-            looks.dedup();
-            looks
+        let wake_times = |interval: Millis| {
+            let after = |ms| paused_wake_at(at(0).saturating_add(Millis(ms)), interval);
+            let mut times: Vec<Timestamp> = (0..100_000).step_by(100).map(after).collect();
+            times.dedup();
+            times
         };
-        let often = looks(PAUSED_EVERY);
-        assert_eq!(often[..3], [0, 5, 10].map(|secs| at(secs).saturating_add(PAUSED_AT)));
+        let often = wake_times(PAUSED_MIN_INTERVAL);
+        assert_eq!(often[..3], [0, 5, 10].map(|secs| at(secs).saturating_add(PAUSED_WAKE_OFFSET)));
         // And those that are looked at more seldom join them.
-        let seldom = looks(Millis(PAUSED_EVERY.0 << 3));
-        assert!(seldom.len() <= 4 && seldom[..2].iter().all(|look| often.contains(look)), "{seldom:?}");
+        let seldom = wake_times(Millis(PAUSED_MIN_INTERVAL.0 << 3));
+        assert!(seldom.len() <= 4 && seldom[..2].iter().all(|wake_time| often.contains(wake_time)), "{seldom:?}");
     }
 
     /// How long after each look the next one is, in seconds, while a task stays paused for two hours.
-    fn looks_while_paused(level: Level, apart: Millis, schedules: usize) -> Vec<u64> {
+    fn wake_gaps_while_paused(level: Level, spacing: Millis, schedules: usize) -> Vec<u64> {
         let mut m = Machine::at_level(level).with_node();
         let due = |at: Timestamp| Some(Next { scheduled_at: at, due_at: at });
-        let spec = TaskSpec { schedules: vec![Schedule::Every(apart); schedules], ..recurring() };
-        let id = m.create("a", spec, due(at(0).saturating_add(apart)));
+        let spec = TaskSpec { schedules: vec![Schedule::Every(spacing); schedules], ..recurring() };
+        let id = m.create("a", spec, due(at(0).saturating_add(spacing)));
         m.pause("a");
-        let (mut looks, mut look) = (Vec::new(), rings(&m).expect("it is armed"));
-        while look < at(7200) {
-            m.now = look;
+        let (mut gaps, mut wake_time) = (Vec::new(), armed_at(&m).expect("it is armed"));
+        while wake_time < at(7200) {
+            m.now = wake_time;
             let first = m.task(id).next.expect("there is one").scheduled_at;
-            let further = look.since(first).0 / apart.0;
-            let last = first.saturating_add(Millis(further * apart.0));
-            let lapse = Decision::Lapse { last, count: further + 1, reason: Reason::Paused };
-            m.decide(id, lapse, due(last.saturating_add(apart)));
-            let after = rings(&m).expect("it is armed again");
-            looks.push(after.since(look).0 / 1000);
-            look = after;
+            let further = wake_time.since(first).0 / spacing.0;
+            let last = first.saturating_add(Millis(further * spacing.0));
+            let skip = Decision::Lapse { last, count: further + 1, reason: Reason::Paused };
+            m.decide(id, skip, due(last.saturating_add(spacing)));
+            let after = armed_at(&m).expect("it is armed again");
+            gaps.push(after.since(wake_time).0 / 1000);
+            wake_time = after;
         }
         let task = m.task(id);
-        assert_eq!((task.lines, task.tally.paused), (1, task.decided_until.since(at(0)).0 / apart.0));
-        looks
+        assert_eq!((task.lines, task.tally.paused), (1, task.decided_until.since(at(0)).0 / spacing.0));
+        gaps
     }
 
     #[test]
-    fn the_longer_a_task_is_paused_the_more_seldom_it_is_looked_at() {
+    fn paused_task_wakes_less_often_over_time() {
         let often = Millis(100);
-        let counted = looks_while_paused(Level::PACE, often, 1);
-        assert!(counted.len() < 40, "{counted:?}");
-        assert_eq!((counted[0], counted.last()), (5, Some(&2560)));
+        let gaps = wake_gaps_while_paused(Level::PACE, often, 1);
+        assert!(gaps.len() < 40, "{gaps:?}");
+        assert_eq!((gaps[0], gaps.last()), (5, Some(&2560)));
         // Where the leader goes through its occurrences one by one, few of them come together.
-        assert_eq!(looks_while_paused(Level::PACE, often, 2).iter().max(), Some(&40));
-        assert_eq!(looks_while_paused(Level::PACE, Millis::from_mins(1), 2).iter().max(), Some(&2560));
-        let before = looks_while_paused(Level::PATIENCE, often, 1);
+        assert_eq!(wake_gaps_while_paused(Level::PACE, often, 2).iter().max(), Some(&40));
+        assert_eq!(wake_gaps_while_paused(Level::PACE, Millis::from_mins(1), 2).iter().max(), Some(&2560));
+        let before = wake_gaps_while_paused(Level::PATIENCE, often, 1);
         assert!(before.iter().all(|secs| *secs == 5), "as builds before this level have it");
     }
 
     #[test]
-    fn a_paused_task_of_which_more_is_due_is_looked_at_soon() {
+    fn paused_task_with_a_backlog_wakes_soon() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         m.pause("a");
         m.now = at(7200);
-        let lapse = |last: i64| Decision::Lapse { last: at(last), count: 30, reason: Reason::Paused };
-        m.decide(id, lapse(1800), next(1860));
-        assert!(rings(&m).is_some_and(|look| look <= at(7205)));
-        m.decide(id, lapse(7200), next(7260));
-        assert!(rings(&m).is_some_and(|look| look > at(7300)), "all is decided");
+        let skip = |last: i64| Decision::Lapse { last: at(last), count: 30, reason: Reason::Paused };
+        m.decide(id, skip(1800), next(1860));
+        assert!(armed_at(&m).is_some_and(|wake_time| wake_time <= at(7205)));
+        m.decide(id, skip(7200), next(7260));
+        assert!(armed_at(&m).is_some_and(|wake_time| wake_time > at(7300)), "all is decided");
     }
 
     #[test]
-    fn who_is_paused_anew_is_looked_at_soon() {
+    fn pausing_again_resets_the_wake_interval() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         m.pause("a");
@@ -410,18 +413,18 @@ mod tests {
         m.decide(id, Decision::Lapse { last: at(3600), count: 60, reason: Reason::Paused }, next(3660));
         m.now = at(3620);
         m.resume("a");
-        assert_eq!(rings(&m), Some(at(3660)));
+        assert_eq!(armed_at(&m), Some(at(3660)));
         m.pause("a");
-        assert!(rings(&m).is_some_and(|look| look < at(3665)));
+        assert!(armed_at(&m).is_some_and(|wake_time| wake_time < at(3665)));
     }
 
     #[test]
-    fn until_all_members_know_better_each_paused_task_wakes_by_itself() {
-        for (level, wake_at) in [(Level::TENANCY, at(5)), (Level::ROOM, at(0).saturating_add(PAUSED_AT))] {
+    fn paused_tasks_wake_separately_at_old_levels() {
+        for (level, wake_at) in [(Level::TENANCY, at(5)), (Level::ROOM, at(0).saturating_add(PAUSED_WAKE_OFFSET))] {
             let mut m = Machine::at_level(level).with_node();
             m.create("a", recurring(), next(1));
             m.pause("a");
-            assert_eq!(rings(&m), Some(wake_at), "{level}");
+            assert_eq!(armed_at(&m), Some(wake_at), "{level}");
         }
     }
 
@@ -429,12 +432,12 @@ mod tests {
     fn a_timer_is_postponed_and_never_brought_forward() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
-        let by_hand = m.create("b", by_hand(), None);
+        let by_hand = m.create("b", manual_task(), None);
         let mut postpone = |now, task, version, until| {
             m.now = at(now);
             let reply = m.run(Command::PostponeTimer { task, version, wake_at: at(until) });
-            assert_eq!(reply, Reply::Lines { done: u32::from(rings(&m).is_some()) });
-            rings(&m)
+            assert_eq!(reply, Reply::Lines { done: u32::from(armed_at(&m).is_some()) });
+            armed_at(&m)
         };
         assert_eq!(postpone(0, id, 2, 90), None, "of another version");
         assert_eq!(postpone(0, by_hand, 1, 90), None, "nothing is due");

@@ -4,55 +4,55 @@
 //! having begun frees its key.
 
 use campanile_model::{
-    Dedup, DedupMode, Gate, IdempotencyRow, Level, Millis, Origin, Overlap, Reply, Run, RunId, RunReply, RunState,
+    Admission, Dedup, DedupMode, IdempotencyRow, Level, Millis, Origin, Overlap, Reply, Run, RunId, RunReply, RunState,
     TaskState, Timestamp,
 };
 use campanile_seam::sometimes;
 
-use super::context::{Answer, Apply};
-use super::control::wanted_by;
+use super::context::{Apply, ApplyResult};
+use super::lifecycle::quota_for_run;
 use crate::error::{StoreError, StoreResult};
-use crate::keys::{self, Kept};
+use crate::keys::{self, TtlKeyKind};
 use crate::tables;
 
 impl Apply<'_> {
     /// The run that holds the key of an occurrence that is due at `due_at`, if that keeps the occurrence from firing.
     /// With `replace`, a run that has not begun is cancelled instead.
-    pub fn taken_by(
+    pub fn apply_dedup(
         &mut self,
         task: &mut TaskState,
         dedup: Option<&Dedup>,
         origin: Origin,
         due_at: Timestamp,
-    ) -> Answer<Option<RunReply>> {
+    ) -> ApplyResult<Option<RunReply>> {
         let Some(dedup) = dedup else { return Ok(None) };
-        let Some((row, earlier)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
+        let Some((row, holder)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
         let key = self.dedup_key(&task.namespace, dedup);
         if dedup.mode == DedupMode::Replace
-            && let Some(run) = tables::live_run(&self.read(), earlier.run)?
+            && let Some(run) = tables::live_run(&self.read(), holder.run)?
             && run.state == RunState::Pending
             && !run.has_begun()
         {
-            if self.has_no_room_beside(task, &run, origin)? {
+            if self.is_blocked_even_without(task, &run, origin)? {
                 // Both would be lost. The caller refuses or skips the new one.
                 return Ok(None);
             }
             sometimes!(RunReplaced);
-            sometimes!(ReplacedInFull, self.exceeded(&task.namespace, wanted_by(task), 0).is_some());
-            let run = self.cancel(run, &task.namespace)?;
-            self.tell(tables::known_task(&self.read(), run.task)?, &run, false)?;
+            sometimes!(ReplacedAtQuota, self.exceeded_quota(&task.namespace, quota_for_run(task), 0).is_some());
+            let run = self.end_run_as_cancelled(run, &task.namespace)?;
+            self.on_run_ended(tables::required_task(&self.read(), run.task)?, &run, false)?;
             if self.level() >= Level::V16 {
-                // The cancel has freed the key, but `take_key` finds the replaced run by it.
-                self.keep(key, &row)?;
+                // The cancel has freed the key, but `take_dedup_key` finds the replaced run by it.
+                self.put_expiring_key(key, &row)?;
             }
-            *task = tables::known_task(&self.read(), task.id)?;
+            *task = tables::required_task(&self.read(), task.id)?;
             return Ok(None);
         }
         if dedup.mode == DedupMode::Extend {
-            self.keep(key, &self.dedup_row(&earlier, dedup.ttl, due_at))?;
+            self.put_expiring_key(key, &self.dedup_row(&holder, dedup.ttl, due_at))?;
         }
         sometimes!(Deduplicated);
-        Ok(Some(earlier))
+        Ok(Some(holder))
     }
 
     /// The key's row and the run that holds the key, if it is taken for an occurrence that is due at `due_at`.
@@ -75,7 +75,7 @@ impl Apply<'_> {
     }
 
     /// Gives the key to a run that was just started.
-    pub fn take_key(
+    pub fn take_dedup_key(
         &mut self,
         namespace: &str,
         dedup: Option<&Dedup>,
@@ -87,7 +87,7 @@ impl Apply<'_> {
         if dedup.mode == DedupMode::Replace && self.level() >= Level::ACCOUNTS {
             self.mark_replaced(&key, started.run)?;
         }
-        self.keep(key, &self.dedup_row(started, dedup.ttl, due_at))
+        self.put_expiring_key(key, &self.dedup_row(started, dedup.ttl, due_at))
     }
 
     /// Lets the key of a run expire now, if the run still holds it.
@@ -97,13 +97,13 @@ impl Apply<'_> {
         let key = self.dedup_key(&flow.namespace, dedup);
         let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run.id);
         match tables::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
-            Some(row) => self.keep(key, &IdempotencyRow { expires_at: self.time, ..row }),
+            Some(row) => self.put_expiring_key(key, &IdempotencyRow { expires_at: self.time, ..row }),
             None => Ok(()),
         }
     }
 
     fn dedup_key(&self, namespace: &str, dedup: &Dedup) -> Vec<u8> {
-        keys::kept(self.partition, Kept::Dedup, namespace, &dedup.key)
+        keys::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, &dedup.key)
     }
 
     /// The row stays for a whole `ttl` from now, because other occurrences with the key may be as late as this one.
@@ -114,10 +114,10 @@ impl Apply<'_> {
     }
 
     /// Whether one more run of the task would be skipped or refused even without this run.
-    fn has_no_room_beside(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
+    fn is_blocked_even_without(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
         // Builds before this level do not check the quota.
-        let has_quota = origin != Origin::Schedule && self.level() >= Level::ROOM;
-        if has_quota && !self.has_room_without_one(&task.namespace, wanted_by(task)) {
+        let checks_quota = origin != Origin::Schedule && self.level() >= Level::ROOM;
+        if checks_quota && !self.fits_quota_without_one_run(&task.namespace, quota_for_run(task)) {
             return Ok(true);
         }
         let has_others = task.live.iter().any(|id| *id != run.id);
@@ -129,13 +129,13 @@ impl Apply<'_> {
     }
 
     /// Notes in the key's previous holder, if this entry cancelled it, which run replaced it.
-    fn mark_replaced(&mut self, key: &[u8], by: RunId) -> StoreResult<()> {
+    fn mark_replaced(&mut self, key: &[u8], replacement: RunId) -> StoreResult<()> {
         let row = tables::idempotency(&self.read(), key)?.filter(|row| row.expires_at > self.time);
-        let Some(Reply::Run(earlier)) = row.map(|row| row.reply) else { return Ok(()) };
-        let earlier = tables::finished_run(&self.read(), earlier.run)?;
+        let Some(Reply::Run(previous)) = row.map(|row| row.reply) else { return Ok(()) };
+        let previous = tables::finished_run(&self.read(), previous.run)?;
         let was_replaced = |run: &Run| run.state == RunState::Cancelled && run.finished_at == Some(self.time);
-        if let Some(mut run) = earlier.filter(was_replaced) {
-            run.flow.iter_mut().for_each(|flow| flow.gate = Gate::Replaced { by });
+        if let Some(mut run) = previous.filter(was_replaced) {
+            run.flow.iter_mut().for_each(|flow| flow.gate = Admission::Replaced { by: replacement });
             tables::put_finished_run(self.overlay, &run);
         }
         Ok(())

@@ -7,12 +7,13 @@ use campanile_model::*;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::properties::{any_step, live_through};
+use super::properties::{any_step, run_history};
 use crate::effect::TaskTimer;
 use crate::engine::Family;
-use crate::keys::{self, Beside};
+use crate::keys::{self, Subspace};
 use crate::tables::{
-    AccessCounts, AuditCount, Globals, LeaseTimer, LeftRow, NameRow, Position, RetryTimer, VersionRow, WaitingRow,
+    AccessCounts, AppliedPosition, AuditCount, Globals, LeaseTimer, NameRow, QueueEntryRow, RetryTimer, RunBlobRow,
+    VersionRow,
 };
 
 /// What a type does with bytes: whether they decode, and to what they are encoded again, in the form that they had.
@@ -26,13 +27,13 @@ fn recode<T: Versioned>(bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Every versioned type of this crate and of the model.
 const TYPES: [Recode; 24] = [
-    recode::<Line>,
+    recode::<WaitQueue>,
     recode::<ClaimRow>,
     recode::<Queue>,
     recode::<WorkerState>,
     recode::<LeaseTimer>,
-    recode::<WaitingRow>,
-    recode::<LeftRow>,
+    recode::<QueueEntryRow>,
+    recode::<RunBlobRow>,
     recode::<Namespace>,
     recode::<Entry>,
     recode::<TaskSpec>,
@@ -42,7 +43,7 @@ const TYPES: [Recode; 24] = [
     recode::<NodeState>,
     recode::<ShardTable>,
     recode::<IdempotencyRow>,
-    recode::<Position>,
+    recode::<AppliedPosition>,
     recode::<Globals>,
     recode::<AccessCounts>,
     recode::<AuditCount>,
@@ -52,38 +53,40 @@ const TYPES: [Recode; 24] = [
     recode::<VersionRow>,
 ];
 
-fn type_of(family: Family, key: &[u8]) -> Recode {
-    let word = if family == keys::META { &key[1..] } else { key };
-    match (family, word) {
-        (keys::META, keys::POSITION) => recode::<Position>,
+fn recoder_for(family: Family, key: &[u8]) -> Recode {
+    let name = if family == keys::META { &key[1..] } else { key };
+    match (family, name) {
+        (keys::META, keys::POSITION) => recode::<AppliedPosition>,
         (keys::META, keys::GLOBALS) => recode::<Globals>,
         (keys::META, keys::ACCESS) => recode::<AccessCounts>,
         (keys::META, _) => recode::<ShardTable>,
-        (keys::NAMES, _) => match Beside::of(key) {
+        (keys::NAMES, _) => match Subspace::of(key) {
             None => recode::<NameRow>,
-            Some(Beside::Queue) => recode::<Queue>,
-            Some(Beside::Waiting) => recode::<WaitingRow>,
-            Some(Beside::Worker) => recode::<WorkerState>,
-            Some(Beside::Claim) => recode::<ClaimRow>,
-            Some(Beside::Line) => recode::<Line>,
-            Some(Beside::Token) => recode::<AccessToken>,
-            Some(Beside::Secret) => recode::<Secret>,
-            Some(Beside::Replacement) => recode::<campanile_model::Replacement>,
-            Some(Beside::Role) => recode::<Role>,
-            Some(Beside::Audit) => recode::<AuditRow>,
-            Some(Beside::AuditCount) => recode::<AuditCount>,
-            Some(Beside::Dead | Beside::InLine | Beside::AuditOf) => |bytes| Some(bytes.to_vec()),
+            Some(Subspace::Queue) => recode::<Queue>,
+            Some(Subspace::QueueEntry) => recode::<QueueEntryRow>,
+            Some(Subspace::Worker) => recode::<WorkerState>,
+            Some(Subspace::Claim) => recode::<ClaimRow>,
+            Some(Subspace::WaitQueue) => recode::<WaitQueue>,
+            Some(Subspace::Token) => recode::<AccessToken>,
+            Some(Subspace::Secret) => recode::<Secret>,
+            Some(Subspace::TokenReplacement) => recode::<campanile_model::Replacement>,
+            Some(Subspace::Role) => recode::<Role>,
+            Some(Subspace::Audit) => recode::<AuditRow>,
+            Some(Subspace::AuditCount) => recode::<AuditCount>,
+            Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => {
+                |bytes| Some(bytes.to_vec())
+            }
         },
         (keys::TASKS, _) => recode::<TaskState>,
         (keys::SPECS, _) => recode::<TaskSpec>,
         (keys::VERSIONS, _) => recode::<VersionRow>,
-        (keys::TIME, key) => match keys::read_timer(key).expect("a timer's key").timer {
+        (keys::TIME, key) => match keys::parse_timer_key(key).expect("a timer's key").timer {
             Timer::Task(_) => recode::<TaskTimer>,
             Timer::Retry(_) => recode::<RetryTimer>,
             Timer::Expire(_) => |bytes| Some(bytes.to_vec()),
             Timer::Leases(_) => recode::<LeaseTimer>,
         },
-        (keys::RUNS, key) if key.len() > 8 => recode::<LeftRow>,
+        (keys::RUNS, key) if key.len() > 8 => recode::<RunBlobRow>,
         (keys::LIVE | keys::RUNS, _) => recode::<Run>,
         (keys::LEDGER, _) => recode::<LedgerRow>,
         (keys::IDEM, _) => recode::<IdempotencyRow>,
@@ -96,12 +99,12 @@ fn type_of(family: Family, key: &[u8]) -> Recode {
 
 proptest! {
     #[test]
-    fn rows_and_entries_read_back_as_written_and_damaged_ones_do_no_harm(
+    fn rows_and_entries_round_trip_and_damage_does_not_panic(
         steps in proptest::collection::vec(any_step(), 1..40),
         at in any::<Index>(),
         byte in any::<u8>(),
     ) {
-        let (m, log) = live_through(&steps);
+        let (m, log) = run_history(&steps);
         let mut written: Vec<(Recode, Vec<u8>)> = Vec::new();
         for (_, entry) in &log {
             written.push((recode::<Entry>, codec::encode(entry, Level::NEWEST)));
@@ -110,7 +113,7 @@ proptest! {
         for family in keys::FAMILIES {
             for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
                 let (key, value) = row?;
-                written.push((type_of(family, &key), value));
+                written.push((recoder_for(family, &key), value));
             }
         }
         for (recode, bytes) in written {
@@ -127,17 +130,17 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_do_no_harm(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let marked = [&[1], bytes.as_slice()].concat();
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        let versioned = [&[1], bytes.as_slice()].concat();
         for recode in TYPES {
             recode(&bytes);
-            recode(&marked);
+            recode(&versioned);
         }
     }
 }
 
 #[test]
-fn a_version_from_the_future_is_refused_by_name() {
+fn unknown_format_version_error_names_the_type() {
     let mut bytes = codec::encode(&NodeState::default(), Level::NEWEST);
     bytes[0] = 9;
     let error = codec::decode::<NodeState>(&bytes).unwrap_err().to_string();

@@ -3,34 +3,35 @@
 //! This is the hot path. For a one-shot that is due it reads the task's row, writes it back, writes the run and an
 //! expiry timer, and touches nothing else.
 
-use campanile_model::{Decision, FireLine, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp};
+use campanile_model::{Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp};
 use campanile_seam::{planted, sometimes};
 
-use super::context::{Answer, Apply};
-use super::runs::{Given, Start};
+use super::context::{Apply, ApplyResult};
+use super::runs::{OverlapDecision, RunInput};
 use crate::TaskTimer;
 use crate::effect::Effect;
 use crate::tables;
 
 /// Rows read together: one after the other, they were half of what it cost to apply a fire.
-const READ_AT_ONCE: usize = 512;
+const READ_BATCH_SIZE: usize = 512;
 
 impl Apply<'_> {
-    pub fn fire(&mut self, lines: &[FireLine]) -> Answer {
+    pub fn fire(&mut self, items: &[FireItem]) -> ApplyResult {
         let mut done = 0;
-        for lines in lines.chunks(READ_AT_ONCE) {
-            let tasks: Vec<TaskId> = lines.iter().map(|line| line.task).collect();
-            for (line, below) in lines.iter().zip(tables::tasks(self.base, &tasks)?) {
-                done += u32::from(self.fire_line(line, below)?);
+        for items in items.chunks(READ_BATCH_SIZE) {
+            let tasks: Vec<TaskId> = items.iter().map(|item| item.task).collect();
+            for (item, base_task) in items.iter().zip(tables::tasks(self.base, &tasks)?) {
+                done += u32::from(self.apply_fire_item(item, base_task)?);
             }
         }
         Ok(Reply::Lines { done })
     }
 
     /// Whether the line took effect. `below` is the task before this batch.
-    fn fire_line(&mut self, line: &FireLine, below: Option<TaskState>) -> Answer<bool> {
-        let Some(mut task) = tables::task_over(self.overlay, below, line.task)? else { return Ok(false) };
-        let Some(next) = task.next.filter(|next| decides(line, &task, *next) || planted!(SkipCompareAndSet)) else {
+    fn apply_fire_item(&mut self, item: &FireItem, base_task: Option<TaskState>) -> ApplyResult<bool> {
+        let Some(mut task) = tables::overlaid_task(self.overlay, base_task, item.task)? else { return Ok(false) };
+        let Some(next) = task.next.filter(|next| is_applicable(item, &task, *next) || planted!(SkipCompareAndSet))
+        else {
             sometimes!(FireWasNoOp);
             return Ok(false);
         };
@@ -40,41 +41,41 @@ impl Apply<'_> {
             self.emit(Effect::TaskArmed { task: task.id, wake_at: next.due_at, timer });
             return Ok(false);
         }
-        let scheduled_at = line.scheduled_at;
+        let scheduled_at = item.scheduled_at;
         assert!(
             scheduled_at > task.decided_until || planted!(SkipCompareAndSet),
             "task {} is decided until {} and {scheduled_at} comes after",
             task.id,
             task.decided_until
         );
-        match line.decision {
+        match item.decision {
             Decision::Fire => self.fire_occurrence(&mut task, next)?,
             Decision::Lapse { last, count, reason } => {
-                self.enter_lapsed(&mut task, (scheduled_at, last), count, reason)?;
+                self.record_skipped(&mut task, (scheduled_at, last), count, reason)?;
             }
         }
-        task.decided_until = decided_last(line);
-        task.next = line.next.filter(|_| task.remaining != Some(0));
+        task.decided_until = last_decided(item);
+        task.next = item.next.filter(|_| task.remaining != Some(0));
         match task.next {
-            Some(_) => self.arm(&task),
+            Some(_) => self.arm_task_timer(&task),
             None => self.finish_task(&mut task),
         }
-        self.put(&task);
+        self.save_task(&task);
         Ok(true)
     }
 
-    fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> Answer<()> {
+    fn fire_occurrence(&mut self, task: &mut TaskState, next: Next) -> ApplyResult<()> {
         let dedup = task.flow.as_ref().and_then(|flow| flow.dedup.clone());
-        if self.taken_by(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
+        if self.apply_dedup(task, dedup.as_ref(), Origin::Schedule, next.due_at)?.is_some() {
             let reason = Reason::Deduplicated;
-            return self.enter_lapsed(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
         }
-        let start = self.make_room(task, Origin::Schedule)?;
-        if let Start::Dropped(reason) = start {
-            return self.enter_lapsed(task, (next.scheduled_at, next.scheduled_at), 1, reason);
+        let start = self.apply_overlap(task, Origin::Schedule)?;
+        if let OverlapDecision::Skip(reason) = start {
+            return self.record_skipped(task, (next.scheduled_at, next.scheduled_at), 1, reason);
         }
-        let (due, waits) = ((next.scheduled_at, next.due_at), start == Start::Waiting);
-        self.start_run(task, due, Origin::Schedule, waits, &Given::default())?;
+        let (due, is_buffered) = ((next.scheduled_at, next.due_at), start == OverlapDecision::Buffer);
+        self.start_run(task, due, Origin::Schedule, is_buffered, &RunInput::default())?;
         task.open_line = None;
         task.remaining = task.remaining.map(|left| left.saturating_sub(1));
         Ok(())
@@ -82,27 +83,27 @@ impl Apply<'_> {
 }
 
 /// The last occurrence that the line decides.
-fn decided_last(line: &FireLine) -> Timestamp {
-    match line.decision {
-        Decision::Fire => line.scheduled_at,
+fn last_decided(item: &FireItem) -> Timestamp {
+    match item.decision {
+        Decision::Fire => item.scheduled_at,
         Decision::Lapse { last, .. } => last,
     }
 }
 
 /// Whether the line is about the task as it is, and makes sense: time goes on with it.
-fn decides(line: &FireLine, task: &TaskState, next: Next) -> bool {
-    let status = match line.decision {
+fn is_applicable(item: &FireItem, task: &TaskState, next: Next) -> bool {
+    let status = match item.decision {
         Decision::Lapse { reason: Reason::Paused, .. } => TaskStatus::Paused,
         _ if planted!(PausedFires) => task.status,
         _ => TaskStatus::Active,
     };
-    let last = decided_last(line);
-    let some = !matches!(line.decision, Decision::Lapse { count: 0, .. });
-    (task.status, next.scheduled_at) == (status, line.scheduled_at)
-        && task.version == line.version
-        && last >= line.scheduled_at
-        && some
-        && line.next.is_none_or(|next| next.scheduled_at > last)
+    let last = last_decided(item);
+    let is_nonempty = !matches!(item.decision, Decision::Lapse { count: 0, .. });
+    (task.status, next.scheduled_at) == (status, item.scheduled_at)
+        && task.version == item.version
+        && last >= item.scheduled_at
+        && is_nonempty
+        && item.next.is_none_or(|next| next.scheduled_at > last)
 }
 
 #[cfg(test)]
@@ -116,19 +117,19 @@ mod tests {
     fn a_one_shot_fires_once_and_is_finished() {
         let mut m = Machine::new();
         let id = m.create("once", one_shot(10), next(10));
-        let line = m.line(id, Decision::Fire, None);
+        let item = m.fire_item(id, Decision::Fire, None);
         let run = m.fire(id, None).expect("a run");
         let task = m.task(id);
         assert_eq!((task.status, task.next, task.lines), (TaskStatus::Finished, None, 0));
         assert_eq!(task.one_shot_run, Some((at(10), run)));
         assert_eq!(task.decided_until, at(10));
-        assert_eq!(m.handed_out(), [run]);
+        assert_eq!(m.ready_attempts(), [run]);
         assert!(m.effects.iter().any(|effect| matches!(effect, Effect::ExpiryArmed { .. })));
         let stored = m.get_run(run);
         assert_eq!((stored.attempt, stored.owner, stored.epoch), (1, NodeId(1), 1));
         assert_eq!(stored.token.0, run.0);
         // The same line again finds nothing to decide.
-        assert_eq!(m.run(Command::Fire { lines: vec![line] }), Reply::Lines { done: 0 });
+        assert_eq!(m.run(Command::Fire { lines: vec![item] }), Reply::Lines { done: 0 });
         assert_eq!(m.task(id), task);
         let ledger = m.view().ledger(id, &LedgerQuery::default()).unwrap();
         assert_eq!(ledger.items.len(), 1);
@@ -137,47 +138,47 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_stale_early_or_senseless_does_nothing() {
+    fn stale_early_or_invalid_item_is_a_no_op() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         m.now = at(60);
-        let good = m.line(id, Decision::Fire, next(120));
-        let lapse = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
+        let good = m.fire_item(id, Decision::Fire, next(120));
+        let skip = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
         let bad = [
-            FireLine { task: TaskId(5), ..good.clone() },
-            FireLine { version: 2, ..good.clone() },
-            FireLine { scheduled_at: at(61), ..good.clone() },
-            FireLine { next: next(60), ..good.clone() },
-            FireLine { decision: lapse(60, 0, Reason::Coalesced), ..good.clone() },
-            FireLine { decision: lapse(59, 1, Reason::Coalesced), ..good.clone() },
-            FireLine { decision: lapse(120, 2, Reason::Coalesced), ..good.clone() },
-            FireLine { decision: lapse(60, 1, Reason::Paused), ..good.clone() },
+            FireItem { task: TaskId(5), ..good.clone() },
+            FireItem { version: 2, ..good.clone() },
+            FireItem { scheduled_at: at(61), ..good.clone() },
+            FireItem { next: next(60), ..good.clone() },
+            FireItem { decision: skip(60, 0, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(59, 1, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(120, 2, Reason::Coalesced), ..good.clone() },
+            FireItem { decision: skip(60, 1, Reason::Paused), ..good.clone() },
         ];
         let before = m.task(id);
-        for line in bad {
-            assert_eq!(m.run(Command::Fire { lines: vec![line.clone()] }), Reply::Lines { done: 0 }, "{line:?}");
+        for item in bad {
+            assert_eq!(m.run(Command::Fire { lines: vec![item.clone()] }), Reply::Lines { done: 0 }, "{item:?}");
         }
         assert_eq!(m.task(id), before);
         assert_eq!(m.run(Command::Fire { lines: vec![good.clone(), good] }), Reply::Lines { done: 1 });
         // Second 120 is not yet: the line is dropped, and its sender is told when it will be.
-        let early = m.line(id, Decision::Fire, next(180));
+        let early = m.fire_item(id, Decision::Fire, next(180));
         m.now = at(119);
         assert_eq!(m.run(Command::Fire { lines: vec![early] }), Reply::Lines { done: 0 });
         assert!(matches!(m.effects[..], [Effect::TaskArmed { wake_at, .. }] if wake_at == at(120)));
     }
 
     #[test]
-    fn alike_neighbours_share_a_line() {
+    fn adjacent_skips_with_one_reason_share_a_ledger_entry() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
-        let lapse = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
-        m.decide(id, lapse(180, 3, Reason::BeyondWindow), next(240));
-        m.decide(id, lapse(300, 2, Reason::BeyondWindow), next(360));
-        m.decide(id, lapse(360, 1, Reason::Coalesced), next(420));
+        let skip = |last, count, reason| Decision::Lapse { last: at(last), count, reason };
+        m.decide(id, skip(180, 3, Reason::BeyondWindow), next(240));
+        m.decide(id, skip(300, 2, Reason::BeyondWindow), next(360));
+        m.decide(id, skip(360, 1, Reason::Coalesced), next(420));
         m.fire(id, next(480));
-        m.decide(id, lapse(480, 1, Reason::Coalesced), next(540));
-        let lines = m.view().ledger(id, &LedgerQuery::default()).unwrap().items;
-        let counts: Vec<_> = lines.iter().map(|line| (line.last, line.count, line.kind)).collect();
+        m.decide(id, skip(480, 1, Reason::Coalesced), next(540));
+        let entries = m.view().ledger(id, &LedgerQuery::default()).unwrap().items;
+        let counts: Vec<_> = entries.iter().map(|entry| (entry.last, entry.count, entry.kind)).collect();
         let expected = [
             (at(300), 5, Kind::Missed),
             (at(360), 1, Kind::Missed),
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_fire_left_ends_the_task() {
+    fn last_remaining_fire_finishes_the_task() {
         let mut m = Machine::new();
         let spec = TaskSpec { remaining: Some(2), on_finish: OnFinish::Delete, ..recurring() };
         let id = m.create("a", spec, next(60));
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn skip_drops_what_overlaps() {
+    fn skip_drops_overlapping_occurrences() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::Skip), next(60));
         let run = m.fire(id, next(120)).unwrap();
@@ -228,14 +229,14 @@ mod tests {
         let third = m.fire(id, next(240)).unwrap();
         assert_eq!(m.get_run(second).state, RunState::Cancelled);
         m.outcome(first, Outcome::Failed);
-        assert_eq!(m.handed_out(), [third]);
+        assert_eq!(m.ready_attempts(), [third]);
         let run = m.get_run(third);
         assert_eq!((run.state, run.attempt), (RunState::Running, 1));
         assert!(run.token.0 > run.id.0);
     }
 
     #[test]
-    fn buffer_all_waits_in_line_up_to_its_bound() {
+    fn buffer_all_queues_runs_up_to_its_limit() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::BufferAll), next(60));
         let runs: Vec<_> = (1..=1001).map(|n| m.fire(id, next(60 + 60 * n)).unwrap()).collect();
@@ -245,13 +246,13 @@ mod tests {
         let trigger = Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None });
         assert_eq!(code(&m.run(trigger)), Some(Code::Overloaded));
         m.outcome(runs[0], Outcome::Succeeded);
-        assert_eq!(m.handed_out(), [runs[1]]);
+        assert_eq!(m.ready_attempts(), [runs[1]]);
         m.outcome(runs[1], Outcome::TimedOut);
-        assert_eq!(m.handed_out(), [runs[2]]);
+        assert_eq!(m.ready_attempts(), [runs[2]]);
     }
 
     #[test]
-    fn cancel_other_runs_alone() {
+    fn cancel_other_cancels_the_live_run() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::CancelOther), next(60));
         let first = m.fire(id, next(120)).unwrap();
@@ -259,17 +260,17 @@ mod tests {
         let cancelled = m.get_run(first);
         assert_eq!(cancelled.state, RunState::Cancelled);
         assert_eq!(cancelled.attempts[0].result, AttemptResult::Cancelled);
-        assert_eq!(m.handed_out(), [second]);
+        assert_eq!(m.ready_attempts(), [second]);
         assert_eq!(m.task(id).live, [second]);
     }
 
     #[test]
-    fn all_lines_are_decided_however_many_there_are() {
+    fn fire_applies_more_items_than_one_read_batch() {
         let mut m = Machine::new();
-        let tasks: Vec<TaskId> = (0..=super::READ_AT_ONCE).map(|_| m.create("", one_shot(10), next(10))).collect();
-        let lines: Vec<FireLine> = tasks.iter().map(|id| m.line(*id, Decision::Fire, None)).collect();
+        let tasks: Vec<TaskId> = (0..=super::READ_BATCH_SIZE).map(|_| m.create("", one_shot(10), next(10))).collect();
+        let lines: Vec<FireItem> = tasks.iter().map(|id| m.fire_item(*id, Decision::Fire, None)).collect();
         m.now = at(10);
         assert_eq!(m.run(Command::Fire { lines }), Reply::Lines { done: tasks.len() as u32 });
-        assert_eq!(m.handed_out().len(), tasks.len());
+        assert_eq!(m.ready_attempts().len(), tasks.len());
     }
 }

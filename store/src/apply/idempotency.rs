@@ -4,52 +4,52 @@
 use std::ops::Bound;
 
 use campanile_model::{Code, Idempotency, IdempotencyRow, Level, Partition, Reply, limits};
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{knob, planted, sometimes};
 
 use super::CachedNamespace;
-use super::context::{Answer, Apply, reject};
+use super::context::{Apply, ApplyResult, reject};
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::keys::{self, Kept};
+use crate::keys::{self, TtlKeyKind};
 use crate::tables;
 
 /// How many keys of runs a namespace has, of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RunKeys {
+pub(super) struct RunKeyCounts {
     rates: u64,
     dedups: u64,
 }
 
-impl RunKeys {
+impl RunKeyCounts {
     pub fn load(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<Self> {
-        let mut found = Self::default();
-        for kind in [Kept::Rate, Kept::Dedup] {
-            let prefix = keys::kept(partition, kind, namespace, "");
-            let end = keys::after_prefix(&prefix);
+        let mut counts = Self::default();
+        for kind in [TtlKeyKind::Rate, TtlKeyKind::Dedup] {
+            let prefix = keys::ttl_key(partition, kind, namespace, "");
+            let end = keys::prefix_end(&prefix);
             let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             for row in read.scan(keys::IDEM, Bound::Included(&prefix), upper, false) {
                 row?;
-                *found.of_kind(kind) += 1;
+                *counts.count_mut(kind) += 1;
             }
         }
-        Ok(found)
+        Ok(counts)
     }
 
-    pub fn of_kind(&mut self, kind: Kept) -> &mut u64 {
+    pub fn count_mut(&mut self, kind: TtlKeyKind) -> &mut u64 {
         match kind {
-            Kept::Rate => &mut self.rates,
-            Kept::Dedup => &mut self.dedups,
+            TtlKeyKind::Rate => &mut self.rates,
+            TtlKeyKind::Dedup => &mut self.dedups,
         }
     }
 }
 
 impl Apply<'_> {
     /// The answer given to this key before, if it is remembered. Refuses the key if it cannot be used.
-    pub fn recall(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> Answer<Option<Reply>> {
+    pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
-        let most = bound!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
-        let known = tables::idempotency(&self.read(), &keys::named(self.partition, namespace, key))?;
-        match known {
+        let limit = knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
+        let stored = tables::idempotency(&self.read(), &keys::namespaced_key(self.partition, namespace, key))?;
+        match stored {
             Some(row) if row.expires_at > self.time && !planted!(IdempotencyForgotten) => {
                 if row.fingerprint != *fingerprint {
                     return reject(
@@ -57,57 +57,62 @@ impl Apply<'_> {
                         format!("idempotency key {key:?} was used for another request"),
                     );
                 }
-                sometimes!(AnswerRecalled);
+                sometimes!(ResponseReplayed);
                 self.is_repeated = true;
                 Ok(Some(row.reply))
             }
             // The expired row's place is taken.
             Some(_) => Ok(None),
-            None if self.request_keys(namespace) >= most => {
+            None if self.idempotency_key_count(namespace) >= limit => {
                 sometimes!(KeysFull);
-                reject(Code::QuotaExceeded, format!("{most} idempotency keys are remembered already"))
+                reject(Code::QuotaExceeded, format!("{limit} idempotency keys are remembered already"))
             }
             None => Ok(None),
         }
     }
 
     /// Keeps the answer of an accepted request.
-    pub fn remember(&mut self, namespace: &str, idempotency: Option<&Idempotency>, reply: &Reply) -> Answer<()> {
+    pub fn store_reply(
+        &mut self,
+        namespace: &str,
+        idempotency: Option<&Idempotency>,
+        reply: &Reply,
+    ) -> ApplyResult<()> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(()) };
-        let expires_at = self.time.saturating_add(bound!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
+        let expires_at = self.time.saturating_add(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let row = IdempotencyRow { fingerprint: *fingerprint, expires_at, reply: reply.clone() };
-        Ok(self.keep(keys::named(self.partition, namespace, key), &row)?)
+        Ok(self.put_expiring_key(keys::namespaced_key(self.partition, namespace, key), &row)?)
     }
 
     /// How many idempotency keys a namespace has.
-    fn request_keys(&self, namespace: &str) -> u64 {
+    fn idempotency_key_count(&self, namespace: &str) -> u64 {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
         // Until all members know better, those of runs take their room.
-        let of_runs = if self.cached.globals.level < Level::ROOM { 0 } else { run_keys.rates + run_keys.dedups };
-        row.counts.idempotency_keys - of_runs
+        let excluded = if self.cached.globals.level < Level::ROOM { 0 } else { run_keys.rates + run_keys.dedups };
+        row.counts.idempotency_keys - excluded
     }
 
     /// A key has come, or has gone.
-    pub fn count_key(&mut self, named: &[u8], change: i64) -> StoreResult<()> {
-        let namespace = keys::namespace_of(named).ok_or_else(|| tables::bad_key(keys::IDEM, named))?;
+    pub fn adjust_key_count(&mut self, row_key: &[u8], change: i64) -> StoreResult<()> {
+        let namespace = keys::parse_key_namespace(row_key).ok_or_else(|| tables::bad_key(keys::IDEM, row_key))?;
         let add = |count: &mut u64| *count = count.saturating_add_signed(change);
-        self.count(namespace, |counts| add(&mut counts.idempotency_keys));
-        if let (Some(kind), Some(cached)) = (keys::kept_kind(named), self.cached.namespaces.get_mut(namespace)) {
-            add(cached.run_keys.of_kind(kind));
+        self.update_counts(namespace, |counts| add(&mut counts.idempotency_keys));
+        if let (Some(kind), Some(cached)) = (keys::ttl_key_kind(row_key), self.cached.namespaces.get_mut(namespace)) {
+            add(cached.run_keys.count_mut(kind));
         }
         Ok(())
     }
 
     /// Keeps a row until it expires, in the place of the one that it has.
-    pub fn keep(&mut self, named: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
-        match tables::idempotency(&self.read(), &named)? {
-            Some(before) => self.overlay.delete(keys::IDEM_EXPIRY, keys::key_expiry(before.expires_at, &named)),
-            None => self.count_key(&named, 1)?,
+    pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
+        match tables::idempotency(&self.read(), &row_key)? {
+            Some(before) => self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(before.expires_at, &row_key)),
+            None => self.adjust_key_count(&row_key, 1)?,
         }
-        self.overlay.put(keys::IDEM_EXPIRY, keys::key_expiry(row.expires_at, &named), Vec::new());
+        self.overlay.put(keys::IDEM_EXPIRY, keys::expiry_key(row.expires_at, &row_key), Vec::new());
         // A row that is entered with an instant that housekeeping has passed would never be found again.
         self.cached.keys_expired_until = self.cached.keys_expired_until.min(row.expires_at);
-        tables::put_idempotency(self.overlay, named, row);
+        tables::put_idempotency(self.overlay, row_key, row);
         Ok(())
     }
 }
@@ -117,7 +122,7 @@ mod tests {
     use campanile_model::*;
 
     use super::super::testing::*;
-    use super::RunKeys;
+    use super::RunKeyCounts;
 
     /// Its runs take a key of each kind.
     fn with_keys() -> TaskSpec {
@@ -125,13 +130,13 @@ mod tests {
         TaskSpec {
             dedup: Some(Dedup { key: "a".into(), ttl: Millis::from_secs(60), mode: DedupMode::Reject }),
             rate_limit: Some(RateLimit { key: "b".into(), rate }),
-            ..by_hand()
+            ..manual_task()
         }
     }
 
     /// As if the namespace had so many keys.
-    fn count(m: &mut Machine, run_keys: RunKeys, all: u64) {
-        let namespace = m.applier.building().unwrap().cached.namespaces.get_mut("default").unwrap();
+    fn set_key_counts(m: &mut Machine, run_keys: RunKeyCounts, all: u64) {
+        let namespace = m.applier.pending_batch().unwrap().cached.namespaces.get_mut("default").unwrap();
         (namespace.run_keys, namespace.row.counts.idempotency_keys) = (run_keys, all);
     }
 
@@ -141,61 +146,61 @@ mod tests {
     }
 
     #[test]
-    fn so_many_requests_are_remembered_beside_the_keys_of_runs() {
-        let most = limits::IDEMPOTENCY_KEYS;
+    fn idempotency_key_limit_excludes_dedup_and_rate_keys() {
+        let limit = limits::IDEMPOTENCY_KEYS;
         let cases = [
-            (Level::ROOM, most + 4, None),
-            (Level::ROOM, most + 5, Some(Code::QuotaExceeded)),
-            (Level::TENANCY, most - 1, None),
-            (Level::TENANCY, most, Some(Code::QuotaExceeded)),
+            (Level::ROOM, limit + 4, None),
+            (Level::ROOM, limit + 5, Some(Code::QuotaExceeded)),
+            (Level::TENANCY, limit - 1, None),
+            (Level::TENANCY, limit, Some(Code::QuotaExceeded)),
         ];
-        for (level, all, refused) in cases {
+        for (level, all, rejected) in cases {
             let mut m = Machine::at_level(level).with_node();
-            m.create("a", by_hand(), None);
-            count(&mut m, RunKeys { rates: 2, dedups: 3 }, all);
-            assert_eq!(code(&m.run(trigger(Some("new")))), refused, "{all} keys at level {level}");
+            m.create("a", manual_task(), None);
+            set_key_counts(&mut m, RunKeyCounts { rates: 2, dedups: 3 }, all);
+            assert_eq!(code(&m.run(trigger(Some("new")))), rejected, "{all} keys at level {level}");
         }
     }
 
     #[test]
-    fn so_many_keys_of_runs_are_taken_of_each_kind() {
-        let most = limits::RUN_KEYS;
+    fn dedup_and_rate_keys_are_limited_separately() {
+        let limit = limits::RUN_KEYS;
         let cases = [
-            (Level::ROOM, most - 1, most - 1, false),
-            (Level::ROOM, most, 0, true),
-            (Level::ROOM, 0, most, true),
-            (Level::TENANCY, most, most, false),
+            (Level::ROOM, limit - 1, limit - 1, false),
+            (Level::ROOM, limit, 0, true),
+            (Level::ROOM, 0, limit, true),
+            (Level::TENANCY, limit, limit, false),
         ];
-        for (level, rates, dedups, refused) in cases {
+        for (level, rates, dedups, rejected) in cases {
             let mut m = Machine::at_level(level).with_node();
             m.create("a", with_keys(), None);
-            count(&mut m, RunKeys { rates, dedups }, rates + dedups);
-            let told = code(&m.run(trigger(None)));
-            let expected = refused.then_some(Code::QuotaExceeded);
-            assert_eq!(told, expected, "{rates} rates, {dedups} dedups at level {level}");
+            set_key_counts(&mut m, RunKeyCounts { rates, dedups }, rates + dedups);
+            let actual = code(&m.run(trigger(None)));
+            let expected = rejected.then_some(Code::QuotaExceeded);
+            assert_eq!(actual, expected, "{rates} rates, {dedups} dedups at level {level}");
         }
         let mut m = Machine::new();
         m.create("a", with_keys(), None);
         m.run(trigger(None));
-        count(&mut m, RunKeys { rates: most, dedups: most }, 2 * most);
+        set_key_counts(&mut m, RunKeyCounts { rates: limit, dedups: limit }, 2 * limit);
         assert_eq!(code(&m.run(trigger(None))), None, "its keys are there");
     }
 
     #[test]
-    fn keys_of_runs_are_counted_apart() {
+    fn dedup_and_rate_keys_are_counted_separately() {
         let mut m = Machine::new();
         m.create("a", with_keys(), None);
         let idempotency = Some(Idempotency { key: "c".into(), fingerprint: 1 });
         m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency }));
-        let counted = |m: &mut Machine| {
-            let cached = &m.applier.building().unwrap().cached.namespaces["default"];
-            let counted = (cached.run_keys, cached.row.counts.idempotency_keys);
-            assert_eq!(RunKeys::load(m.view().read(), Partition::FIRST, "default").unwrap(), counted.0);
-            counted
+        let counts = |m: &mut Machine| {
+            let cached = &m.applier.pending_batch().unwrap().cached.namespaces["default"];
+            let counts = (cached.run_keys, cached.row.counts.idempotency_keys);
+            assert_eq!(RunKeyCounts::load(m.view().read(), Partition::FIRST, "default").unwrap(), counts.0);
+            counts
         };
-        assert_eq!(counted(&mut m), (RunKeys { rates: 1, dedups: 1 }, 3));
+        assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1 }, 3));
         m.now = at(3600);
         assert_eq!(m.run(Command::ExpireKeys { before: at(3600), max_keys: 9 }), Reply::Lines { done: 3 });
-        assert_eq!(counted(&mut m), (RunKeys::default(), 0));
+        assert_eq!(counts(&mut m), (RunKeyCounts::default(), 0));
     }
 }

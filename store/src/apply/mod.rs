@@ -13,35 +13,35 @@
 mod access;
 mod attempt;
 mod context;
-mod control;
+mod dead_letters;
 mod dedup;
+#[cfg(test)]
+mod effect_checks;
 #[cfg(test)]
 mod encoding;
 mod fire;
-mod flow;
-mod follow;
 mod idempotency;
 mod ledger;
-mod letters;
+mod lifecycle;
+mod limits;
 mod namespaces;
 mod nodes;
+mod on_end;
 mod outcome;
 mod parts;
 #[cfg(test)]
 mod properties;
 mod put;
+#[cfg(test)]
+mod queue_model;
 mod queues;
-mod refusals;
 mod retention;
 mod runs;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
-mod told;
-#[cfg(test)]
 mod transcript;
-#[cfg(test)]
-mod turns;
+mod unrunnable;
 mod versions;
 mod work;
 mod workers;
@@ -56,11 +56,11 @@ use crate::effect::{Effect, Effects};
 use crate::error::StoreResult;
 use crate::overlay::Overlay;
 use crate::shared::Shared;
-use crate::snapshot::Received;
-use crate::tables::{self, AccessCounts, Globals, Position};
+use crate::snapshot::ReceivedSnapshot;
+use crate::tables::{self, AccessCounts, AppliedPosition, Globals};
 
 use context::Apply;
-use idempotency::RunKeys;
+use idempotency::RunKeyCounts;
 use queues::CachedQueue;
 
 /// The single writer of state. An error leaves it half way through an entry: it is fatal to the node, and the entry is
@@ -68,13 +68,13 @@ use queues::CachedQueue;
 pub struct Applier {
     shared: Arc<Shared>,
     /// `None` until the first use.
-    building: Option<Building>,
+    pending: Option<PendingBatch>,
 }
 
 /// A batch being built on top of a database.
-struct Building {
+struct PendingBatch {
     database: Arc<Database>,
-    cached: Cached,
+    cached: StateCache,
     overlay: Overlay,
     effects: Vec<Effect>,
     /// Index of the last entry applied, and of the last one committed; `None` in an empty state.
@@ -83,7 +83,7 @@ struct Building {
 }
 
 /// Small tables that nearly every command reads, held decoded. Rebuilt from the rows when a database is opened.
-struct Cached {
+struct StateCache {
     globals: Globals,
     shards: ShardTable,
     nodes: BTreeMap<NodeId, NodeState>,
@@ -93,7 +93,7 @@ struct Cached {
     /// Those whose rows have changed since they were written.
     changed_queues: BTreeSet<Vec<u8>>,
     /// Who stands in lines behind more urgent ones.
-    behind: flow::Behind,
+    wait_queue_heads: limits::LowerPriorityHeads,
     /// How many workers each namespace has.
     workers: BTreeMap<String, u64>,
     /// Of tokens and the audit, and whether that was changed since it was written. What it came to before does not matter:
@@ -101,9 +101,9 @@ struct Cached {
     access: AccessCounts,
     access_changed: bool,
     /// How many rows of the audit are whose.
-    audit: BTreeMap<u64, u64>,
+    audit_counts: BTreeMap<u64, u64>,
     /// Of whom that has changed since it was written.
-    changed_audit: BTreeSet<u64>,
+    changed_audit_buckets: BTreeSet<u64>,
     /// Idempotency keys that expired before this instant are known to be gone: where the next search may start.
     keys_expired_until: Timestamp,
 }
@@ -113,34 +113,34 @@ struct CachedNamespace {
     row: Namespace,
     changed: bool,
     /// Of the keys that it counts.
-    run_keys: RunKeys,
+    run_keys: RunKeyCounts,
 }
 
-impl Building {
+impl PendingBatch {
     fn load(database: Arc<Database>) -> StoreResult<Self> {
         let (read, partition) = (database.engine(), database.partition);
         let globals = tables::globals(read, partition)?;
         let mut namespaces = BTreeMap::new();
         for (name, row) in tables::namespaces(read, &globals)? {
-            let run_keys = RunKeys::load(read, partition, &name)?;
+            let run_keys = RunKeyCounts::load(read, partition, &name)?;
             namespaces.insert(name, CachedNamespace { row, changed: false, run_keys });
         }
-        let cached = Cached {
+        let cached = StateCache {
             globals,
             namespaces,
             shards: tables::shards(read, partition)?,
             nodes: tables::nodes(read)?.into_iter().map(|node| (node.id, node)).collect(),
             queues: queues::load(read, partition)?,
             changed_queues: BTreeSet::new(),
-            behind: flow::load(read, partition)?,
-            workers: workers::count(read, partition)?,
+            wait_queue_heads: limits::load(read, partition)?,
+            workers: workers::count_by_namespace(read, partition)?,
             access: tables::access_counts(read, partition)?,
             access_changed: false,
-            audit: tables::audit_counts(read, partition)?,
-            changed_audit: BTreeSet::new(),
+            audit_counts: tables::audit_counts(read, partition)?,
+            changed_audit_buckets: BTreeSet::new(),
             keys_expired_until: Timestamp::MIN,
         };
-        let committed = tables::position(read, partition)?.map(|position| position.index);
+        let committed = tables::applied_position(read, partition)?.map(|position| position.index);
         let (overlay, effects) = (Overlay::new(globals.level), Vec::new());
         Ok(Self { database, cached, overlay, effects, applied: committed, committed })
     }
@@ -149,107 +149,115 @@ impl Building {
 impl Applier {
     /// A caller that makes a second one while there is a first breaks the state: see [`crate::Store::applier`].
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, building: None }
+        Self { shared, pending: None }
     }
 
     /// Applies one entry into the batch being built. One reply per command, in order.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> StoreResult<Vec<Reply>> {
-        let building = self.building()?;
-        let last = building.applied;
+        let batch = self.pending_batch()?;
+        let last = batch.applied;
         assert!(last.is_none_or(|last| index > last), "entry {index} comes after {last:?}");
-        let before = building.cached.globals.time;
+        let before = batch.cached.globals.time;
         assert!(entry.time >= before, "entry {index} is stamped {}, the one before it {before}", entry.time);
-        building.applied = Some(index);
-        building.cached.globals.time = entry.time;
-        let Building { database, cached, overlay, effects, .. } = building;
+        batch.applied = Some(index);
+        batch.cached.globals.time = entry.time;
+        let PendingBatch { database, cached, overlay, effects, .. } = batch;
         let mut apply = Apply::new(database, overlay, cached, effects, index, entry.time);
         #[cfg(madsim)]
-        campanile_seam::sim::applies(index);
-        let answer = |command| {
+        campanile_seam::sim::begin_entry(index);
+        let apply_command = |command| {
             let reply = apply.command(command);
             #[cfg(madsim)]
-            tell_answered(&apply);
+            report_command_applied(&apply);
             reply
         };
-        entry.commands.iter().map(answer).collect()
+        entry.commands.iter().map(apply_command).collect()
     }
 
     /// Writes everything applied since the last commit, together with `mark` and `index`, in one unsynced batch.
     /// There need not be any: blank and membership entries of the log only move the mark.
-    pub fn commit(&mut self, index: u64, mark: &[u8]) -> StoreResult<Effects> {
+    pub fn commit(&mut self, index: u64, applied_meta: &[u8]) -> StoreResult<Effects> {
         let shared = self.shared.clone();
-        let building = self.building()?;
-        let (applied, committed) = (building.applied, building.committed);
+        let batch = self.pending_batch()?;
+        let (applied, committed) = (batch.applied, batch.committed);
         assert!(committed.is_none_or(|last| index > last), "commit of {index} comes after {committed:?}");
         assert!(applied.is_none_or(|last| index >= last), "commit of {index}, but {applied:?} is applied");
-        let (globals, partition) = (building.cached.globals, building.database.partition);
-        let mut overlay = std::mem::replace(&mut building.overlay, Overlay::new(globals.level));
-        tables::put_position(&mut overlay, partition, &Position { index, mark: mark.to_vec() });
+        let (globals, partition) = (batch.cached.globals, batch.database.partition);
+        let mut overlay = std::mem::replace(&mut batch.overlay, Overlay::new(globals.level));
+        tables::put_applied_position(
+            &mut overlay,
+            partition,
+            &AppliedPosition { index, applied_meta: applied_meta.to_vec() },
+        );
         tables::put_globals(&mut overlay, partition, &globals);
         if globals.level >= Level::NAMESPACES {
-            for (name, namespace) in building.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
+            for (name, namespace) in batch.cached.namespaces.iter_mut().filter(|(_, namespace)| namespace.changed) {
                 tables::put_namespace(&mut overlay, partition, name, &namespace.row);
                 namespace.changed = false;
             }
         }
-        for key in std::mem::take(&mut building.cached.changed_queues) {
-            if let Some(queue) = building.cached.queues.get(&key) {
+        for key in std::mem::take(&mut batch.cached.changed_queues) {
+            if let Some(queue) = batch.cached.queues.get(&key) {
                 tables::put_queue(&mut overlay, key, &queue.row);
             }
         }
-        if std::mem::take(&mut building.cached.access_changed) {
-            tables::put_access_counts(&mut overlay, partition, &building.cached.access);
+        if std::mem::take(&mut batch.cached.access_changed) {
+            tables::put_access_counts(&mut overlay, partition, &batch.cached.access);
         }
-        for share in std::mem::take(&mut building.cached.changed_audit) {
-            let rows = building.cached.audit.get(&share).copied().unwrap_or_default();
-            tables::put_audit_count(&mut overlay, partition, share, rows);
+        for bucket in std::mem::take(&mut batch.cached.changed_audit_buckets) {
+            let rows = batch.cached.audit_counts.get(&bucket).copied().unwrap_or_default();
+            tables::put_audit_count(&mut overlay, partition, bucket, rows);
         }
-        shared.write(&building.database, overlay.into_batch(), index, globals)?;
-        (building.applied, building.committed) = (Some(index), Some(index));
-        Ok(Effects { index, time: globals.time, list: std::mem::take(&mut building.effects) })
+        shared.write(&batch.database, overlay.into_batch(), index, globals)?;
+        (batch.applied, batch.committed) = (Some(index), Some(index));
+        Ok(Effects { index, time: globals.time, list: std::mem::take(&mut batch.effects) })
     }
 
     /// Goes on from a received state, and drops what was being built on the old one. Views taken before stay as
     /// they are.
-    pub fn install_snapshot(&mut self, received: Received) -> StoreResult<()> {
+    pub fn install_snapshot(&mut self, received: ReceivedSnapshot) -> StoreResult<()> {
         self.shared.install(received)?;
-        self.building = None;
+        self.pending = None;
         Ok(())
     }
 
     /// Bytes of the batch being built.
     pub fn pending_bytes(&self) -> usize {
-        self.building.as_ref().map_or(0, |building| building.overlay.bytes())
+        self.pending.as_ref().map_or(0, |batch| batch.overlay.bytes())
     }
 
     /// The batch being built.
-    fn building(&mut self) -> StoreResult<&mut Building> {
-        match &mut self.building {
-            Some(building) => Ok(building),
-            none => Ok(none.insert(Building::load(self.shared.database())?)),
+    fn pending_batch(&mut self) -> StoreResult<&mut PendingBatch> {
+        match &mut self.pending {
+            Some(batch) => Ok(batch),
+            none => Ok(none.insert(PendingBatch::load(self.shared.database())?)),
         }
     }
 }
 
 /// Tells the simulator that a command is done, and of the rows that are only written with its batch.
 #[cfg(madsim)]
-fn tell_answered(apply: &Apply<'_>) {
+fn report_command_applied(apply: &Apply<'_>) {
     use campanile_model::codec::encode;
     use campanile_seam::sim;
 
     use crate::keys;
-    use crate::overlay::tell;
+    use crate::overlay::probe_row;
     if !sim::wants_details() {
         return;
     }
-    let Cached { namespaces, queues, changed_queues, .. } = &*apply.cached;
+    let StateCache { namespaces, queues, changed_queues, .. } = &*apply.cached;
     for (name, namespace) in namespaces.iter().filter(|(_, namespace)| namespace.changed) {
-        tell(keys::NAMESPACES, &keys::namespace(apply.partition, name), Some(&encode(&namespace.row, Level::NEWEST)));
+        probe_row(
+            keys::NAMESPACES,
+            &keys::namespace_key(apply.partition, name),
+            Some(&encode(&namespace.row, Level::NEWEST)),
+        );
     }
     for (key, queue) in changed_queues.iter().filter_map(|key| queues.get_key_value(key)) {
-        tell(keys::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));
+        probe_row(keys::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));
     }
-    sim::wrote(sim::Row::Detail(sim::Detail::Answered));
+    sim::record_row(sim::Row::Detail(sim::Detail::CommandEnd));
 }
 
 impl Drop for Applier {

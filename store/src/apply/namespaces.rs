@@ -9,13 +9,13 @@ use campanile_model::{
 use campanile_seam::sometimes;
 
 use super::CachedNamespace;
-use super::context::{Answer, Apply, Stop, reject};
-use super::idempotency::RunKeys;
+use super::context::{Apply, ApplyError, ApplyResult, reject};
+use super::idempotency::RunKeyCounts;
 use crate::engine::Read;
 use crate::{keys, tables};
 
 impl Apply<'_> {
-    pub fn check_namespace(&self, name: &str) -> Answer<()> {
+    pub fn check_namespace(&self, name: &str) -> ApplyResult<()> {
         if self.cached.namespaces.contains_key(name) {
             return Ok(());
         }
@@ -23,7 +23,7 @@ impl Apply<'_> {
     }
 
     /// The same for what would be added to it.
-    pub fn check_open(&self, name: &str) -> Answer<()> {
+    pub fn check_namespace_open(&self, name: &str) -> ApplyResult<()> {
         self.check_namespace(name)?;
         if self.cached.namespaces[name].row.closing {
             return reject(Code::NamespaceClosing, format!("namespace {name:?} is being deleted"));
@@ -32,62 +32,62 @@ impl Apply<'_> {
     }
 
     /// Refuses tasks and runs for which their namespace has no room.
-    pub fn check_quota(&self, name: &str, more: Counts) -> Answer<()> {
-        match self.exceeded(name, more, 0) {
-            Some(why) => {
+    pub fn check_quota(&self, name: &str, additional: Counts) -> ApplyResult<()> {
+        match self.exceeded_quota(name, additional, 0) {
+            Some(reason) => {
                 sometimes!(QuotaReached);
-                reject(Code::QuotaExceeded, why)
+                reject(Code::QuotaExceeded, reason)
             }
             None => Ok(()),
         }
     }
 
     /// Whether there would be room for so much more if one live run had gone.
-    pub fn has_room_without_one(&self, name: &str, more: Counts) -> bool {
-        self.exceeded(name, more, 1).is_none()
+    pub fn fits_quota_without_one_run(&self, name: &str, additional: Counts) -> bool {
+        self.exceeded_quota(name, additional, 1).is_none()
     }
 
     /// Why something that a run brings about cannot come: there is no room for so much more. To builds before this level there
     /// always is.
-    pub fn no_room(&self, name: &str, more: Counts) -> Option<String> {
-        let knows = self.cached.globals.level >= Level::ACCOUNTS;
-        let why = self.exceeded(name, more, 0).filter(|_| knows);
-        sometimes!(QuotaReached, why.is_some());
-        why
+    pub fn check_derived_quota(&self, name: &str, additional: Counts) -> Option<String> {
+        let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
+        let reason = self.exceeded_quota(name, additional, 0).filter(|_| level_reached);
+        sometimes!(QuotaReached, reason.is_some());
+        reason
     }
 
     /// What there would be too much of, after so many live runs have gone.
-    pub fn exceeded(&self, name: &str, more: Counts, gone: u64) -> Option<String> {
+    pub fn exceeded_quota(&self, name: &str, additional: Counts, ended_runs: u64) -> Option<String> {
         let namespace = self.cached.namespaces.get(name)?;
         let counts = namespace.row.counts;
-        let counts = Counts { live_runs: counts.live_runs.saturating_sub(gone), ..counts };
-        namespace.row.quota().exceeded(name, counts, more)
+        let counts = Counts { live_runs: counts.live_runs.saturating_sub(ended_runs), ..counts };
+        namespace.row.quota().exceeded(name, counts, additional)
     }
 
     /// Refuses a payload that is longer than the namespace takes.
-    pub fn check_payload(&self, name: &str, payload: Option<&Json>) -> Answer<()> {
+    pub fn check_payload(&self, name: &str, payload: Option<&Json>) -> ApplyResult<()> {
         let quota = self.cached.namespaces.get(name).map(|namespace| namespace.row.quota()).unwrap_or_default();
-        match quota.refuses(name, payload) {
-            Some(why) => {
+        match quota.payload_error(name, payload) {
+            Some(reason) => {
                 // The audit has the code, on every node the same.
-                let knows = self.cached.globals.level >= Level::PACE;
-                let code = if knows { Code::QuotaExceeded } else { Code::LimitExceeded };
-                Err(Stop::Rejected(Rejection::new(code, why).with_field("payload")))
+                let level_reached = self.cached.globals.level >= Level::PACE;
+                let code = if level_reached { Code::QuotaExceeded } else { Code::LimitExceeded };
+                Err(ApplyError::Rejected(Rejection::new(code, reason).with_field("payload")))
             }
             None => Ok(()),
         }
     }
 
-    pub fn set_quota(&mut self, name: &str, quota: Quota) -> Answer {
+    pub fn set_quota(&mut self, name: &str, quota: Quota) -> ApplyResult {
         self.change_namespace(name, |row| row.set_quota(quota))
     }
 
-    pub fn set_networks(&mut self, name: &str, networks: &NetworkRules) -> Answer {
+    pub fn set_networks(&mut self, name: &str, networks: &NetworkRules) -> ApplyResult {
         self.change_namespace(name, |row| row.set_networks(networks.clone()))
     }
 
-    fn change_namespace(&mut self, name: &str, change: impl FnOnce(&mut Namespace)) -> Answer {
-        self.check_open(name)?;
+    fn change_namespace(&mut self, name: &str, change: impl FnOnce(&mut Namespace)) -> ApplyResult {
+        self.check_namespace_open(name)?;
         let namespace = self.cached.namespaces.get_mut(name).expect("it is there");
         change(&mut namespace.row);
         namespace.changed = true;
@@ -95,7 +95,7 @@ impl Apply<'_> {
     }
 
     /// Counts for the namespace and for all together.
-    pub fn count(&mut self, name: &str, change: impl Fn(&mut Counts)) {
+    pub fn update_counts(&mut self, name: &str, change: impl Fn(&mut Counts)) {
         change(&mut self.cached.globals.counts);
         // Whatever is counted keeps its namespace from being removed.
         let namespace = self.cached.namespaces.get_mut(name).expect("what is counted has a namespace");
@@ -103,25 +103,25 @@ impl Apply<'_> {
         namespace.changed = true;
     }
 
-    pub fn create_namespace(&mut self, name: &str) -> Answer {
+    pub fn create_namespace(&mut self, name: &str) -> ApplyResult {
         if self.cached.namespaces.contains_key(name) {
-            self.check_open(name)?;
+            self.check_namespace_open(name)?;
             return Ok(Reply::Namespace(NamespaceChange::Unchanged));
         }
         if self.cached.namespaces.len() >= limits::NAMESPACES {
             return reject(Code::LimitExceeded, format!("there are {} namespaces already", limits::NAMESPACES));
         }
         // Builds before this level cannot read it.
-        let knows = self.cached.globals.level >= Level::ROOM;
-        let place = knows.then(|| self.next_place());
-        let row = Namespace { place, ..Namespace::new(self.time, Counts::default()) };
-        let namespace = CachedNamespace { row, changed: true, run_keys: RunKeys::default() };
+        let level_reached = self.cached.globals.level >= Level::ROOM;
+        let position = level_reached.then(|| self.next_log_position());
+        let row = Namespace { place: position, ..Namespace::new(self.time, Counts::default()) };
+        let namespace = CachedNamespace { row, changed: true, run_keys: RunKeyCounts::default() };
         self.cached.namespaces.insert(name.to_owned(), namespace);
         Ok(Reply::Namespace(NamespaceChange::Created))
     }
 
     /// Tasks and runs go before it, by commands of their own; its idempotency keys with it, a part at a time.
-    pub fn remove_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> Answer {
+    pub fn remove_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> ApplyResult {
         self.check_namespace(name)?;
         if name == DEFAULT_NAMESPACE {
             return reject(Code::InvalidField, "the default namespace stays");
@@ -134,52 +134,55 @@ impl Apply<'_> {
         self.close_namespace(name, max_keys)
     }
 
-    pub fn finish_namespace(&mut self, name: &str, max_keys: u32) -> Answer {
-        let goes = |namespace: &CachedNamespace| namespace.row.closing;
-        if self.cached.namespaces.get(name).is_some_and(goes) {
+    pub fn finish_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
+        let is_closing = |namespace: &CachedNamespace| namespace.row.closing;
+        if self.cached.namespaces.get(name).is_some_and(is_closing) {
             return self.close_namespace(name, max_keys);
         }
         Ok(Reply::Namespace(NamespaceChange::Unchanged))
     }
 
     /// Removes it if it is empty, and has it take nothing more if not.
-    fn close_namespace(&mut self, name: &str, max_keys: u32) -> Answer {
+    fn close_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
         let namespace = self.cached.namespaces.get_mut(name).expect("the caller has looked for it");
         let Counts { tasks, live_runs, .. } = namespace.row.counts;
         let is_empty = (tasks, live_runs) == (0, 0);
         namespace.row.closing = true;
         namespace.changed = true;
-        if !is_empty || !self.forget_keys(name, max_keys)? || !self.forget_all_workers(name, max_keys)? {
+        if !is_empty
+            || !self.delete_namespace_keys(name, max_keys)?
+            || !self.delete_namespace_workers(name, max_keys)?
+        {
             sometimes!(NamespaceClosed);
             return Ok(Reply::Namespace(NamespaceChange::Closing));
         }
-        self.forget_queues(name);
-        self.forget_grants(name)?;
-        self.forget_secrets(name)?;
+        self.delete_namespace_queues(name);
+        self.remove_namespace_grants(name)?;
+        self.delete_namespace_secrets(name)?;
         self.cached.namespaces.remove(name);
         tables::delete_namespace(self.overlay, self.partition, name);
         Ok(Reply::Namespace(NamespaceChange::Deleted))
     }
 
     /// Forgets idempotency keys of a namespace. Whether none is left.
-    fn forget_keys(&mut self, name: &str, max_keys: u32) -> Answer<bool> {
-        let prefix = keys::named(self.partition, name, "");
-        let end = keys::after_prefix(&prefix);
+    fn delete_namespace_keys(&mut self, name: &str, max_keys: u32) -> ApplyResult<bool> {
+        let prefix = keys::namespaced_key(self.partition, name, "");
+        let end = keys::prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let read = self.read();
         let rows = read.scan(keys::IDEM, Bound::Included(&prefix), upper, false).take(max_keys as usize);
         let rows: Vec<_> = rows.collect::<Result<_, _>>().map_err(crate::StoreError::from)?;
-        for (named, row) in &rows {
+        for (row_key, row) in &rows {
             let expires_at = tables::decode::<IdempotencyRow>(row)?.expires_at;
-            self.overlay.delete(keys::IDEM_EXPIRY, keys::key_expiry(expires_at, named));
-            self.overlay.delete(keys::IDEM, named.clone());
-            self.count_key(named, -1)?;
+            self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(expires_at, row_key));
+            self.overlay.delete(keys::IDEM, row_key.clone());
+            self.adjust_key_count(row_key, -1)?;
         }
         Ok(self.cached.namespaces[name].row.counts.idempotency_keys == 0)
     }
 
     /// A no-op unless it is the next one: another leader may have said so too.
-    pub fn raise_level(&mut self, to: Level) -> Answer {
+    pub fn raise_level(&mut self, to: Level) -> ApplyResult {
         if to != self.cached.globals.level.next() {
             return Ok(Reply::Lines { done: 0 });
         }
@@ -212,25 +215,25 @@ mod tests {
         Reply::Namespace(change)
     }
 
-    fn in_other(m: &Machine, name: &str, key: Option<&str>) -> Command {
-        let mut put = m.prepared_put("", by_hand(), PutMode::Create, None);
+    fn put_in_other(m: &Machine, name: &str, key: Option<&str>) -> Command {
+        let mut put = m.prepared_put("", manual_task(), PutMode::Create, None);
         put.task = TaskName { namespace: "other".into(), name: name.into() };
         put.idempotency = key.map(|key| Idempotency { key: key.into(), fingerprint: 1 });
         Command::PutTask(Box::new(put))
     }
 
     #[test]
-    fn the_same_name_stands_for_another_task_elsewhere() {
+    fn task_names_are_scoped_to_their_namespace() {
         let mut m = Machine::new();
-        let here = m.create("a", by_hand(), None);
-        assert_eq!(code(&m.run(in_other(&m, "a", None))), Some(Code::NamespaceNotFound));
+        let default_id = m.create("a", manual_task(), None);
+        assert_eq!(code(&m.run(put_in_other(&m, "a", None))), Some(Code::NamespaceNotFound));
         assert_eq!(m.run(create("other")), changed(NamespaceChange::Created));
         assert_eq!(m.run(create("other")), changed(NamespaceChange::Unchanged));
-        let there = match m.run(in_other(&m, "a", None)) {
+        let other_id = match m.run(put_in_other(&m, "a", None)) {
             Reply::Task(TaskReply { id, change: TaskChange::Created, .. }) => id,
             reply => panic!("{reply:?}"),
         };
-        assert_ne!(here, there);
+        assert_ne!(default_id, other_id);
         let run = m.trigger("a");
         let cancel = |namespace: &str| Command::CancelRun { namespace: namespace.into(), run };
         assert_eq!(code(&m.run(cancel("other"))), Some(Code::RunNotFound));
@@ -241,9 +244,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_done_in_a_namespace_that_is_not_there() {
+    fn commands_on_an_existing_run_need_an_existing_namespace() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
+        m.create("a", queue_task(), None);
         let run = m.trigger("a");
         let namespace = || "other".to_owned();
         let idempotency = || Some(Idempotency { key: "k".into(), fingerprint: 1 });
@@ -256,9 +259,9 @@ mod tests {
             Command::TriggerTask(TriggerTask { task: task(), idempotency: idempotency() }),
             Command::StartRun(Box::new(StartRun {
                 namespace: namespace(),
-                what: Started::Task("a".into()),
+                what: RunSource::Task("a".into()),
                 payload: None,
-                carried: Carried::default(),
+                carried: RunContext::default(),
                 idempotency: idempotency(),
             })),
             Command::RetryRun(Box::new(RetryRun {
@@ -288,17 +291,17 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_goes_when_it_is_empty() {
+    fn namespace_is_deleted_once_empty() {
         let mut m = Machine::new();
         assert_eq!(code(&m.run(delete("default", true))), Some(Code::InvalidField));
         assert_eq!(code(&m.run(delete("other", true))), Some(Code::NamespaceNotFound));
         m.run(create("other"));
         for key in ["x", "y"] {
-            m.run(in_other(&m, "", Some(key)));
+            m.run(put_in_other(&m, "", Some(key)));
         }
         assert_eq!(code(&m.run(delete("other", false))), Some(Code::NamespaceNotEmpty));
         assert_eq!(m.run(delete("other", true)), changed(NamespaceChange::Closing));
-        assert_eq!(code(&m.run(in_other(&m, "c", None))), Some(Code::NamespaceClosing));
+        assert_eq!(code(&m.run(put_in_other(&m, "c", None))), Some(Code::NamespaceClosing));
         assert_eq!(code(&m.run(create("other"))), Some(Code::NamespaceClosing));
         let tasks = m.view().list_tasks(&crate::TaskQuery { namespace: "other".into(), ..Default::default() }).unwrap();
         for task in tasks.items {
@@ -316,7 +319,7 @@ mod tests {
     #[test]
     fn levels_are_raised_one_by_one() {
         let mut m = Machine::at_level(Level::FIRST);
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         assert_eq!(m.view().namespace("default").unwrap().unwrap().counts.tasks, 1);
         let raise = |to| Command::RaiseLevel { to };
         assert_eq!(m.run(raise(Level(3))), Reply::Lines { done: 0 });
@@ -327,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_namespaces_and_no_more() {
+    fn namespaces_are_limited() {
         let mut m = Machine::new();
         let all = (1..limits::NAMESPACES).map(|number| create(&format!("n{number}")));
         assert!(m.run_all(all.collect()).iter().all(|reply| *reply == changed(NamespaceChange::Created)));
@@ -338,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_takes_with_it_what_is_its_own() {
+    fn deleting_a_namespace_removes_its_queues_secrets_and_workers() {
         let mut m = Machine::new();
         for namespace in ["x", "x2"].map(str::to_owned) {
             let secret = Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) };
@@ -350,25 +353,25 @@ mod tests {
                 Command::HearWorkers { workers: vec![(name, AboutWorker::default())] },
             ]);
         }
-        let there = |m: &Machine, namespace: &str| {
+        let contents = |m: &Machine, namespace: &str| {
             let name = WorkerName { namespace: namespace.into(), name: "w".into() };
             let worker = m.view().worker(&name).unwrap().is_some();
             (m.view().queues(namespace).unwrap().len(), m.view().secrets(namespace).unwrap().len(), worker)
         };
-        assert_eq!((there(&m, "x"), there(&m, "x2")), ((1, 1, true), (1, 1, true)));
+        assert_eq!((contents(&m, "x"), contents(&m, "x2")), ((1, 1, true), (1, 1, true)));
         assert_eq!(m.run(delete("x", false)), changed(NamespaceChange::Deleted));
-        assert_eq!((there(&m, "x"), there(&m, "x2")), ((0, 0, false), (1, 1, true)));
+        assert_eq!((contents(&m, "x"), contents(&m, "x2")), ((0, 0, false), (1, 1, true)));
     }
 
     #[test]
-    fn parts_need_room_before_they_are_made() {
-        for (tasks, live_runs, refused) in [(3, 4, true), (4, 3, true), (4, 4, false)] {
+    fn fan_out_needs_quota_for_all_children() {
+        for (tasks, live_runs, rejected) in [(3, 4, true), (4, 3, true), (4, 4, false)] {
             let mut m = Machine::new();
-            m.create("a", TaskSpec { shards: Some(3), ..by_hand() }, None);
+            m.create("a", TaskSpec { shards: Some(3), ..manual_task() }, None);
             let quota = Quota { tasks: Some(tasks), live_runs: Some(live_runs), ..Quota::default() };
             m.run(Command::SetQuota { namespace: "default".into(), quota });
             let reply = m.run(Command::TriggerTask(TriggerTask { task: named("a"), idempotency: None }));
-            assert_eq!(code(&reply) == Some(Code::QuotaExceeded), refused, "{tasks} tasks, {live_runs} runs");
+            assert_eq!(code(&reply) == Some(Code::QuotaExceeded), rejected, "{tasks} tasks, {live_runs} runs");
         }
     }
 
@@ -377,7 +380,7 @@ mod tests {
         let namespace = || "other".to_owned();
         let secret = Box::new(Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) });
         [
-            in_other(m, "new", Some("new")),
+            put_in_other(m, "new", Some("new")),
             Command::PutQueue { namespace: namespace(), queue: "mail".into(), settings: QueueSettings::default() },
             Command::PutSecret { namespace: namespace(), name: "s".into(), secret, instead_of: None },
             Command::SetQuota { namespace: namespace(), quota: Quota::default() },
@@ -386,13 +389,13 @@ mod tests {
     }
 
     #[test]
-    fn in_a_namespace_that_is_not_there_nothing_is_done() {
+    fn commands_in_a_missing_namespace_are_rejected() {
         let mut m = Machine::new();
         let (namespace, run) = (|| "other".to_owned(), RunId(5));
         let worker = || WorkerName { namespace: namespace(), name: "w".into() };
         let idempotency = || Some(Idempotency { key: "k".into(), fingerprint: 1 });
         let task = TaskName { namespace: namespace(), name: "a".into() };
-        let (what, carried) = (Started::Task("a".into()), Carried::default());
+        let (what, carried) = (RunSource::Task("a".into()), RunContext::default());
         let start = StartRun { namespace: namespace(), what, payload: None, carried, idempotency: idempotency() };
         let retry = RetryRun { namespace: namespace(), run, payload: None, idempotency: idempotency() };
         let claim = Claim { worker: worker(), queues: Vec::new(), ..claim_of("w", None, 1) };
@@ -415,10 +418,10 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_that_goes_changes_no_more_and_is_gone_with_its_last_task() {
+    fn closing_namespace_rejects_changes_until_it_is_deleted() {
         let mut m = Machine::new();
         m.run(create("other"));
-        m.run(in_other(&m, "a", None));
+        m.run(put_in_other(&m, "a", None));
         let finish = || Command::FinishNamespace { namespace: "other".into(), max_keys: 9 };
         assert_eq!(m.run(finish()), changed(NamespaceChange::Unchanged), "nobody wants it to go");
         assert_eq!(m.run(delete("other", true)), changed(NamespaceChange::Closing));

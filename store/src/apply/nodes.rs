@@ -7,50 +7,50 @@
 use campanile_model::{Code, Level, NodeId, NodeState, Reply, ShardId, ShardOwner, Token};
 use campanile_seam::planted;
 
-use super::context::{Answer, Apply, reject};
+use super::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::tables;
 
 impl Apply<'_> {
-    pub fn node_up(&mut self, id: NodeId, incarnation: u64, shards: &[(ShardId, NodeId)]) -> Answer {
+    pub fn node_up(&mut self, id: NodeId, incarnation: u64, shards: &[(ShardId, NodeId)]) -> ApplyResult {
         if id == NodeId::default() {
             return reject(Code::InvalidField, "0 is not a node's id");
         }
-        let known = self.cached.nodes.get(&id).cloned();
-        let place = Token::at(self.next_place());
-        let fence = match &known {
+        let previous = self.cached.nodes.get(&id).cloned();
+        let token = Token::at(self.next_log_position());
+        let fence = match &previous {
             Some(node) if node.incarnation == incarnation => node.fence,
-            _ => place,
+            _ => token,
         };
         self.set_node(NodeState { id, incarnation, fence, up: true });
-        if known.is_some_and(|node| node.incarnation != incarnation) {
+        if previous.is_some_and(|node| node.incarnation != incarnation) {
             self.emit(Effect::NodeFenced { node: id, fence });
         }
-        self.move_shards(shards, place);
+        self.move_shards(shards, token);
         Ok(Reply::Done)
     }
 
-    pub fn node_lost(&mut self, id: NodeId, shards: &[(ShardId, NodeId)]) -> Answer {
+    pub fn node_lost(&mut self, id: NodeId, shards: &[(ShardId, NodeId)]) -> ApplyResult {
         let Some(node) = self.cached.nodes.get(&id).cloned() else {
             return reject(Code::NodeNotFound, format!("node {id} was never up"));
         };
-        let fence = if planted!(ShardOwnerWithoutEpoch) { node.fence } else { Token::at(self.next_place()) };
+        let fence = if planted!(ShardOwnerWithoutEpoch) { node.fence } else { Token::at(self.next_log_position()) };
         self.set_node(NodeState { fence, up: false, ..node });
         self.emit(Effect::NodeFenced { node: id, fence });
         self.move_shards(shards, fence);
         Ok(Reply::Done)
     }
 
-    pub fn shards_given(&mut self, shards: &[(ShardId, NodeId)]) -> Answer {
-        let place = Token::at(self.next_place());
-        self.move_shards(shards, place);
+    pub fn handle_move_shards(&mut self, shards: &[(ShardId, NodeId)]) -> ApplyResult {
+        let token = Token::at(self.next_log_position());
+        self.move_shards(shards, token);
         Ok(Reply::Done)
     }
 
     /// Membership itself is not the state machine's. What a member leaves behind moves when it is lost.
-    pub fn node_removed(&mut self, id: NodeId) -> Answer {
+    pub fn node_removed(&mut self, id: NodeId) -> ApplyResult {
         if !self.cached.nodes.contains_key(&id) {
-            let fence = Token::at(self.next_place());
+            let fence = Token::at(self.next_log_position());
             self.set_node(NodeState { id, fence, ..NodeState::default() });
         }
         Ok(Reply::Done)
@@ -59,7 +59,7 @@ impl Apply<'_> {
     fn set_node(&mut self, node: NodeState) {
         if self.cached.globals.level >= Level::PACE {
             // What the entry lets in from here on is not void: it comes after the fence.
-            self.shared_place = None;
+            self.shared_position = None;
         }
         tables::put_node(self.overlay, self.partition, &node);
         self.cached.nodes.insert(node.id, node);
@@ -69,11 +69,11 @@ impl Apply<'_> {
     /// was made from tables that another change may have overtaken, and an attempt is never to be handed to a node that
     /// is not there. While no node is up, nobody owns them. Every move is under a new epoch. Shards that the cluster
     /// does not have are ignored.
-    fn move_shards(&mut self, shards: &[(ShardId, NodeId)], place: Token) {
+    fn move_shards(&mut self, shards: &[(ShardId, NodeId)], token: Token) {
         let as_listed = planted!(LostNodeGivenShards);
         let up: Vec<NodeId> = self.cached.nodes.values().filter(|node| node.up).map(|node| node.id).collect();
         let (mut moved, mut adopted) = (false, false);
-        let mut give = |entry: &mut ShardOwner, owner: NodeId| {
+        let mut assign = |entry: &mut ShardOwner, owner: NodeId| {
             moved = true;
             adopted |= entry.owner == NodeId::default();
             entry.owner = owner;
@@ -81,15 +81,15 @@ impl Apply<'_> {
         };
         for (shard, owner) in shards.iter().filter(|(_, owner)| as_listed || up.contains(owner)) {
             if let Some(entry) = self.cached.shards.shards.get_mut(usize::from(shard.0)) {
-                give(entry, *owner);
+                assign(entry, *owner);
             }
         }
-        let mut heirs = up.iter().copied().cycle();
-        let homeless = |entry: &&mut ShardOwner| !as_listed && !up.contains(&entry.owner);
-        for entry in self.cached.shards.shards.iter_mut().filter(homeless) {
-            let heir = heirs.next().unwrap_or_default();
-            if entry.owner != heir {
-                give(entry, heir);
+        let mut candidates = up.iter().copied().cycle();
+        let is_orphaned = |entry: &&mut ShardOwner| !as_listed && !up.contains(&entry.owner);
+        for entry in self.cached.shards.shards.iter_mut().filter(is_orphaned) {
+            let new_owner = candidates.next().unwrap_or_default();
+            if entry.owner != new_owner {
+                assign(entry, new_owner);
             }
         }
         if !moved {
@@ -98,7 +98,7 @@ impl Apply<'_> {
         tables::put_shards(self.overlay, self.partition, &self.cached.shards);
         if adopted && self.cached.globals.counts.live_runs > 0 {
             // Attempts handed out while nobody owned their shard were never made.
-            self.emit(Effect::NodeFenced { node: NodeId::default(), fence: place });
+            self.emit(Effect::NodeFenced { node: NodeId::default(), fence: token });
         }
         self.emit(Effect::ShardsMoved);
     }
@@ -112,7 +112,7 @@ mod tests {
     use crate::Effect;
 
     #[test]
-    fn a_restart_fences_and_a_second_hello_does_not() {
+    fn restart_fences_a_node_but_a_repeated_node_up_does_not() {
         let mut m = Machine::new();
         let fence = m.view().nodes().unwrap()[0].fence;
         let up = |incarnation| Command::NodeUp { node: NodeId(1), incarnation, shards: Vec::new() };
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_given_up_without_a_fence() {
+    fn moving_shards_fences_no_node() {
         let mut m = Machine::new();
         m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: vec![(ShardId(7), NodeId(2))] });
         let before = m.view().nodes().unwrap();
@@ -183,7 +183,7 @@ mod tests {
         // Decided while node 1 still owned them all, and committed after they had moved to node 2.
         m.run(Command::NodeLost { node: NodeId(2), shards: Vec::new() });
         assert!(owners(&m).iter().all(|owner| *owner == NodeId(3)));
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let run = m.trigger("a");
         assert_eq!((m.get_run(run).owner, m.get_run(run).epoch), (NodeId(3), 3));
 
@@ -199,9 +199,9 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_handed_to_nobody_is_looked_for_when_somebody_comes() {
+    fn node_zero_is_fenced_only_when_unowned_shards_are_adopted() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         m.trigger("a");
         let fenced = |id, fence| Effect::NodeFenced { node: NodeId(id), fence };
         let fence_of_first = |m: &Machine| m.view().nodes().unwrap()[0].fence;
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_node_zero() {
+    fn node_id_zero_is_rejected() {
         let mut m = Machine::new();
         assert_eq!(m.effects, [Effect::ShardsMoved], "of the shards that nobody owned nothing was to be delivered");
         let up = Command::NodeUp { node: NodeId(0), incarnation: 1, shards: Vec::new() };

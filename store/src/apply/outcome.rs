@@ -1,26 +1,26 @@
 //! `Outcomes`: attempts that ended, reported by the nodes that delivered them.
 
 use campanile_model::{
-    AttemptResult, Millis, Outcome, OutcomeLine, Reply, Run, RunId, RunState, Stage, TaskId, TaskState,
+    AttemptResult, Millis, Outcome, OutcomeItem, QueueStage, Reply, Run, RunId, RunState, TaskId, TaskState,
 };
 use campanile_seam::{planted, sometimes};
 
-use super::context::{Answer, Apply};
+use super::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::tables;
 
 impl Apply<'_> {
-    pub fn outcomes(&mut self, lines: &[OutcomeLine]) -> Answer {
-        let mut accepted = Vec::with_capacity(lines.len());
-        let runs: Vec<RunId> = lines.iter().map(|line| line.run).collect();
+    pub fn handle_outcomes(&mut self, items: &[OutcomeItem]) -> ApplyResult {
+        let mut accepted = Vec::with_capacity(items.len());
+        let runs: Vec<RunId> = items.iter().map(|item| item.run).collect();
         let runs = tables::live_runs(self.base, &runs)?;
         // A run's task is only looked at once the outcome counts, but most outcomes do.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
         let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
-        for (line, run) in lines.iter().zip(runs) {
+        for (item, run) in items.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
-            accepted.push(self.outcome(line, run, task)?);
+            accepted.push(self.apply_outcome(item, run, task)?);
         }
         Ok(Reply::Outcomes { accepted })
     }
@@ -28,30 +28,30 @@ impl Apply<'_> {
     /// Whether the outcome was accepted. It must be of the run's current attempt, and its node must not have been
     /// fenced since that began: then the attempt counts as unknown, whatever the node says.
     /// The run and its task are as they were before this batch.
-    fn outcome(&mut self, line: &OutcomeLine, run: Option<Run>, task: Option<TaskState>) -> Answer<bool> {
-        let Some(run) = tables::live_run_over(self.overlay, run, line.run)? else { return Ok(false) };
-        let stale = run.token != line.token && !planted!(StaleTokenAccepted);
-        let void = self.is_void(run.owner, run.token);
-        if void {
+    fn apply_outcome(&mut self, item: &OutcomeItem, run: Option<Run>, task: Option<TaskState>) -> ApplyResult<bool> {
+        let Some(run) = tables::overlaid_live_run(self.overlay, run, item.run)? else { return Ok(false) };
+        let stale = run.token != item.token && !planted!(StaleTokenAccepted);
+        let fenced = self.is_fenced(run.owner, run.token);
+        if fenced {
             sometimes!(OutcomeAfterFence);
         }
-        if run.state != RunState::Running || stale || (void && !planted!(ForgetTheFence)) {
+        if run.state != RunState::Running || stale || (fenced && !planted!(ForgetTheFence)) {
             return Ok(false);
         }
-        self.conclude(run, task, line.result, line.status, line.error.clone())?;
+        self.finish_attempt(run, task, item.result, item.status, item.error.clone())?;
         Ok(true)
     }
 
     /// What the end of its attempt makes of a run, and of the run's task: as it was before this batch, if it was read then.
     /// Answers the run's state.
-    pub fn conclude(
+    pub fn finish_attempt(
         &mut self,
         mut run: Run,
         task: Option<TaskState>,
         outcome: Outcome,
         status: Option<i32>,
         error: String,
-    ) -> Answer<RunState> {
+    ) -> ApplyResult<RunState> {
         let result = match outcome {
             Outcome::Succeeded => AttemptResult::Succeeded,
             Outcome::TimedOut | Outcome::Retry { timed_out: true, .. } => AttemptResult::TimedOut,
@@ -74,26 +74,26 @@ impl Apply<'_> {
             Outcome::Missed => (RunState::Missed, false),
         };
         // One that the batch itself has made was not there to be read.
-        let known = tables::task_over(self.overlay, task, run.task)?;
-        let task = known.map_or_else(|| tables::known_task(&self.read(), run.task), Ok)?;
-        let run = self.end(run, state, &task.namespace)?;
-        self.tell(task, &run, gone)?;
+        let prefetched = tables::overlaid_task(self.overlay, task, run.task)?;
+        let task = prefetched.map_or_else(|| tables::required_task(&self.read(), run.task), Ok)?;
+        let run = self.end_run(run, state, &task.namespace)?;
+        self.on_run_ended(task, &run, gone)?;
         Ok(state)
     }
 
     /// Makes a run that has left its queue wait in `state` until its next attempt is due.
     pub fn wait_for_attempt(&mut self, mut run: Run, state: RunState, delay: Millis) -> StoreResult<()> {
-        self.leave_flow(&mut run)?;
+        self.release_limits(&mut run)?;
         if let Some(work) = &mut run.work {
-            work.stage = Stage::Outside;
+            work.stage = QueueStage::Outside;
         }
         let wake_at = self.time.saturating_add(delay);
         run.state = state;
         run.retry_at = Some(wake_at);
-        self.announce(&run);
+        self.emit_run_changed(&run);
         tables::put_live_run(self.overlay, &run);
         tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
-        self.emit(Effect::RetryArmed { run: run.id, token: run.token, wake_at });
+        self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
         Ok(())
     }
 }
@@ -105,9 +105,9 @@ mod tests {
     use super::super::testing::*;
 
     #[test]
-    fn only_the_current_attempt_may_report_and_once() {
+    fn outcome_is_accepted_once_and_only_for_the_current_attempt() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let run = m.trigger("a");
         let token = m.get_run(run).token;
         assert!(!m.outcome_with(run, Token(token.0 - 1), Outcome::Succeeded));
@@ -120,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_one_command_see_what_those_before_them_did() {
+    fn items_of_a_command_see_the_changes_of_earlier_items() {
         let mut m = Machine::new();
-        let id = m.create("a", TaskSpec { pause_on_failure: Some(2), ..by_hand() }, None);
+        let id = m.create("a", TaskSpec { pause_on_failure: Some(2), ..manual_task() }, None);
         let runs = [m.trigger("a"), m.trigger("a")];
-        let lines = [runs[0], runs[0], runs[1]].map(|run| OutcomeLine {
+        let lines = [runs[0], runs[0], runs[1]].map(|run| OutcomeItem {
             run,
             token: m.get_run(run).token,
             result: Outcome::Failed,
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_fenced_node_may_not_report() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let run = m.trigger("a");
         m.run(Command::NodeUp { node: NodeId(1), incarnation: 12, shards: Vec::new() });
         assert!(!m.outcome(run, Outcome::Succeeded), "its node was restarted since");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_that_is_gone_pauses_the_version_it_was_given() {
+    fn gone_outcome_pauses_only_the_current_version() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let old = m.trigger("a");
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn the_history_keeps_the_latest_attempts() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let run = m.trigger("a");
         for _ in 0..limits::ATTEMPT_HISTORY + 2 {
             m.outcome(run, Outcome::Retry { after: Millis(0), timed_out: false });
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_an_attempt_is_said_of_it_of_its_run_and_of_its_task() {
+    fn outcome_updates_the_attempt_the_run_and_the_task() {
         let retry = |timed_out| Outcome::Retry { after: Millis::from_secs(5), timed_out };
         let cases = [
             (Outcome::Succeeded, AttemptResult::Succeeded, RunState::Succeeded, 0),
@@ -207,58 +207,58 @@ mod tests {
         ];
         for (outcome, result, state, failures) in cases {
             let mut m = Machine::new();
-            let id = m.create("a", TaskSpec { pause_on_failure: Some(9), ..by_hand() }, None);
+            let id = m.create("a", TaskSpec { pause_on_failure: Some(9), ..manual_task() }, None);
             let before = m.trigger("a");
             m.outcome(before, Outcome::Failed);
             let run = m.trigger("a");
             let token = m.get_run(run).token;
             m.now = at(3);
-            let line = OutcomeLine { run, token, result: outcome, status: Some(503), error: "no".into() };
-            m.run(Command::Outcomes { lines: vec![line] });
+            let item = OutcomeItem { run, token, result: outcome, status: Some(503), error: "no".into() };
+            m.run(Command::Outcomes { lines: vec![item] });
             let (ended_at, status, error) = (at(3), Some(503), "no".to_owned());
             let record = AttemptRecord { number: 1, token, node: NodeId(1), ended_at, result, status, error };
-            let (run, goes_on) = (m.get_run(run), state == RunState::Retrying);
-            let (finished_at, retry_at) = ((!goes_on).then_some(at(3)), goes_on.then_some(at(8)));
+            let (run, is_retrying) = (m.get_run(run), state == RunState::Retrying);
+            let (finished_at, retry_at) = ((!is_retrying).then_some(at(3)), is_retrying.then_some(at(8)));
             assert_eq!((run.state, run.finished_at, run.retry_at), (state, finished_at, retry_at), "{outcome:?}");
             assert_eq!((run.attempts, m.task(id).failures), (vec![record], failures), "{outcome:?}");
         }
     }
 
     #[test]
-    fn what_was_not_sent_by_its_start_by_is_counted_as_not_started() {
+    fn run_missed_at_start_by_counts_as_not_started() {
         let mut m = Machine::new();
-        let id = m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..by_hand() }, None);
+        let id = m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..manual_task() }, None);
         let runs = [m.trigger("a"), m.trigger("a")];
         assert!(m.outcome(runs[0], Outcome::Missed) && m.outcome(runs[1], Outcome::Succeeded));
         assert_eq!((m.task(id).tally.fired, m.task(id).tally.not_started), (2, 1));
-        assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
-        let line = |result| OutcomeLine { run: runs[0], token: Token(1), result, status: None, error: String::new() };
-        let since = |result| Command::Outcomes { lines: vec![line(Outcome::Succeeded), line(result)] }.since();
-        assert_eq!([Outcome::Failed, Outcome::Missed].map(since), [Level::FIRST, Level::ACCOUNTS]);
+        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
+        let item = |result| OutcomeItem { run: runs[0], token: Token(1), result, status: None, error: String::new() };
+        let required_level = |result| Command::Outcomes { lines: vec![item(Outcome::Succeeded), item(result)] }.since();
+        assert_eq!([Outcome::Failed, Outcome::Missed].map(required_level), [Level::FIRST, Level::ACCOUNTS]);
     }
 
     #[test]
-    fn each_outcome_is_told_to_the_task_that_it_is_of() {
+    fn each_outcome_updates_its_own_task() {
         let mut m = Machine::new();
-        let spec = TaskSpec { pause_on_failure: Some(9), ..by_hand() };
+        let spec = TaskSpec { pause_on_failure: Some(9), ..manual_task() };
         let tasks = ["a", "b"].map(|name| m.create(name, spec.clone(), None));
         let runs = ["a", "b", "b", "a"].map(|name| m.trigger(name));
         m.outcome(runs[0], Outcome::Succeeded);
         let (status, error) = (None, String::new());
         let lines = runs.map(|run| {
             let token = m.get_run(run).token;
-            OutcomeLine { run, token, result: Outcome::Failed, status, error: error.clone() }
+            OutcomeItem { run, token, result: Outcome::Failed, status, error: error.clone() }
         });
         let accepted = vec![false, true, true, true];
         assert_eq!(m.run(Command::Outcomes { lines: lines.to_vec() }), Reply::Outcomes { accepted });
         assert_eq!(tasks.map(|id| (m.task(id).failures, m.task(id).live)), [(1, vec![]), (2, vec![])]);
-        assert_eq!(m.view().contradictions().unwrap(), [""; 0]);
+        assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     }
 
     #[test]
-    fn failures_of_an_older_version_say_nothing_of_the_new_one() {
+    fn failures_of_an_older_version_do_not_count() {
         let mut m = Machine::new();
-        let spec = TaskSpec { pause_on_failure: Some(1), ..by_hand() };
+        let spec = TaskSpec { pause_on_failure: Some(1), ..manual_task() };
         let id = m.create("a", spec.clone(), None);
         let old = m.trigger("a");
         m.put("a", spec, None);

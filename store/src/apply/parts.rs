@@ -5,119 +5,120 @@
 //! an entry is bounded by the work it causes. How a part is done is nobody's business here.
 
 use campanile_model::{
-    AttemptLine, Carried, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, Fan, Followed, HANDLER_QUEUE, Inherited, Json,
-    Level, Millis, Origin, Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, Ratio, Run, RunState, Schedule,
-    Stage, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder, WorkerState, limits,
-    read_node_worker, suits,
+    AttemptItem, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, FanOut, HANDLER_QUEUE, Inherited, Json, Level, Millis,
+    OnEndState, Origin, Outcome, PARTS_AT_ONCE, Part, PreparedPut, PutMode, PutTask, QueueStage, Ratio, Run,
+    RunContext, RunState, Schedule, TaskId, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, Token, WorkerOrder,
+    WorkerState, labels_match, limits, parse_node_worker,
 };
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 
-use super::context::{Answer, Apply};
-use super::runs::Given;
+use super::context::{Apply, ApplyResult};
+use super::runs::RunInput;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::{self, Beside, Left};
+use crate::keys::{self, RunBlob, Subspace};
 use crate::{lookups, tables};
 
 /// What is overdue by less fires: a part always does.
-const ALWAYS: CatchUp =
+const ALWAYS_CATCH_UP: CatchUp =
     CatchUp { grace: Millis::from_days(36_500), window: Millis::from_days(36_500), policy: CatchUpPolicy::FireAll };
 
 /// Nodes have said by then that they do what is in a new queue.
-pub(super) const INTRODUCED_WITHIN: Millis = Millis::from_secs(2);
+pub(super) const NODE_REGISTRATION_DELAY: Millis = Millis::from_secs(2);
 
 /// The definition of a part, which holds for it alone what the whole says of every run.
-fn spec_of(part: Part, run: &Run, whole: TaskSpec, own_payload: Option<Json>, now: Timestamp) -> TaskSpec {
+fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<Json>, now: Timestamp) -> TaskSpec {
     let flow = run.flow.as_deref();
     let fair = flow.and_then(|flow| flow.parts.as_ref()?.fair.clone());
-    let carried = flow.map(|flow| Carried { fair, dedup: None, ..flow.flow.carried() });
+    let carried = flow.map(|flow| RunContext { fair, dedup: None, ..flow.flow.context() });
     TaskSpec {
-        payload: own_payload.or(whole.payload),
+        payload: own_payload.or(parent_spec.payload),
         labels: [("campanile/part-of".to_owned(), part.of.to_string())].into(),
-        priority: whole.priority,
-        timeout: whole.timeout,
-        deadline: whole.deadline,
-        catch_up: ALWAYS,
-        retry: whole.retry,
-        delivery: whole.delivery,
-        concurrency: whole.concurrency,
-        rate_limit: whole.rate_limit,
-        start_by: whole.start_by,
+        priority: parent_spec.priority,
+        timeout: parent_spec.timeout,
+        deadline: parent_spec.deadline,
+        catch_up: ALWAYS_CATCH_UP,
+        retry: parent_spec.retry,
+        delivery: parent_spec.delivery,
+        concurrency: parent_spec.concurrency,
+        rate_limit: parent_spec.rate_limit,
+        start_by: parent_spec.start_by,
         carried: carried.map(Box::new),
         part: Some(part),
-        ..TaskSpec::new(vec![Schedule::At(now)], whole.target)
+        ..TaskSpec::new(vec![Schedule::At(now)], parent_spec.target)
     }
 }
 
 /// Why there is none to do what all are to do. It fits into an attempt's record, however long the queue's name is.
-fn nobody(queue: &str, have_labels: bool) -> String {
-    let with = if have_labels { " with the labels wanted" } else { "" };
+fn no_workers_error(queue: &str, have_labels: bool) -> String {
+    let with_labels = if have_labels { " with the labels wanted" } else { "" };
     match queue.strip_prefix(HANDLER_QUEUE) {
-        Some(handler) => format!("no node{with} has a handler {handler:?}, or all that do are down or paused"),
+        Some(handler) => format!("no node{with_labels} has a handler {handler:?}, or all that do are down or paused"),
         None if queue == EXEC_QUEUE => {
-            format!("no node{with} runs commands (exec_allow), or all that do are down or paused")
+            format!("no node{with_labels} runs commands (exec_allow), or all that do are down or paused")
         }
-        None => format!("no worker of queue {queue:?}{with} was heard in the last minute, or all are paused"),
+        None => format!("no worker of queue {queue:?}{with_labels} was heard in the last minute, or all are paused"),
     }
 }
 
 impl Apply<'_> {
     /// Begins a run that is done in parts. Nobody delivers it, so it has no owner.
-    pub fn split(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
-        let begin = self.parts_begin(&run)?;
+    pub fn start_fan_out(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
+        let start_at = self.fan_out_start_time(&run)?;
         (run.state, run.token, run.retry_at) = (RunState::Running, token, None);
         run.attempt += 1;
         tables::put_live_run(self.overlay, &run);
-        self.announce(&run);
-        self.arm_parts(&run, begin);
+        self.emit_run_changed(&run);
+        self.arm_parts_timer(&run, start_at);
         Ok(())
     }
 
-    fn arm_parts(&mut self, run: &Run, wake_at: Timestamp) {
+    fn arm_parts_timer(&mut self, run: &Run, wake_at: Timestamp) {
         tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
-        self.emit(Effect::RetryArmed { run: run.id, token: run.token, wake_at });
+        self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
     }
 
     /// Makes the next parts of a run or, if it was cancelled, takes some back. Whether the line took effect.
-    pub fn go_on_with_parts(&mut self, line: &AttemptLine) -> Answer<bool> {
-        let run = match tables::live_run(&self.read(), line.run)? {
+    pub fn advance_fan_out(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
+        let run = match tables::live_run(&self.read(), item.run)? {
             Some(run) => Some(run),
-            None => tables::finished_run(&self.read(), line.run)?,
+            None => tables::finished_run(&self.read(), item.run)?,
         };
-        let is_meant = |run: &Run| run.token == line.expected && run.has_parts_to_go();
-        let Some(run) = run.filter(is_meant) else { return Ok(false) };
+        let is_current = |run: &Run| run.token == item.expected && run.has_pending_parts();
+        let Some(run) = run.filter(is_current) else { return Ok(false) };
         match run.flow.as_ref().and_then(|flow| flow.cancelled_by) {
-            _ if run.state.is_finished() => self.take_parts_back(run)?,
-            Some(by) => self.tell_parts(run, by)?,
-            None => self.make_parts(run)?,
+            _ if run.state.is_finished() => self.cancel_leftover_parts(run)?,
+            Some(deadline) => self.notify_next_parts(run, deadline)?,
+            None => self.create_next_parts(run)?,
         }
         Ok(true)
     }
 
-    fn make_parts(&mut self, mut run: Run) -> Answer<()> {
-        let task = tables::known_task(&self.read(), run.task)?;
-        let spec = tables::known_spec(&self.read(), run.task, run.version)?;
-        let own_payload = if run.own_payload { tables::left(&self.read(), run.id, Left::Payload)? } else { None };
-        let workers = match self.count_parts(&mut run, &task, &spec)? {
+    fn create_next_parts(&mut self, mut run: Run) -> ApplyResult<()> {
+        let task = tables::required_task(&self.read(), run.task)?;
+        let spec = tables::required_spec(&self.read(), run.task, run.version)?;
+        let own_payload =
+            if run.own_payload { tables::run_blob(&self.read(), run.id, RunBlob::Payload)? } else { None };
+        let workers = match self.plan_parts(&mut run, &task, &spec)? {
             Ok(workers) => workers,
-            Err(why) => {
+            Err(error) => {
                 // Those that are there go on, and the next attempt makes the others.
                 let after = spec.retry.initial;
-                let again = Outcome::Retry { after, timed_out: false };
-                let outcome = if run.attempt < spec.retry.max_attempts { again } else { Outcome::Failed };
-                self.conclude(run, None, outcome, None, why)?;
+                let retry = Outcome::Retry { after, timed_out: false };
+                let outcome = if run.attempt < spec.retry.max_attempts { retry } else { Outcome::Failed };
+                self.finish_attempt(run, None, outcome, None, error)?;
                 return Ok(());
             }
         };
         let (total, _) = run.shards().unwrap_or_default();
-        let made = run.parts().map_or(0, |parts| parts.made);
-        let next = made..total.min(made + bound!(PartsAtOnce, PARTS_AT_ONCE));
-        let count = next.len() as u32;
+        let created = run.parts().map_or(0, |parts| parts.made);
+        let batch = created..total.min(created + knob!(ChildRunsPerEntry, PARTS_AT_ONCE));
+        let count = batch.len() as u32;
         let mut first = None;
-        for index in next {
+        for index in batch {
             let for_worker = workers.as_ref().and_then(|workers| workers.get(index as usize));
             let part = Part { of: run.id, index, total };
-            let mut spec = spec_of(part, &run, spec.clone(), own_payload.clone(), self.time);
+            let mut spec = part_spec(part, &run, spec.clone(), own_payload.clone(), self.time);
             if self.level() >= Level::V16 {
                 spec.carried.get_or_insert_default().inherited = self.inheritance(&run, &task);
                 spec.priority = run.flow.as_ref().map_or(spec.priority, |flow| flow.flow.priority);
@@ -126,23 +127,23 @@ impl Apply<'_> {
                 spec.labels.insert("campanile/worker".to_owned(), worker.clone());
                 if spec.deadline.is_none() {
                     // Nobody else may begin it: without an end it would wait for ever.
-                    let begins = spec.start_by.unwrap_or(limits::BROADCAST_DEADLINE);
-                    spec.start_by = Some(begins);
-                    spec.deadline = Some(Millis(begins.0.saturating_add(spec.timeout.0)));
+                    let start_by = spec.start_by.unwrap_or(limits::BROADCAST_DEADLINE);
+                    spec.start_by = Some(start_by);
+                    spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
                 }
                 spec.for_worker = Some(worker.clone());
             }
-            let made = self.make_one_shot(&task.namespace, spec);
-            first = first.or(Some(made));
+            let part_task = self.make_one_shot(&task.namespace, spec);
+            first = first.or(Some(part_task));
         }
         if let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) {
             parts.made += count;
             parts.tasks.extend(first.map(|first| (first, count)));
         }
-        sometimes!(PartsMadeInSteps, made > 0);
+        sometimes!(ChildRunsCreatedInSteps, created > 0);
         tables::put_live_run(self.overlay, &run);
-        if run.has_parts_to_go() {
-            self.arm_parts(&run, self.time);
+        if run.has_pending_parts() {
+            self.arm_parts_timer(&run, self.time);
         }
         Ok(())
     }
@@ -154,29 +155,29 @@ impl Apply<'_> {
     }
 
     /// The receiver of a part has answered 410: pauses the task whose run it is a part of, as that run's own 410 would.
-    pub fn pause_task_of_whole(&mut self, part: &Run) -> Answer<()> {
+    pub fn pause_parent_task(&mut self, part: &Run) -> ApplyResult<()> {
         let (id, version) = lookups::definition_of(&self.read(), part, self.level())?;
         let is_current = |task: &TaskState| task.version == version && task.status == TaskStatus::Active;
         if id != part.task
             && let Some(mut task) = tables::task(&self.read(), id)?.filter(is_current)
         {
             self.set_paused(&mut task)?;
-            self.put(&task);
+            self.save_task(&task);
         }
         Ok(())
     }
 
     /// Gives the parts that a run has so far a new priority. There are at most [`limits::SHARDS`] of them.
-    pub fn prioritize_parts(&mut self, whole: &Run, priority: i8) -> Answer<()> {
-        let made = whole.parts().map_or(&[][..], |parts| &parts.tasks);
-        for id in made.iter().flat_map(|(first, count)| first.0..first.0 + u64::from(*count)) {
+    pub fn prioritize_parts(&mut self, parent: &Run, priority: i8) -> ApplyResult<()> {
+        let task_ranges = parent.parts().map_or(&[][..], |parts| &parts.tasks);
+        for id in task_ranges.iter().flat_map(|(first, count)| first.0..first.0 + u64::from(*count)) {
             let Some(mut task) = tables::task(&self.read(), TaskId(id))? else { continue };
             // The part may not have fired yet.
             task.route.iter_mut().for_each(|route| route.priority = priority);
             task.flow.iter_mut().for_each(|flow| flow.priority = priority);
-            self.put(&task);
+            self.save_task(&task);
             for run in self.find_live_runs(&task, usize::MAX)? {
-                let run = tables::known_live_run(&self.read(), run)?;
+                let run = tables::required_live_run(&self.read(), run)?;
                 self.change_priority(run, priority)?;
             }
         }
@@ -185,14 +186,17 @@ impl Apply<'_> {
 
     /// Before a part is replayed, gives its task the target and the policies that the task of the whole run has by now,
     /// as the replay of any other run gets them. Other tasks are returned as they are.
-    pub fn refresh_part(&mut self, mut task: TaskState) -> Answer<TaskState> {
-        let Some(Fan::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
+    pub fn refresh_part(&mut self, mut task: TaskState) -> ApplyResult<TaskState> {
+        let Some(FanOut::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
         let read = self.read();
-        let whole = lookups::run(&read, part.of)?.filter(|_| self.level() >= Level::V16 && task.next.is_none());
-        let owner = whole.map(|whole| tables::task(&read, whole.task)).transpose()?.flatten();
-        let Some(owner) = owner.filter(|owner| owner.status != TaskStatus::Deleted) else { return Ok(task) };
-        let before = tables::known_spec(&read, task.id, task.version)?;
-        let TaskSpec { target, timeout, retry, delivery, .. } = tables::known_spec(&read, owner.id, owner.version)?;
+        let parent = lookups::run(&read, part.of)?.filter(|_| self.level() >= Level::V16 && task.next.is_none());
+        let parent_task = parent.map(|parent| tables::task(&read, parent.task)).transpose()?.flatten();
+        let Some(parent_task) = parent_task.filter(|parent_task| parent_task.status != TaskStatus::Deleted) else {
+            return Ok(task);
+        };
+        let before = tables::required_spec(&read, task.id, task.version)?;
+        let TaskSpec { target, timeout, retry, delivery, .. } =
+            tables::required_spec(&read, parent_task.id, parent_task.version)?;
         let spec = TaskSpec { target, timeout, retry, delivery, ..before.clone() };
         // A part of a broadcast is for one worker of one queue.
         if spec == before || (spec.for_worker.is_some() && spec.target.queue() != before.target.queue()) {
@@ -203,58 +207,58 @@ impl Apply<'_> {
             PutTask { task: name, spec, mode: PutMode::Update, begins: task.status, idempotency: None, prepared: None };
         let TaskState { since, spread, .. } = task;
         let prepared = PreparedPut { expected: None, unchanged: false, since, next: None, period: None, spread };
-        self.update(&mut task, &put, &prepared)?;
+        self.update_task(&mut task, &put, &prepared)?;
         Ok(task)
     }
 
     /// The workers that a run's parts are for, if each has its own; or why its next parts cannot be made now. There has to be room
     /// for all that are left, so that no run begins what it cannot end.
-    fn count_parts(
+    fn plan_parts(
         &mut self,
         run: &mut Run,
         task: &TaskState,
         spec: &TaskSpec,
     ) -> StoreResult<Result<Option<Vec<String>>, String>> {
-        let room_for = |apply: &Self, tasks: u32, live_runs: u32| {
+        let check_quota = |apply: &Self, tasks: u32, live_runs: u32| {
             let more = Counts { tasks: tasks.into(), live_runs: live_runs.into(), ..Counts::default() };
-            apply.no_room(&task.namespace, more).map_or(Ok(()), Err)
+            apply.check_derived_quota(&task.namespace, more).map_or(Ok(()), Err)
         };
-        let Some(Fan::Each(ratio)) = run.flow.as_ref().and_then(|flow| flow.flow.fan) else {
+        let Some(FanOut::Each(ratio)) = run.flow.as_ref().and_then(|flow| flow.flow.fan) else {
             let (total, _) = run.shards().unwrap_or_default();
-            let left = total - run.parts().map_or(0, |parts| parts.made);
-            let workers = tables::left(&self.read(), run.id, Left::Workers)?.map(|names| names.names());
-            return Ok(room_for(self, left, 0).map(|()| workers));
+            let remaining = total - run.parts().map_or(0, |parts| parts.made);
+            let workers = tables::run_blob(&self.read(), run.id, RunBlob::Workers)?.map(|names| names.names());
+            return Ok(check_quota(self, remaining, 0).map(|()| workers));
         };
-        let found = self.workers_for(&task.namespace, spec)?.and_then(|found| {
-            let parts = found.len() as u32;
+        let workers = self.broadcast_workers(&task.namespace, spec)?.and_then(|workers| {
+            let parts = workers.len() as u32;
             // Who has triggered it was let in with one run: nobody knew of how many parts.
-            room_for(self, parts, if run.origin == Origin::Schedule { 0 } else { parts }).map(|()| found)
+            check_quota(self, parts, if run.origin == Origin::Schedule { 0 } else { parts }).map(|()| workers)
         });
-        Ok(found.map(|found| Some(self.count_workers(run, found, ratio))))
+        Ok(workers.map(|workers| Some(self.fix_broadcast_workers(run, workers, ratio))))
     }
 
     /// The workers that are to do a run now, by name; or why there are none.
-    fn workers_for(&self, namespace: &str, spec: &TaskSpec) -> StoreResult<Result<Vec<String>, String>> {
+    fn broadcast_workers(&self, namespace: &str, spec: &TaskSpec) -> StoreResult<Result<Vec<String>, String>> {
         let (Some(queue), Some(broadcast)) = (spec.target.queue(), &spec.broadcast) else {
             return Ok(Err("no worker does what it wants".to_owned()));
         };
-        let there_are = self.cached.workers.get(namespace).copied().unwrap_or_default();
-        if there_are > limits::BROADCAST_WORKERS {
-            let most = limits::BROADCAST_WORKERS;
-            return Ok(Err(format!("the namespace remembers {there_are} workers, and {most} can be looked at")));
+        let worker_count = self.cached.workers.get(namespace).copied().unwrap_or_default();
+        if worker_count > limits::BROADCAST_WORKERS {
+            let max = limits::BROADCAST_WORKERS;
+            return Ok(Err(format!("the namespace remembers {worker_count} workers, and {max} can be looked at")));
         }
-        let wanted = || spec.target.labels().into_iter().chain([&broadcast.labels]);
-        let prefix = keys::beside_named(self.partition, Beside::Worker, namespace, "");
+        let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
+        let prefix = keys::subspace_key(self.partition, Subspace::Worker, namespace, "");
         let (read, mut found) = (self.read(), Vec::new());
-        for row in tables::beside(&read, &prefix) {
+        for row in tables::scan_names(&read, &prefix) {
             let (key, row) = row?;
             let row: WorkerState = tables::decode(&row)?;
-            let is_wanted = wanted().all(|it| suits(it, &row.about.labels));
-            let does_it = row.about.queues.contains(&queue);
-            sometimes!(NodeNotMeant, does_it && !is_wanted && queue.starts_with('@'));
-            if is_wanted && does_it {
-                let name = keys::read_beside(&key).map(|(_, name)| name.to_owned());
-                found.extend(name.filter(|name| self.is_there(&queue, name, &row)));
+            let has_labels = selectors().all(|selector| labels_match(selector, &row.about.labels));
+            let serves_queue = row.about.queues.contains(&queue);
+            sometimes!(NodeNotSelected, serves_queue && !has_labels && queue.starts_with('@'));
+            if has_labels && serves_queue {
+                let name = keys::parse_subspace_key(&key).map(|(_, name)| name.to_owned());
+                found.extend(name.filter(|name| self.is_worker_available(&queue, name, &row)));
             }
         }
         Ok(match found.len() {
@@ -262,161 +266,162 @@ impl Apply<'_> {
             0 if self.cached.globals.level < Level::RETRY_NOW => {
                 Err(format!("no worker of queue {queue:?} that was heard in the last minute has the labels wanted"))
             }
-            0 => Err(nobody(&queue, wanted().any(|labels| !labels.is_empty()))),
-            many if many > limits::SHARDS as usize => {
-                Err(format!("{many} workers are to do it, and a run has at most {} parts", limits::SHARDS))
+            0 => Err(no_workers_error(&queue, selectors().any(|labels| !labels.is_empty()))),
+            count if count > limits::SHARDS as usize => {
+                Err(format!("{count} workers are to do it, and a run has at most {} parts", limits::SHARDS))
             }
             _ => Ok(found),
         })
     }
 
     /// Whether a worker of a queue is there. A node is for as long as it is up: one that was lost may have been heard a moment before.
-    fn is_there(&self, queue: &str, worker: &str, row: &WorkerState) -> bool {
-        match read_node_worker(worker).filter(|_| self.knows_nodes(queue)) {
+    fn is_worker_available(&self, queue: &str, worker: &str, row: &WorkerState) -> bool {
+        match parse_node_worker(worker).filter(|_| self.is_node_queue(queue)) {
             Some(id) => row.order == WorkerOrder::Work && self.cached.nodes.get(&id).is_some_and(|node| node.up),
-            None => row.is_at_work(self.time),
+            None => row.is_accepting_runs(self.time),
         }
     }
 
     /// Whether a queue is one of the nodes. To builds before this level they are workers like others.
-    fn knows_nodes(&self, queue: &str) -> bool {
+    fn is_node_queue(&self, queue: &str) -> bool {
         self.cached.globals.level >= Level::ROOM && queue.starts_with('@')
     }
 
     /// Whether a run waits for one node alone, which is lost.
-    pub fn waits_in_vain(&self, run: &Run) -> bool {
+    pub fn targets_lost_node(&self, run: &Run) -> bool {
         let route = run.work.as_ref().map(|work| &work.route).filter(|_| run.is_in_queue());
-        let worker = route.filter(|route| self.knows_nodes(&route.queue)).and_then(|route| route.worker.as_deref());
-        let node = worker.and_then(read_node_worker);
+        let worker = route.filter(|route| self.is_node_queue(&route.queue)).and_then(|route| route.worker.as_deref());
+        let node = worker.and_then(parse_node_worker);
         node.is_some_and(|id| self.cached.nodes.get(&id).is_none_or(|node| !node.up))
     }
 
     /// To have waited for a lost node counts as an attempt. For the next one it may be there again.
-    pub fn wait_no_longer(&mut self, mut run: Run, retry_after: Option<Millis>) -> Answer<()> {
+    pub fn fail_on_lost_node(&mut self, mut run: Run, retry_after: Option<Millis>) -> ApplyResult<()> {
         self.leave_queue(&run)?;
-        let mut why = String::new();
+        let mut error = String::new();
         if let Some(work) = run.work.as_mut() {
-            work.stage = Stage::Outside;
-            why = format!("{} was lost before it began", work.route.worker.as_deref().unwrap_or_default());
+            work.stage = QueueStage::Outside;
+            error = format!("{} was lost before it began", work.route.worker.as_deref().unwrap_or_default());
         }
-        (run.state, run.token) = (RunState::Running, Token::at(self.next_place()));
+        (run.state, run.token) = (RunState::Running, Token::at(self.next_log_position()));
         run.attempt += 1;
         let outcome = retry_after.map_or(Outcome::Failed, |after| Outcome::Retry { after, timed_out: false });
-        self.conclude(run, None, outcome, None, why)?;
+        self.finish_attempt(run, None, outcome, None, error)?;
         Ok(())
     }
 
     /// When the first parts of a run are made: now, unless its queue has just begun, and nodes have yet to say that they do what is in it.
-    fn parts_begin(&self, run: &Run) -> StoreResult<Timestamp> {
-        let is_for_each = run.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(Fan::Each(_))));
-        let task = if is_for_each { Some(tables::known_task(&self.read(), run.task)?) } else { None };
-        let route = task.and_then(|task| task.route).filter(|route| self.knows_nodes(&route.queue));
-        let begun = route.and_then(|route| self.queue_began(&route));
-        Ok(begun.map_or(self.time, |begun| begun.saturating_add(INTRODUCED_WITHIN).max(self.time)))
+    fn fan_out_start_time(&self, run: &Run) -> StoreResult<Timestamp> {
+        let is_broadcast = run.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))));
+        let task = if is_broadcast { Some(tables::required_task(&self.read(), run.task)?) } else { None };
+        let route = task.and_then(|task| task.route).filter(|route| self.is_node_queue(&route.queue));
+        let created_at = route.and_then(|route| self.queue_created_at(&route));
+        Ok(created_at.map_or(self.time, |created_at| created_at.saturating_add(NODE_REGISTRATION_DELAY).max(self.time)))
     }
 
     /// From now on the run has a part for each of these.
-    fn count_workers(&mut self, run: &mut Run, workers: Vec<String>, ratio: Ratio) -> Vec<String> {
+    fn fix_broadcast_workers(&mut self, run: &mut Run, workers: Vec<String>, ratio: Ratio) -> Vec<String> {
         sometimes!(BroadcastBegun);
         if let Some(flow) = run.flow.as_mut() {
-            flow.flow.fan = Some(Fan::whole(workers.len() as u32, ratio));
+            flow.flow.fan = Some(FanOut::whole(workers.len() as u32, ratio));
         }
-        tables::put_left(self.overlay, run.id, Left::Workers, &Json::from_names(&workers));
+        tables::put_run_blob(self.overlay, run.id, RunBlob::Workers, &Json::from_names(&workers));
         workers
     }
 
     /// A run has ended, and was perhaps a part. The last part ends the run that it is of.
-    pub fn count_part(&mut self, ended: &Run) -> Answer<()> {
+    pub fn record_part_result(&mut self, ended: &Run) -> ApplyResult<()> {
         // To do a part again changes nothing of what was.
-        let counts = ended.origin == Origin::Schedule;
-        let Some(part) = ended.part().filter(|_| counts) else { return Ok(()) };
-        let Some(mut whole) = tables::live_run(&self.read(), part.of)? else { return Ok(()) };
-        let (total, needed) = whole.shards().unwrap_or_default();
-        let Some(parts) = whole.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
+        let is_original = ended.origin == Origin::Schedule;
+        let Some(part) = ended.part().filter(|_| is_original) else { return Ok(()) };
+        let Some(mut parent) = tables::live_run(&self.read(), part.of)? else { return Ok(()) };
+        let (total, needed) = parent.shards().unwrap_or_default();
+        let Some(parts) = parent.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let has_succeeded = ended.state == RunState::Succeeded;
         *(if has_succeeded { &mut parts.succeeded } else { &mut parts.failed }) += 1;
         let (succeeded, failed) = (parts.succeeded, parts.failed);
         if succeeded + failed < total {
-            tables::put_live_run(self.overlay, &whole);
+            tables::put_live_run(self.overlay, &parent);
             return Ok(());
         }
         parts.tasks.clear();
         let (outcome, error) = if succeeded >= needed {
-            sometimes!(PartsJoined);
+            sometimes!(ChildRunsJoined);
             (Outcome::Succeeded, String::new())
         } else {
             (Outcome::Failed, format!("{succeeded} of {total} parts have succeeded, and {needed} had to"))
         };
-        self.conclude(whole, None, outcome, None, error)?;
+        self.finish_attempt(parent, None, outcome, None, error)?;
         Ok(())
     }
 
     /// The parts of a cancelled run are to end by then, and it ends with the last of them. Whether it has all its parts.
-    pub fn end_parts_by(&mut self, run: &mut Run, by: Timestamp) -> bool {
-        let is_whole = run.state == RunState::Running && run.shards().is_some() && !run.has_parts_to_go();
-        let knows = self.cached.globals.level >= Level::ROOM;
-        let Some(flow) = run.flow.as_mut().filter(|_| is_whole && knows) else { return false };
-        flow.cancelled_by = Some(by);
+    pub fn cancel_parts_by(&mut self, run: &mut Run, deadline: Timestamp) -> bool {
+        let has_all_parts = run.state == RunState::Running && run.shards().is_some() && !run.has_pending_parts();
+        let is_supported = self.cached.globals.level >= Level::ROOM;
+        let Some(flow) = run.flow.as_mut().filter(|_| has_all_parts && is_supported) else { return false };
+        flow.cancelled_by = Some(deadline);
         // From here on those are counted that know of it.
         flow.parts.iter_mut().for_each(|parts| parts.made = 0);
         tables::put_live_run(self.overlay, run);
-        self.arm_parts(run, self.time);
+        self.arm_parts_timer(run, self.time);
         true
     }
 
     /// Tells the next parts of a run that it was cancelled.
-    fn tell_parts(&mut self, mut run: Run, by: Timestamp) -> Answer<()> {
+    fn notify_next_parts(&mut self, mut run: Run, deadline: Timestamp) -> ApplyResult<()> {
         let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
-        let of_entry = |(first, count): &(TaskId, u32)| first.0..first.0 + u64::from(*count);
-        let most = bound!(PartsAtOnce, PARTS_AT_ONCE) as usize;
-        let next: Vec<u64> = parts.tasks.iter().flat_map(of_entry).skip(parts.made as usize).take(most).collect();
-        parts.made += next.len() as u32;
+        let task_ids = |(first, count): &(TaskId, u32)| first.0..first.0 + u64::from(*count);
+        let batch_size = knob!(ChildRunsPerEntry, PARTS_AT_ONCE) as usize;
+        let batch: Vec<u64> =
+            parts.tasks.iter().flat_map(task_ids).skip(parts.made as usize).take(batch_size).collect();
+        parts.made += batch.len() as u32;
         tables::put_live_run(self.overlay, &run);
-        if run.has_parts_to_go() {
-            self.arm_parts(&run, self.time);
+        if run.has_pending_parts() {
+            self.arm_parts_timer(&run, self.time);
         }
-        sometimes!(PartsToldToEnd);
-        next.into_iter().try_for_each(|part| self.take_part_back(TaskId(part), Some(by)))
+        sometimes!(ChildRunsGivenGrace);
+        batch.into_iter().try_for_each(|part| self.cancel_part(TaskId(part), Some(deadline)))
     }
 
     /// The run was cancelled. Its parts are, too.
-    fn take_parts_back(&mut self, mut run: Run) -> Answer<()> {
+    fn cancel_leftover_parts(&mut self, mut run: Run) -> ApplyResult<()> {
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
         let parts = flow.parts.as_mut();
         let last = parts.and_then(|parts| parts.tasks.pop().map(|last| (last, parts.tasks.is_empty())));
         let Some(((first, count), is_last)) = last else { return Ok(()) };
         if is_last && !flow.flow.is_followed {
-            flow.followed = Followed::No;
+            flow.followed = OnEndState::No;
         }
         // They were made by one entry, one after the other.
-        for place in 0..u64::from(count) {
-            self.take_part_back(TaskId(first.0 + place), None)?;
+        for offset in 0..u64::from(count) {
+            self.cancel_part(TaskId(first.0 + offset), None)?;
         }
-        sometimes!(PartsTakenBack);
+        sometimes!(ChildRunsCancelled);
         tables::put_finished_run(self.overlay, &run);
         self.arm_follow_up(&run);
         Ok(())
     }
 
     /// Cancels a part. The worker that has it may end it until then, if that is said.
-    fn take_part_back(&mut self, id: TaskId, by: Option<Timestamp>) -> Answer<()> {
+    fn cancel_part(&mut self, id: TaskId, deadline: Option<Timestamp>) -> ApplyResult<()> {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(()) };
         if let Some(next) = task.next.take() {
             // Its only occurrence has fired, then, and its run never begins.
             let due = (next.scheduled_at, next.due_at);
-            self.start_run(&mut task, due, Origin::Schedule, true, &Given::default())?;
+            self.start_run(&mut task, due, Origin::Schedule, true, &RunInput::default())?;
             task.decided_until = next.scheduled_at;
             self.finish_task(&mut task);
-            self.put(&task);
+            self.save_task(&task);
         }
         for run in self.find_live_runs(&task, usize::MAX)? {
-            let mut run = tables::known_live_run(&self.read(), run)?;
-            if let Some(by) = by.filter(|_| run.lease().is_some()) {
-                self.end_lease_by(&mut run, by);
+            let mut run = tables::required_live_run(&self.read(), run)?;
+            if let Some(deadline) = deadline.filter(|_| run.lease().is_some()) {
+                self.end_lease_by(&mut run, deadline);
                 continue;
             }
-            let run = self.cancel(run, &task.namespace)?;
-            self.tell(tables::known_task(&self.read(), id)?, &run, false)?;
+            let run = self.end_run_as_cancelled(run, &task.namespace)?;
+            self.on_run_ended(tables::required_task(&self.read(), id)?, &run, false)?;
         }
         Ok(())
     }

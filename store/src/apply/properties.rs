@@ -6,8 +6,8 @@ use std::ops::Bound;
 use campanile_model::*;
 use proptest::prelude::*;
 
+use super::effect_checks::check_effects;
 use super::testing::*;
-use super::told::check_told;
 use crate::engine::mem::MemDisk;
 use crate::{Applier, Digest, Effect, Store, View};
 
@@ -21,7 +21,7 @@ pub enum Step {
     Trigger { name: u8, key: u8 },
     Cancel(u8),
     Fire { pick: u8, stale: bool, gap: u8 },
-    Lapse { pick: u8, reason: u8, count: u8, gap: u8 },
+    Skip { pick: u8, reason: u8, count: u8, gap: u8 },
     Outcome { pick: u8, result: u8, stale: bool },
     Attempt { pick: u8, action: u8, stale: bool },
     NodeUp { node: u8, incarnation: u8 },
@@ -40,11 +40,11 @@ pub enum Step {
     PutQueue { limits: u8 },
     DeleteQueue,
     Claim { worker: u8, id: u8, max: u8 },
-    Beat { pick: u8, stale: bool },
+    Heartbeat { pick: u8, stale: bool },
     Complete { pick: u8, result: u8, stale: bool },
     EndLease { pick: u8, action: u8 },
-    HearWorkers,
-    OrderWorker(WorkerOrder),
+    TouchWorkers,
+    SetWorkerMode(WorkerOrder),
     Retry { pick: u8, forget: bool },
     Start { name: u8, key: u8 },
     Stop { pick: u8, within: u8 },
@@ -68,7 +68,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         9 => (any::<u8>(), prop::bool::weighted(0.2), 1..5u8)
             .prop_map(|(pick, stale, gap)| Step::Fire { pick, stale, gap }),
         3 => (any::<u8>(), 0..6u8, 0..4u8, 0..5u8)
-            .prop_map(|(pick, reason, count, gap)| Step::Lapse { pick, reason, count, gap }),
+            .prop_map(|(pick, reason, count, gap)| Step::Skip { pick, reason, count, gap }),
         9 => (any::<u8>(), 0..6u8, prop::bool::weighted(0.2))
             .prop_map(|(pick, result, stale)| Step::Outcome { pick, result, stale }),
         5 => (any::<u8>(), 0..4u8, prop::bool::weighted(0.2))
@@ -89,13 +89,13 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         1 => (0..5u8).prop_map(|limits| Step::PutQueue { limits }),
         1 => Just(Step::DeleteQueue),
         6 => (0..2u8, 0..4u8, 1..4u8).prop_map(|(worker, id, max)| Step::Claim { worker, id, max }),
-        3 => (any::<u8>(), prop::bool::weighted(0.2)).prop_map(|(pick, stale)| Step::Beat { pick, stale }),
+        3 => (any::<u8>(), prop::bool::weighted(0.2)).prop_map(|(pick, stale)| Step::Heartbeat { pick, stale }),
         5 => (any::<u8>(), 0..4u8, prop::bool::weighted(0.2))
             .prop_map(|(pick, result, stale)| Step::Complete { pick, result, stale }),
         3 => (any::<u8>(), 0..5u8).prop_map(|(pick, action)| Step::EndLease { pick, action }),
-        1 => Just(Step::HearWorkers),
+        1 => Just(Step::TouchWorkers),
         1 => prop_oneof![Just(WorkerOrder::Work), Just(WorkerOrder::Pause), Just(WorkerOrder::Drain)]
-            .prop_map(Step::OrderWorker),
+            .prop_map(Step::SetWorkerMode),
         2 => any::<(u8, bool)>().prop_map(|(pick, forget)| Step::Retry { pick, forget }),
         4 => (0..4u8, 0..4u8).prop_map(|(name, key)| Step::Start { name, key }),
         1 => any::<(u8, u8)>().prop_map(|(pick, within)| Step::Stop { pick, within: within % 9 }),
@@ -132,15 +132,15 @@ fn seconds_after(instant: Timestamp, secs: u8) -> Next {
 
 /// What was seen along a history.
 #[derive(Default)]
-struct Witness {
+struct HistoryChecker {
     fired: BTreeMap<OccurrenceId, RunId>,
     attempts: BTreeMap<RunId, (u32, Token)>,
     ended: BTreeSet<RunId>,
     decided: BTreeMap<TaskId, Timestamp>,
 }
 
-impl Witness {
-    fn watch(&mut self, effects: &[Effect], view: &View) {
+impl HistoryChecker {
+    fn observe(&mut self, effects: &[Effect], view: &View) {
         for effect in effects {
             match effect {
                 Effect::AttemptReady { run } => {
@@ -165,19 +165,19 @@ impl Witness {
 fn all_tasks(view: &View) -> Vec<TaskState> {
     // Ids are places in the log, so the test knows them all: one entry gives out few.
     (1..=view.index())
-        .flat_map(|index| (0..8).map(move |position| TaskId::at(LogPlace::new(Partition::FIRST, index, position))))
+        .flat_map(|index| (0..8).map(move |position| TaskId::at(LogPosition::new(Partition::FIRST, index, position))))
         .filter_map(|id| view.task(id).unwrap())
         .collect()
 }
 
 /// What holds in every state.
-fn check(view: &View) {
-    let contradictions = view.contradictions().unwrap();
-    assert!(contradictions.is_empty(), "at entry {}: {contradictions:#?}", view.index());
+fn assert_integrity(view: &View) {
+    let violations = view.check_integrity().unwrap();
+    assert!(violations.is_empty(), "at entry {}: {violations:#?}", view.index());
 }
 
 /// The command that a step comes to in this state; `None` if there is nothing for it to be about.
-fn command(step: Step, m: &Machine) -> Option<Command> {
+fn command_for(step: Step, m: &Machine) -> Option<Command> {
     let view = m.view();
     let tasks = all_tasks(&view);
     let live = view.live_runs(None, usize::MAX).unwrap();
@@ -188,14 +188,14 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             let next = Some(seconds_after(decided, delay + 1));
             let (mut spec, next) = match kind {
                 4 | 5 if view.level() >= Level::WORK => {
-                    let is_picky = number == 0 && view.level() >= Level::COMMANDS;
-                    let labels = if is_picky { gpu() } else { Labels::new() };
+                    let needs_labels = number == 0 && view.level() >= Level::COMMANDS;
+                    let labels = if needs_labels { gpu() } else { Labels::new() };
                     let fair_key = Some(number.to_string());
                     let target = Target::Queue(QueueTarget { fair_key, labels, ..QueueTarget::new("mail") });
                     let deadline = (kind == 5).then(|| Millis::from_secs(20));
                     (TaskSpec { target, deadline, priority: delay as i8 - 4, ..recurring() }, next)
                 }
-                6 | 7 if view.level() >= Level::FLOW => (with_flow(number, kind == 7, delay), next),
+                6 | 7 if view.level() >= Level::FLOW => (spec_with_policies(number, kind == 7, delay), next),
                 8 if view.level() >= Level::COMMANDS => {
                     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
                     (TaskSpec { target, ..recurring() }, next)
@@ -209,7 +209,7 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
                     (TaskSpec { shards: Some(u32::from(delay) % 3 + 1), success_ratio, ..recurring() }, next)
                 }
                 0 => (one_shot(0), next),
-                1 => (by_hand(), None),
+                1 => (manual_task(), None),
                 2 => (TaskSpec { remaining: Some(2), on_finish: OnFinish::Delete, ..recurring() }, next),
                 _ => (TaskSpec { pause_on_failure: Some(2), ..recurring() }, next),
             };
@@ -236,13 +236,14 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             let armed: Vec<_> = tasks.iter().filter(|task| task.next.is_some()).collect();
             let task = pick(&armed, number)?;
             let scheduled_at = task.next?.scheduled_at;
-            let following = (!task.one_shot).then(|| seconds_after(scheduled_at, gap));
+            let next_occurrence = (!task.one_shot).then(|| seconds_after(scheduled_at, gap));
             let version = task.version - u32::from(stale);
-            let line = FireLine { task: task.id, version, scheduled_at, decision: Decision::Fire, next: following };
+            let item =
+                FireItem { task: task.id, version, scheduled_at, decision: Decision::Fire, next: next_occurrence };
             // The second one is stale by the first.
-            Command::Fire { lines: vec![line.clone(), line] }
+            Command::Fire { lines: vec![item.clone(), item] }
         }
-        Step::Lapse { pick: number, reason, count, gap } => {
+        Step::Skip { pick: number, reason, count, gap } => {
             let armed: Vec<_> = tasks.iter().filter(|task| task.next.is_some()).collect();
             let task = pick(&armed, number)?;
             let scheduled_at = task.next?.scheduled_at;
@@ -250,9 +251,9 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             let reason = reasons.get(usize::from(reason)).copied().unwrap_or(Reason::Paused);
             let last = seconds_after(scheduled_at, count.saturating_sub(1)).scheduled_at;
             let decision = Decision::Lapse { last, count: u64::from(count), reason };
-            let following = (!task.one_shot).then(|| seconds_after(last, gap));
-            let line = FireLine { task: task.id, version: task.version, scheduled_at, decision, next: following };
-            Command::Fire { lines: vec![line] }
+            let next_occurrence = (!task.one_shot).then(|| seconds_after(last, gap));
+            let item = FireItem { task: task.id, version: task.version, scheduled_at, decision, next: next_occurrence };
+            Command::Fire { lines: vec![item] }
         }
         Step::Outcome { result: 5, .. } if view.level() < Level::ACCOUNTS => return None,
         Step::Outcome { pick: number, result, stale } => {
@@ -266,15 +267,15 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
                 Outcome::Missed,
             ][usize::from(result)];
             let token = Token(run.token.0 - u64::from(stale && run.token.0 > 0));
-            let line = OutcomeLine { run: run.id, token, result, status: None, error: "because".into() };
-            Command::Outcomes { lines: vec![line.clone(), line] }
+            let item = OutcomeItem { run: run.id, token, result, status: None, error: "because".into() };
+            Command::Outcomes { lines: vec![item.clone(), item] }
         }
         Step::Attempt { pick: number, action, stale } => {
             let run = pick(&live, number)?;
             let action = [AttemptAction::Retry, AttemptAction::Repeat, AttemptAction::GiveUp, AttemptAction::Expire]
                 [usize::from(action)];
             let expected = Token(run.token.0 + u64::from(stale));
-            Command::Attempts { lines: vec![AttemptLine { run: run.id, expected, action }] }
+            Command::Attempts { lines: vec![AttemptItem { run: run.id, expected, action }] }
         }
         Step::NodeUp { node, incarnation } => {
             Command::NodeUp { node: NodeId(node.into()), incarnation: incarnation.into(), shards: every_shard_to(node) }
@@ -287,10 +288,10 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             let retries = live.iter().filter_map(|run| run.retry_at);
             let leases = live.iter().filter_map(|run| run.lease()).map(|lease| lease.until);
             let deadlines = live.iter().filter(|run| run.work.is_some() || run.flow.is_some()).map(|run| run.due_at);
-            let followed = to_go_on(&view, &tasks).into_iter().filter_map(|run| run.finished_at);
-            let runs = retries.chain(leases).chain(deadlines).chain(followed);
-            let open = tasks.iter().filter_map(|task| task.next).map(|next| next.due_at).chain(runs).min();
-            Command::TrimTimers { before: open.map_or(Timestamp::LAST, |open| open.min(m.now)) }
+            let pending = runs_with_pending_steps(&view, &tasks).into_iter().filter_map(|run| run.finished_at);
+            let runs = retries.chain(leases).chain(deadlines).chain(pending);
+            let earliest_pending = tasks.iter().filter_map(|task| task.next).map(|next| next.due_at).chain(runs).min();
+            Command::TrimTimers { before: earliest_pending.map_or(Timestamp::LAST, |open| open.min(m.now)) }
         }
         Step::PostponeTimer { pick: number, wake_at } => {
             let task = pick(&tasks, number)?;
@@ -319,11 +320,11 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
         Step::PutQueue { .. }
         | Step::DeleteQueue
         | Step::Claim { .. }
-        | Step::Beat { .. }
+        | Step::Heartbeat { .. }
         | Step::Complete { .. }
         | Step::EndLease { .. }
-        | Step::HearWorkers
-        | Step::OrderWorker(_)
+        | Step::TouchWorkers
+        | Step::SetWorkerMode(_)
         | Step::Retry { .. }
             if view.level() < Level::WORK =>
         {
@@ -353,15 +354,15 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
                     claim.queues.remove(0);
                 }
                 claim.about.queues = claim.queues.clone();
-                claim.queues.insert(0, own_queue("mail", &claim.worker.name));
+                claim.queues.insert(0, private_queue("mail", &claim.worker.name));
             }
             Command::Claim(Box::new(claim))
         }
-        Step::Beat { pick: number, stale } => {
+        Step::Heartbeat { pick: number, stale } => {
             let run = pick(&live, number)?;
             let token = Token(run.token.0 + u64::from(stale));
             let checkpoint = (number % 2 == 0).then(|| Json::from_value(&number.into()));
-            let lines = vec![BeatLine { run: run.id, token, progress: None, checkpoint }];
+            let lines = vec![HeartbeatItem { run: run.id, token, progress: None, checkpoint }];
             Command::Beat(Box::new(Beat { worker: worker("w0"), lines }))
         }
         Step::Complete { pick: number, result, stale } => {
@@ -373,9 +374,9 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
                 3 => Completion::Released,
                 _ => Completion::Failed { error: "why".into(), retry: Default::default(), prepared },
             };
-            let line = CompleteLine { run: run.id, token: Token(run.token.0 + u64::from(stale)), result };
+            let item = CompleteItem { run: run.id, token: Token(run.token.0 + u64::from(stale)), result };
             // The second one says it again.
-            Command::Complete(Box::new(Complete { worker: worker("w0"), lines: vec![line.clone(), line] }))
+            Command::Complete(Box::new(Complete { worker: worker("w0"), lines: vec![item.clone(), item] }))
         }
         Step::EndLease { pick: number, action } => {
             let leased: Vec<_> = live.iter().filter(|run| run.lease().is_some()).collect();
@@ -388,7 +389,7 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
                 AttemptAction::Repeat,
                 AttemptAction::GiveUp,
             ][usize::from(action)];
-            Command::Attempts { lines: vec![AttemptLine { run: run.id, expected: run.token, action }] }
+            Command::Attempts { lines: vec![AttemptItem { run: run.id, expected: run.token, action }] }
         }
         Step::Retry { pick: number, forget } => {
             let runs = tasks.iter().flat_map(|task| view.runs_of(task.id, &Default::default()).unwrap().items);
@@ -401,8 +402,8 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             }
             Command::RetryRun(Box::new(RetryRun { namespace, run: run.id, payload, idempotency: None }))
         }
-        Step::OrderWorker(order) => Command::OrderWorker { worker: worker("w1"), order },
-        Step::HearWorkers => {
+        Step::SetWorkerMode(order) => Command::OrderWorker { worker: worker("w1"), order },
+        Step::TouchWorkers => {
             let workers = vec![(worker("w1"), AboutWorker::default())];
             Command::HearWorkers { workers }
         }
@@ -410,8 +411,8 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
         Step::Start { name: number, key } => {
             let TaskName { namespace, name } = task_name(number);
             let payload = (key > 0).then(|| Json::from_value(&key.into()));
-            let carried = Carried { concurrency: (key > 1).then(|| key.to_string()), ..Carried::default() };
-            let what = Started::Task(name);
+            let carried = RunContext { concurrency: (key > 1).then(|| key.to_string()), ..RunContext::default() };
+            let what = RunSource::Task(name);
             Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
         }
         Step::Stop { pick: number, within } => {
@@ -432,12 +433,12 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
             Command::RetryNow { namespace, run: run.id }
         }
         Step::Follow(number) => {
-            let followed = to_go_on(&view, &tasks);
-            let run = pick(&followed, number)?;
-            let action = if run.has_parts_to_go() { AttemptAction::Parts } else { AttemptAction::Follow };
-            let line = AttemptLine { run: run.id, expected: run.token, action };
+            let pending = runs_with_pending_steps(&view, &tasks);
+            let run = pick(&pending, number)?;
+            let action = if run.has_pending_parts() { AttemptAction::Parts } else { AttemptAction::Follow };
+            let item = AttemptItem { run: run.id, expected: run.token, action };
             // The second one comes too late.
-            Command::Attempts { lines: vec![line.clone(), line] }
+            Command::Attempts { lines: vec![item.clone(), item] }
         }
         Step::Audit(_) | Step::TrimAudit { .. } if view.level() < Level::ACCESS => return None,
         Step::Audit(number) => {
@@ -453,13 +454,13 @@ fn command(step: Step, m: &Machine) -> Option<Command> {
 }
 
 /// Runs of which parts are to be made or to go, and those that something is to follow.
-fn to_go_on(view: &View, tasks: &[TaskState]) -> Vec<Run> {
+fn runs_with_pending_steps(view: &View, tasks: &[TaskState]) -> Vec<Run> {
     let runs = tasks.iter().flat_map(|task| view.runs_of(task.id, &Default::default()).unwrap().items);
-    runs.filter(Run::goes_on_by_itself).collect()
+    runs.filter(Run::has_immediate_step).collect()
 }
 
 /// One that shares limits with others, and is followed.
-fn with_flow(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
+fn spec_with_policies(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
     let target = Target::Queue(QueueTarget::new("mail"));
     let mode = [DedupMode::Reject, DedupMode::Replace, DedupMode::Extend][usize::from(variant % 3)];
     let dedup = Dedup { key: "one".into(), ttl: Millis::from_secs(15), mode };
@@ -484,23 +485,23 @@ fn with_flow(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
 }
 
 /// Runs a history and returns its log.
-pub fn live_through(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
+pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
     // Most begin where most can happen; the others see the level rise.
     let newest = Level::NEWEST.0;
     let level = if steps.len().is_multiple_of(3) { steps.len() as u16 / 3 % newest + 1 } else { newest };
     let mut m = Machine::at_level(Level(level)).with_node();
-    let mut witness = Witness::default();
+    let mut checker = HistoryChecker::default();
     for step in steps {
         if let Step::Wait(secs) = step {
             m.now = m.now.saturating_add(Millis::from_secs(u64::from(*secs)));
         }
-        let Some(command) = command(*step, &m) else { continue };
+        let Some(command) = command_for(*step, &m) else { continue };
         let before = m.view();
         m.run(command);
         let view = m.view();
-        witness.watch(&m.effects, &view);
-        check_told(&before, &view, &m.effects);
-        check(&view);
+        checker.observe(&m.effects, &view);
+        check_effects(&before, &view, &m.effects);
+        assert_integrity(&view);
     }
     let log = m.log.clone();
     (m, log)
@@ -529,7 +530,7 @@ fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Digest {
 proptest! {
     #[test]
     fn invariants_hold_along_every_history(steps in proptest::collection::vec(any_step(), 1..80)) {
-        let (m, log) = live_through(&steps);
+        let (m, log) = run_history(&steps);
         let digest = m.view().digest().unwrap();
         for (chunk, reopen) in [(1, true), (3, false), (7, true), (log.len().max(1), false)] {
             prop_assert_eq!(replay(&log, chunk, reopen), digest, "in chunks of {}", chunk);
@@ -537,23 +538,23 @@ proptest! {
     }
 
     #[test]
-    fn a_view_stays_as_it_was(
+    fn view_is_unaffected_by_later_writes(
         before in proptest::collection::vec(any_step(), 1..40),
         after in proptest::collection::vec(any_step(), 1..40),
     ) {
-        let (mut m, _) = live_through(&before);
+        let (mut m, _) = run_history(&before);
         let view = m.view();
         let digest = view.digest().unwrap();
         let live = view.live_runs(None, usize::MAX).unwrap();
         for step in after {
-            if let Some(command) = command(step, &m) {
+            if let Some(command) = command_for(step, &m) {
                 m.run(command);
                 m.view().live_runs(None, usize::MAX).unwrap();
             }
         }
         prop_assert_eq!(view.digest().unwrap(), digest);
         prop_assert_eq!(view.live_runs(None, usize::MAX).unwrap(), live);
-        check(&view);
+        assert_integrity(&view);
     }
 }
 
@@ -582,13 +583,16 @@ fn ids_and_keys_of_two_partitions_cannot_collide() {
         });
         rows.collect()
     };
-    let (ours, theirs) = (keys(&first.view()), keys(&other.view()));
-    assert!(ours.len() > 10 && ours.is_disjoint(&theirs));
-    assert!(ours.iter().all(|(_, key)| key[0] == 0) && theirs.iter().all(|(_, key)| key[0] == 7));
-    let there = other.view().find_task(&named("every")).unwrap().unwrap();
-    assert_eq!((there.id.place().partition(), there.id.place().index()), (Partition(7), every.place().index()));
-    assert_ne!(there.id, every);
-    assert_eq!(other.view().contradictions().unwrap(), Vec::<String>::new());
+    let (first_keys, other_keys) = (keys(&first.view()), keys(&other.view()));
+    assert!(first_keys.len() > 10 && first_keys.is_disjoint(&other_keys));
+    assert!(first_keys.iter().all(|(_, key)| key[0] == 0) && other_keys.iter().all(|(_, key)| key[0] == 7));
+    let other_task = other.view().find_task(&named("every")).unwrap().unwrap();
+    assert_eq!(
+        (other_task.id.place().partition(), other_task.id.place().index()),
+        (Partition(7), every.place().index())
+    );
+    assert_ne!(other_task.id, every);
+    assert_eq!(other.view().check_integrity().unwrap(), Vec::<String>::new());
 }
 
 /// The applier is told about every entry once, in order.
@@ -609,7 +613,7 @@ fn an_entry_is_not_committed_twice() {
 
 #[test]
 #[should_panic(expected = "is applied")]
-fn what_is_applied_is_committed_with_its_own_index() {
+fn commit_index_cannot_be_below_the_applied_index() {
     let mut m = Machine::new();
     m.applier.apply(m.index + 2, &Entry { time: m.now, commands: Vec::new() }).unwrap();
     m.applier.commit(m.index + 1, b"mark").unwrap();
@@ -617,20 +621,20 @@ fn what_is_applied_is_committed_with_its_own_index() {
 
 #[test]
 #[should_panic(expected = "is stamped")]
-fn the_clock_of_the_log_never_goes_back() {
+fn log_time_never_goes_back() {
     let mut m = Machine::new();
     m.applier.apply(m.index + 1, &Entry { time: at(-1), commands: Vec::new() }).unwrap();
 }
 
 /// By this its owner knows when it has grown large enough to be written.
 #[test]
-fn the_applier_says_how_much_it_holds() {
+fn applier_reports_its_pending_bytes() {
     let mut m = Machine::new();
-    let written = m.applier.pending_bytes();
+    let baseline = m.applier.pending_bytes();
     let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let commands = vec![Command::PutRole { name: "reader".into(), role }];
     m.applier.apply(m.index + 1, &Entry { time: m.now, commands }).unwrap();
-    assert!(m.applier.pending_bytes() > written + "reader".len());
+    assert!(m.applier.pending_bytes() > baseline + "reader".len());
     m.applier.commit(m.index + 1, b"mark").unwrap();
-    assert_eq!(m.applier.pending_bytes(), written);
+    assert_eq!(m.applier.pending_bytes(), baseline);
 }

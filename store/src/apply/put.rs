@@ -1,20 +1,20 @@
 //! `PutTask`: a task is created, or gets a new version.
 
-use campanile_model::codec::Later;
+use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Counts, Flow, Next, OnFinish, PreparedPut, PutMode, PutTask, Route, Tally, TaskChange, TaskId, TaskState,
-    TaskStatus, Timestamp, limits,
+    Code, Counts, Next, OnFinish, PreparedPut, PutMode, PutTask, QueueBinding, RunPolicy, Tally, TaskChange, TaskId,
+    TaskState, TaskStatus, Timestamp, limits,
 };
-use campanile_seam::bound;
+use campanile_seam::knob;
 
-use super::context::{Answer, Apply, reject};
+use super::context::{Apply, ApplyResult, reject};
 use crate::tables;
 
 impl Apply<'_> {
-    pub fn put_task(&mut self, put: &PutTask) -> Answer {
+    pub fn put_task(&mut self, put: &PutTask) -> ApplyResult {
         let namespace = &put.task.namespace;
         self.check_namespace(namespace)?;
-        if let Some(reply) = self.recall(namespace, put.idempotency.as_ref())? {
+        if let Some(reply) = self.stored_reply(namespace, put.idempotency.as_ref())? {
             return Ok(reply);
         }
         let name = &put.task.name;
@@ -22,51 +22,51 @@ impl Apply<'_> {
         let current = if name.is_empty() { None } else { tables::find_task(&self.read(), self.partition, &put.task)? };
         match (put.mode, &current) {
             (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("there is a task {name:?} already")),
-            (PutMode::UpdateVersion(wanted), Some(task)) => super::context::check_version(task, Some(wanted))?,
+            (PutMode::UpdateVersion(expected), Some(task)) => super::context::check_version(task, Some(expected))?,
             (PutMode::UpdateVersion(_) | PutMode::Update, None) => return task_not_found(name),
             // An id names a task that apply made, never one to be made.
             (_, None) if name.parse::<TaskId>().is_ok() => return task_not_found(name),
             _ => {}
         }
         let Some(prepared) = &put.prepared else { return reject(Code::Conflict, "the write was not prepared") };
-        let fits = prepared.expected == current.as_ref().map(|task| (task.id, task.version));
-        if !fits {
+        let is_current = prepared.expected == current.as_ref().map(|task| (task.id, task.version));
+        if !is_current {
             return reject(Code::Conflict, format!("task {name:?} was changed while the write was prepared"));
         }
-        if let Some(route) = Route::of(namespace, &put.spec) {
+        if let Some(route) = QueueBinding::of(namespace, &put.spec) {
             self.check_queue_fits(namespace, &route.queue, &route.labels)?;
         }
         if !prepared.unchanged {
             self.check_payload(namespace, put.spec.payload.as_ref())?;
         }
-        self.check_no_circle(put, current.as_ref().map(|task| task.id))?;
-        let before = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
+        self.check_no_successor_cycle(put, current.as_ref().map(|task| task.id))?;
+        let old_policy = current.as_ref().and_then(|task| task.flow.as_deref().cloned()).unwrap_or_default();
         let (task, change, cancelled) = match current {
             Some(task) if prepared.unchanged => (task, TaskChange::Unchanged, 0),
             Some(mut task) => {
-                let cancelled = self.update(&mut task, put, prepared)?;
+                let cancelled = self.update_task(&mut task, put, prepared)?;
                 (task, TaskChange::Updated, cancelled)
             }
             None => {
-                self.check_open(namespace)?;
+                self.check_namespace_open(namespace)?;
                 self.check_quota(namespace, Counts { tasks: 1, ..Counts::default() })?;
-                (self.create(put, prepared), TaskChange::Created, 0)
+                (self.create_task(put, prepared), TaskChange::Created, 0)
             }
         };
         if let Some(route) = task.route.as_ref().filter(|_| change != TaskChange::Unchanged) {
-            self.make_queue(route);
+            self.ensure_queue(route);
         }
         if change == TaskChange::Updated {
-            self.fill_line(&task, before.concurrency)?;
-            self.ease_rate(&task, before.rate)?;
+            self.on_concurrency_changed(&task, old_policy.concurrency)?;
+            self.on_rate_raised(&task, old_policy.rate)?;
         }
-        let reply = self.changed(&task, change, cancelled);
-        self.remember(namespace, put.idempotency.as_ref(), &reply)?;
+        let reply = self.task_reply(&task, change, cancelled);
+        self.store_reply(namespace, put.idempotency.as_ref(), &reply)?;
         Ok(reply)
     }
 
-    pub fn create(&mut self, put: &PutTask, prepared: &PreparedPut) -> TaskState {
-        let id = TaskId::at(self.next_place());
+    pub fn create_task(&mut self, put: &PutTask, prepared: &PreparedPut) -> TaskState {
+        let id = TaskId::at(self.next_log_position());
         let mut task = TaskState {
             id,
             namespace: put.task.namespace.clone(),
@@ -98,21 +98,21 @@ impl Apply<'_> {
             tally: Tally::default(),
             folded: Tally::default(),
             route: None,
-            flow: Later(None),
+            flow: Trailing(None),
         };
-        tables::put_name(self.overlay, &task);
-        self.count(&task.namespace, |counts| counts.tasks += 1);
+        tables::put_task_name(self.overlay, &task);
+        self.update_counts(&task.namespace, |counts| counts.tasks += 1);
         self.set_version(&mut task, put, prepared);
         task
     }
 
     /// Gives the task a new version. Returns the number of buffered runs that this cancels.
-    pub fn update(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) -> Answer<u32> {
-        self.check_settled(task)?;
+    pub fn update_task(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) -> ApplyResult<u32> {
+        self.check_nothing_due(task)?;
         // A held occurrence stays if the times stay. Otherwise it is recorded as paused.
         let (mut decided_until, mut skips_held) = (task.decided_until, false);
         if let Some(held) = task.overdue_held(self.level(), self.time) {
-            let current = tables::known_spec(&self.read(), task.id, task.version)?;
+            let current = tables::required_spec(&self.read(), task.id, task.version)?;
             skips_held = !current.has_same_times(&put.spec) || put.spec.remaining == Some(0);
             if skips_held {
                 decided_until = held.scheduled_at;
@@ -126,12 +126,12 @@ impl Apply<'_> {
         if skips_held {
             self.skip_held(task)?;
         }
-        let cancelled = self.discard_waiting(task)?;
-        self.keep_one_shot_line(task);
+        let cancelled = self.cancel_buffered_runs(task)?;
+        self.move_one_shot_to_ledger(task);
         self.supersede_version(task);
         if put.spec.tracks_runs() && !task.tracks_runs() {
             // What is live counts from here on, whatever version fired it.
-            task.live = self.find_live_runs(task, bound!(TrackedRuns, limits::TRACKED_RUNS))?;
+            task.live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;
         }
         self.set_version(task, put, prepared);
         Ok(cancelled)
@@ -152,11 +152,11 @@ impl Apply<'_> {
         task.retention = spec.retention;
         task.on_finish = spec.on_finish;
         task.grace = spec.catch_up.grace;
-        task.route = Route::of(&task.namespace, spec);
-        task.flow = Later(Flow::of(spec));
+        task.route = QueueBinding::of(&task.namespace, spec);
+        task.flow = Trailing(RunPolicy::of(spec));
         task.open_line = None;
         task.next = prepared.next.filter(|_| spec.remaining != Some(0));
-        task.decided_until = task.decided_until.max(decided_by_version(self.time, task.next));
+        task.decided_until = task.decided_until.max(initial_watermark(self.time, task.next));
         if !task.tracks_runs() {
             task.live.clear();
         }
@@ -170,14 +170,14 @@ impl Apply<'_> {
             TaskStatus::Active | TaskStatus::Finished => task.status = TaskStatus::Active,
             TaskStatus::Deleted => unreachable!("a deleted task is not found by name"),
         }
-        self.arm(task);
-        self.put(task);
+        self.arm_task_timer(task);
+        self.save_task(task);
     }
 }
 
 /// Until where a version written at `time` leaves nothing to be added to the ledger: until it was written, but not past
 /// its own first occurrence, which may lie before that (`at` an instant in the past).
-fn decided_by_version(time: Timestamp, next: Option<Next>) -> Timestamp {
+fn initial_watermark(time: Timestamp, next: Option<Next>) -> Timestamp {
     match next {
         Some(next) if next.scheduled_at <= time => {
             Timestamp::from_millis(next.scheduled_at.as_millis().saturating_sub(1))
@@ -186,7 +186,7 @@ fn decided_by_version(time: Timestamp, next: Option<Next>) -> Timestamp {
     }
 }
 
-fn task_not_found<T>(name: &str) -> Answer<T> {
+fn task_not_found<T>(name: &str) -> ApplyResult<T> {
     reject(Code::TaskNotFound, format!("there is no task {name:?}"))
 }
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_modes() {
+    fn put_respects_names_and_modes() {
         let mut m = Machine::new();
         assert_eq!(code(&put(&mut m, "a", PutMode::UpdateVersion(1))), Some(Code::TaskNotFound));
         assert_eq!(code(&put(&mut m, "t77", PutMode::Upsert)), Some(Code::TaskNotFound));
@@ -213,18 +213,18 @@ mod tests {
         assert!(matches!(updated, Reply::Task(TaskReply { version: 2, change: TaskChange::Updated, .. })));
         assert_eq!(code(&put(&mut m, "a", PutMode::Update)), None);
         assert_eq!(code(&put(&mut m, "b", PutMode::Update)), Some(Code::TaskNotFound));
-        let mut elsewhere = m.prepared_put("a", recurring(), PutMode::Upsert, None);
-        elsewhere.task.namespace = "other".into();
-        assert_eq!(code(&m.run(Command::PutTask(Box::new(elsewhere)))), Some(Code::NamespaceNotFound));
+        let mut other_namespace = m.prepared_put("a", recurring(), PutMode::Upsert, None);
+        other_namespace.task.namespace = "other".into();
+        assert_eq!(code(&m.run(Command::PutTask(Box::new(other_namespace)))), Some(Code::NamespaceNotFound));
         // Each task without a name is a new one.
-        let (x, y) = (m.create("", by_hand(), None), m.create("", by_hand(), None));
+        let (x, y) = (m.create("", manual_task(), None), m.create("", manual_task(), None));
         assert_ne!(x, y);
         assert_eq!(m.view().find_task(&named(&x.to_string())).unwrap().unwrap().id, x);
         assert_eq!(m.view().counts().unwrap().tasks, 3);
     }
 
     #[test]
-    fn what_was_prepared_for_another_state_is_a_conflict() {
+    fn put_prepared_for_another_state_conflicts() {
         let mut m = Machine::new();
         let early = m.prepared_put("a", recurring(), PutMode::Upsert, next(60));
         let id = m.create("a", recurring(), next(60));
@@ -245,30 +245,30 @@ mod tests {
     fn an_equal_definition_writes_nothing() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
-        let before = m.task(id);
+        let old_policy = m.task(id);
         let mut put = m.prepared_put("a", recurring(), PutMode::Upsert, next(90));
         put.prepared.as_mut().unwrap().unchanged = true;
         let reply = m.run(Command::PutTask(Box::new(put)));
         assert!(matches!(reply, Reply::Task(TaskReply { version: 1, change: TaskChange::Unchanged, .. })));
-        assert_eq!(m.task(id), before);
+        assert_eq!(m.task(id), old_policy);
     }
 
     #[test]
-    fn the_status_follows_what_is_left() {
+    fn status_depends_on_the_remaining_occurrences() {
         let mut m = Machine::new();
-        let hand = m.create("hand", by_hand(), None);
-        assert_eq!(m.task(hand).status, TaskStatus::Active);
-        let over = m.create("over", recurring(), None);
-        assert_eq!(m.task(over).status, TaskStatus::Finished);
+        let manual = m.create("hand", manual_task(), None);
+        assert_eq!(m.task(manual).status, TaskStatus::Active);
+        let exhausted = m.create("over", recurring(), None);
+        assert_eq!(m.task(exhausted).status, TaskStatus::Finished);
         m.put("over", recurring(), next(60));
-        assert_eq!(m.task(over).status, TaskStatus::Active);
+        assert_eq!(m.task(exhausted).status, TaskStatus::Active);
         m.pause("over");
         m.put("over", recurring(), next(61));
-        assert_eq!(m.task(over).status, TaskStatus::Paused);
+        assert_eq!(m.task(exhausted).status, TaskStatus::Paused);
     }
 
     #[test]
-    fn runs_that_are_live_count_when_the_new_version_looks_at_them() {
+    fn new_overlap_policy_counts_runs_that_are_already_live() {
         let mut m = Machine::new();
         let id = m.create("a", one_shot(30), next(30));
         let shot = m.fire(id, None).unwrap();
@@ -287,11 +287,11 @@ mod tests {
     }
 
     #[test]
-    fn many_live_runs_leave_the_buffer_its_room() {
+    fn running_runs_do_not_count_against_the_buffer() {
         let mut m = Machine::new();
-        let id = m.create("a", by_hand(), None);
+        let id = m.create("a", manual_task(), None);
         let runs: Vec<_> = (0..limits::TRACKED_RUNS + 2).map(|_| m.trigger("a")).collect();
-        m.put("a", TaskSpec { overlap: Overlap::BufferAll, ..by_hand() }, None);
+        m.put("a", TaskSpec { overlap: Overlap::BufferAll, ..manual_task() }, None);
         assert_eq!(m.task(id).live, runs[2..], "the newest ones");
         let waiting = m.trigger("a");
         let second = m.trigger("a");
@@ -327,14 +327,14 @@ mod tests {
     }
 
     #[test]
-    fn a_one_shot_keeps_its_line_through_updates() {
+    fn one_shot_keeps_its_ledger_entry_across_updates() {
         let mut m = Machine::new();
         let id = m.create("a", one_shot(10), next(10));
         let first = m.fire(id, None).unwrap();
         m.put("a", one_shot(20), next(20));
         let second = m.fire(id, None).unwrap();
-        let lines = m.view().ledger(id, &Default::default()).unwrap().items;
-        let runs: Vec<_> = lines.iter().map(|line| (line.scheduled_at, line.run)).collect();
+        let entries = m.view().ledger(id, &Default::default()).unwrap().items;
+        let runs: Vec<_> = entries.iter().map(|entry| (entry.scheduled_at, entry.run)).collect();
         assert_eq!(runs, [(at(10), Some(first)), (at(20), Some(second))]);
         let newest_first: Vec<_> =
             m.view().runs_of(id, &Default::default()).unwrap().items.iter().map(|run| run.id).collect();
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_answers_again_until_it_expires() {
+    fn idempotency_key_repeats_the_reply_until_it_expires() {
         let mut m = Machine::new();
         let keyed = |m: &Machine, name: &str, fingerprint| {
             let mut put = m.prepared_put(name, recurring(), PutMode::Create, next(9999));
@@ -366,14 +366,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_version_keeps_what_is_the_tasks_own() {
+    fn new_version_keeps_the_identity_and_counts_of_the_task() {
         let mut m = Machine::new();
         let spec = TaskSpec { pause_on_failure: Some(3), ..recurring() };
         let id = m.create("a", spec.clone(), next(60));
         let run = m.fire(id, next(120)).unwrap();
         m.outcome(run, Outcome::Failed);
-        let before = m.task(id);
-        assert_eq!((before.failures, before.version_lines, before.tally.fired), (1, 1, 1));
+        let old_policy = m.task(id);
+        assert_eq!((old_policy.failures, old_policy.version_lines, old_policy.tally.fired), (1, 1, 1));
         m.now = at(70);
         let (retention, grace) = (Retention { runs: 7, age: Millis(0) }, Millis::from_secs(3));
         let catch_up = CatchUp { grace, ..CatchUp::default() };
@@ -389,15 +389,15 @@ mod tests {
             retention,
             grace,
             version_lines: 0,
-            ..before
+            ..old_policy
         };
         assert_eq!(m.task(id), expected);
     }
 
     #[test]
-    fn a_version_leaves_nothing_open_before_its_first_occurrence() {
-        let before = |secs| at(secs).saturating_sub(Millis(1));
-        for (first, decided_until) in [(10, before(10)), (100, before(100)), (101, at(100))] {
+    fn watermark_of_a_new_version_stops_before_its_first_occurrence() {
+        let old_policy = |secs| at(secs).saturating_sub(Millis(1));
+        for (first, decided_until) in [(10, old_policy(10)), (100, old_policy(100)), (101, at(100))] {
             let mut m = Machine::new();
             m.now = at(100);
             let id = m.create("a", one_shot(first), next(first));
@@ -406,10 +406,10 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_definition_is_taken_whatever_has_changed_around_it() {
+    fn unchanged_put_skips_the_payload_quota_and_creates_no_queue() {
         let mut m = Machine::new();
         let payload = Some(Json::from_value(&"longer than it may be by now".into()));
-        let spec = TaskSpec { payload, ..for_workers() };
+        let spec = TaskSpec { payload, ..queue_task() };
         m.create("a", spec.clone(), None);
         let (namespace, queue) = ("default".to_owned(), "mail".to_owned());
         let quota = Quota { payload_bytes: Some(9), ..Quota::default() };
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_may_not_fire_any_more_is_finished() {
+    fn task_with_zero_remaining_fires_is_finished() {
         let mut m = Machine::new();
         let id = m.create("a", TaskSpec { remaining: Some(0), ..recurring() }, next(60));
         assert_eq!((m.task(id).status, m.task(id).next), (TaskStatus::Finished, None));

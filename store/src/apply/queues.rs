@@ -10,61 +10,61 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use campanile_model::codec::Later;
+use campanile_model::codec::Trailing;
 use campanile_model::{
-    Code, Labels, Millis, OTHER_THAN, Partition, Queue, QueueSettings, Reply, Route, Run, RunId, Stage, Timestamp,
-    Wanted, limits, own_queue, read_own_queue, suits,
+    Code, EXCLUDED_NODES_LABEL, LabelSelector, Labels, Millis, Partition, Queue, QueueBinding, QueueSettings,
+    QueueStage, Reply, Run, RunId, Timestamp, labels_match, limits, parse_private_queue, private_queue,
 };
 use campanile_seam::sometimes;
 
-use super::context::{Answer, Apply, reject};
+use super::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::engine::{KeyValue, Read, Rows};
 use crate::error::StoreResult;
-use crate::keys::{self, Beside, Place, Rank};
+use crate::keys::{self, QueuePosition, Rank, Subspace};
 use crate::tables;
-use picking::Picking;
+use picking::Picker;
 
 /// Runs of a rank that are read together: to begin to read costs as much as dozens of rows.
-const AT_HAND: usize = 16;
+const PREFETCH_RUNS: usize = 16;
 
 /// A queue's row, and the index over its runs.
 pub(super) struct CachedQueue {
     pub row: Queue,
-    /// See [`own_queue`].
-    is_of_one: bool,
-    heads: BTreeMap<Rank, Head>,
+    /// See [`private_queue`].
+    is_private: bool,
+    heads: BTreeMap<Rank, RankHead>,
 }
 
 /// The runs of one rank.
 #[derive(Clone, Debug, Default)]
-struct Head {
+struct RankHead {
     /// The first of them, in their order: one at least.
-    next: VecDeque<Waiting>,
+    prefetched: VecDeque<WaitingRun>,
     /// How many there are in all.
     count: u64,
 }
 
-impl Head {
-    fn add(&mut self, new: Waiting) {
+impl RankHead {
+    fn add(&mut self, new: WaitingRun) {
         self.count += 1;
-        let place = self.next.partition_point(|waiting| waiting.run < new.run);
+        let index = self.prefetched.partition_point(|waiting| waiting.run < new.run);
         // Between the last one at hand and a later one there may be others.
-        if place < self.next.len() || self.next.is_empty() {
-            self.next.insert(place, new);
-            self.next.truncate(AT_HAND);
+        if index < self.prefetched.len() || self.prefetched.is_empty() {
+            self.prefetched.insert(index, new);
+            self.prefetched.truncate(PREFETCH_RUNS);
         }
     }
 
     /// What it is when one of them has gone; nothing, if that was the last.
-    fn without(mut self, place: Place, read: &dyn Read, queue: &[u8]) -> StoreResult<Option<Self>> {
+    fn without(mut self, position: QueuePosition, read: &dyn Read, queue: &[u8]) -> StoreResult<Option<Self>> {
         self.count -= 1;
-        self.next.retain(|waiting| waiting.run != place.run);
-        if self.count > 0 && self.next.is_empty() {
-            let next = after(read, queue, place).take(AT_HAND).map(|row| waiting(row?));
-            self.next = next.collect::<StoreResult<_>>()?;
-            if self.next.is_empty() {
-                let message = format!("{} more runs are to wait in a queue behind run {}", self.count, place.run);
+        self.prefetched.retain(|waiting| waiting.run != position.run);
+        if self.count > 0 && self.prefetched.is_empty() {
+            let next = rows_after(read, queue, position).take(PREFETCH_RUNS).map(|row| decode_waiting_run(row?));
+            self.prefetched = next.collect::<StoreResult<_>>()?;
+            if self.prefetched.is_empty() {
+                let message = format!("{} more runs are to wait in a queue behind run {}", self.count, position.run);
                 return Err(crate::StoreError::Corrupt(message));
             }
         }
@@ -74,89 +74,90 @@ impl Head {
 
 /// A run that waits, and since when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Waiting {
+pub(super) struct WaitingRun {
     pub run: RunId,
     since: Timestamp,
 }
 
 impl CachedQueue {
     fn new(key: &[u8], row: Queue) -> Self {
-        let is_of_one = keys::read_beside(key).is_some_and(|(_, name)| read_own_queue(name).is_some());
-        Self { row, is_of_one, heads: BTreeMap::new() }
+        let is_private = keys::parse_subspace_key(key).is_some_and(|(_, name)| parse_private_queue(name).is_some());
+        Self { row, is_private, heads: BTreeMap::new() }
     }
 
     /// The place of these labels among those that are wanted, from 1; 0 for none. Those that were never wanted get one.
-    fn place_of(&mut self, labels: &Labels) -> u16 {
+    fn selector_index(&mut self, labels: &Labels) -> u16 {
         if labels.is_empty() {
             return 0;
         }
-        let wanted = self.row.wanted.get_or_insert_default();
-        let known = wanted.iter().position(|wanted| wanted.labels == *labels);
-        let place = known.unwrap_or_else(|| {
+        let selectors = self.row.wanted.get_or_insert_default();
+        let existing = selectors.iter().position(|selector| selector.labels == *labels);
+        let index = existing.unwrap_or_else(|| {
             // Who has refused runs that are gone is of no interest: the next set takes the place.
-            let is_free = |wanted: &Wanted| wanted.waiting == 0 && wanted.labels.contains_key(OTHER_THAN);
-            let free = wanted.iter().position(is_free).unwrap_or(wanted.len());
-            let new = Wanted { labels: labels.clone(), waiting: 0 };
-            match wanted.get_mut(free) {
-                Some(place) => *place = new,
-                None => wanted.push(new),
+            let is_free =
+                |selector: &LabelSelector| selector.waiting == 0 && selector.labels.contains_key(EXCLUDED_NODES_LABEL);
+            let free = selectors.iter().position(is_free).unwrap_or(selectors.len());
+            let new = LabelSelector { labels: labels.clone(), waiting: 0 };
+            match selectors.get_mut(free) {
+                Some(slot) => *slot = new,
+                None => selectors.push(new),
             }
             free
         });
         // Tasks that would make it more than a few are refused, unless they were made for an earlier queue of this name.
-        u16::try_from(place + 1).unwrap_or(u16::MAX)
+        u16::try_from(index + 1).unwrap_or(u16::MAX)
     }
 
-    fn rank_of(&mut self, route: &Route) -> Rank {
-        Rank::new(route.priority, route.share, self.place_of(&route.labels))
+    fn rank_of(&mut self, route: &QueueBinding) -> Rank {
+        Rank::new(route.priority, route.share, self.selector_index(&route.labels))
     }
 
     /// Counts runs that come or go.
-    fn count(&mut self, rank: Rank, change: i64) {
+    fn adjust_waiting(&mut self, rank: Rank, change: i64) {
         let add = |count: &mut u64| *count = count.saturating_add_signed(change);
         add(&mut self.row.waiting);
-        if let (Some(place), Some(wanted)) = (usize::from(rank.labels).checked_sub(1), self.row.wanted.as_mut()) {
-            add(&mut wanted[place].waiting);
+        if let (Some(index), Some(selectors)) = (usize::from(rank.labels).checked_sub(1), self.row.wanted.as_mut()) {
+            add(&mut selectors[index].waiting);
         }
     }
 }
 
 /// All queues, with their indexes.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<Vec<u8>, CachedQueue>> {
-    let rows = tables::queues(read, &keys::beside(partition, Beside::Queue))?.into_iter();
+    let rows = tables::queues(read, &keys::subspace_prefix(partition, Subspace::Queue))?.into_iter();
     let mut queues: BTreeMap<Vec<u8>, CachedQueue> = rows
         .map(|(key, row)| {
             let queue = CachedQueue::new(&key, row);
             (key, queue)
         })
         .collect();
-    for row in tables::beside(read, &keys::beside(partition, Beside::Waiting)) {
-        let (queue, Place { rank, run }, since) = tables::read_waiting(row?)?;
+    for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::QueueEntry)) {
+        let (queue, QueuePosition { rank, run }, since) = tables::decode_queue_entry(row?)?;
         let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that is not there"));
         let queue = queues.get_mut(&queue).ok_or_else(missing)?;
-        queue.heads.entry(rank).or_default().add(Waiting { run, since });
+        queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
     }
     Ok(queues)
 }
 
 /// The rows of a rank behind one of its runs.
-fn after<'a>(read: &'a dyn Read, queue: &[u8], place: Place) -> Rows<'a> {
-    let end = keys::after_prefix(&keys::waiting_of(queue, place.rank));
+fn rows_after<'a>(read: &'a dyn Read, queue: &[u8], position: QueuePosition) -> Rows<'a> {
+    let end = keys::prefix_end(&keys::queue_rank_prefix(queue, position.rank));
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    read.scan(keys::NAMES, Bound::Excluded(&keys::waiting(queue, place)), upper, false)
+    read.scan(keys::NAMES, Bound::Excluded(&keys::queue_entry_key(queue, position)), upper, false)
 }
 
-fn waiting(row: KeyValue) -> StoreResult<Waiting> {
-    let (_, place, since) = tables::read_waiting(row)?;
-    Ok(Waiting { run: place.run, since })
+fn decode_waiting_run(row: KeyValue) -> StoreResult<WaitingRun> {
+    let (_, position, since) = tables::decode_queue_entry(row)?;
+    Ok(WaitingRun { run: position.run, since })
 }
 
 impl Apply<'_> {
     pub fn queue_key(&self, namespace: &str, queue: &str) -> Vec<u8> {
-        keys::beside_named(self.partition, Beside::Queue, namespace, queue)
+        keys::subspace_key(self.partition, Subspace::Queue, namespace, queue)
     }
 
-    pub fn check_queue(&self, namespace: &str, queue: &str) -> Answer<()> {
+    pub fn check_queue(&self, namespace: &str, queue: &str) -> ApplyResult<()> {
         if self.cached.queues.contains_key(&self.queue_key(namespace, queue)) {
             return Ok(());
         }
@@ -164,75 +165,76 @@ impl Apply<'_> {
     }
 
     /// Refuses a queue for which there is no room, and labels for which there is none in it.
-    pub fn check_queue_fits(&self, namespace: &str, queue: &str, labels: &Labels) -> Answer<()> {
+    pub fn check_queue_fits(&self, namespace: &str, queue: &str, labels: &Labels) -> ApplyResult<()> {
         let key = self.queue_key(namespace, queue);
-        let wanted = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.wanted());
-        let is_known = labels.is_empty() || wanted.iter().any(|wanted| wanted.labels == *labels);
+        let selectors = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.selectors());
+        let is_known = labels.is_empty() || selectors.iter().any(|selector| selector.labels == *labels);
         // Which nodes have refused a run is no task's wish.
-        let wished = wanted.iter().filter(|wanted| !wanted.labels.contains_key(OTHER_THAN)).count();
-        if !is_known && wished >= limits::QUEUE_LABELS {
-            let message = format!("tasks of queue {queue:?} want {wished} sets of labels already");
+        let task_selectors =
+            selectors.iter().filter(|selector| !selector.labels.contains_key(EXCLUDED_NODES_LABEL)).count();
+        if !is_known && task_selectors >= limits::QUEUE_LABELS {
+            let message = format!("tasks of queue {queue:?} want {task_selectors} sets of labels already");
             return reject(Code::LimitExceeded, message);
         }
-        let of_namespace = self.queue_key(namespace, "");
-        let there_are = || {
-            let from = self.cached.queues.range(of_namespace.clone()..);
-            let of_namespace = from.take_while(|(key, _)| key.starts_with(&of_namespace));
-            of_namespace.filter(|(_, cached)| !cached.is_of_one).count()
+        let prefix = self.queue_key(namespace, "");
+        let queue_count = || {
+            let from = self.cached.queues.range(prefix.clone()..);
+            let queues = from.take_while(|(key, _)| key.starts_with(&prefix));
+            queues.filter(|(_, cached)| !cached.is_private).count()
         };
-        if !self.cached.queues.contains_key(&key) && there_are() >= limits::QUEUES {
+        if !self.cached.queues.contains_key(&key) && queue_count() >= limits::QUEUES {
             return reject(Code::LimitExceeded, format!("there are {} queues already", limits::QUEUES));
         }
         Ok(())
     }
 
     /// The queue, to be changed. One that is not there is made: a task may go on firing into one that was deleted.
-    fn queue_of(&mut self, key: Vec<u8>) -> &mut CachedQueue {
+    fn queue_mut(&mut self, key: Vec<u8>) -> &mut CachedQueue {
         let now = self.time;
         if !self.cached.changed_queues.contains(&key) {
             self.cached.changed_queues.insert(key.clone());
         }
         match self.cached.queues.entry(key) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => {
-                let queue = CachedQueue::new(unknown.key(), Queue::new(now, QueueSettings::default()));
-                unknown.insert(queue)
+            Entry::Occupied(occupied) => occupied.into_mut(),
+            Entry::Vacant(vacant) => {
+                let queue = CachedQueue::new(vacant.key(), Queue::new(now, QueueSettings::default()));
+                vacant.insert(queue)
             }
         }
     }
 
-    pub fn make_queue(&mut self, route: &Route) {
+    pub fn ensure_queue(&mut self, route: &QueueBinding) {
         if route.worker.is_some() {
             // It is there as long as something waits in it.
             return;
         }
         let key = self.queue_key(&route.namespace, &route.queue);
-        let known = self.cached.queues.get(&key);
-        let is_known = known.is_some_and(|cached| {
-            route.labels.is_empty() || cached.row.wanted().iter().any(|wanted| wanted.labels == route.labels)
+        let existing = self.cached.queues.get(&key);
+        let is_known = existing.is_some_and(|cached| {
+            route.labels.is_empty() || cached.row.selectors().iter().any(|selector| selector.labels == route.labels)
         });
         if !is_known {
-            self.queue_of(key).place_of(&route.labels);
+            self.queue_mut(key).selector_index(&route.labels);
             if route.queue.starts_with('@') {
                 // Nodes say in which queues they look. So they have to hear of it before anything waits there.
-                self.call_workers(&route.namespace, &route.queue);
+                self.emit_queue_ready(&route.namespace, &route.queue);
             }
         }
     }
 
     /// When the queue of a task began.
-    pub fn queue_began(&self, route: &Route) -> Option<Timestamp> {
-        let known = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
-        known.map(|cached| cached.row.created_at)
+    pub fn queue_created_at(&self, route: &QueueBinding) -> Option<Timestamp> {
+        let existing = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
+        existing.map(|cached| cached.row.created_at)
     }
 
-    pub fn put_queue(&mut self, namespace: &str, queue: &str, settings: QueueSettings) -> Answer {
-        self.check_open(namespace)?;
+    pub fn put_queue(&mut self, namespace: &str, queue: &str, settings: QueueSettings) -> ApplyResult {
+        self.check_namespace_open(namespace)?;
         self.check_queue_fits(namespace, queue, &Labels::new())?;
         let key = self.queue_key(namespace, queue);
-        self.queue_of(key).row.settings = settings;
-        self.call_workers(namespace, queue);
-        self.call_each_alone(namespace, queue);
+        self.queue_mut(key).row.settings = settings;
+        self.emit_queue_ready(namespace, queue);
+        self.emit_private_queues_ready(namespace, queue);
         Ok(Reply::Done)
     }
 
@@ -242,41 +244,41 @@ impl Apply<'_> {
     }
 
     /// Whether any queue of a namespace says how long its dead letters stay.
-    pub fn keeps_letters(&self, namespace: &str) -> bool {
-        let of_namespace = self.queue_key(namespace, "");
-        let from = self.cached.queues.range(of_namespace.clone()..);
-        let mut queues = from.take_while(|(key, _)| key.starts_with(&of_namespace));
+    pub fn has_dead_letter_retention(&self, namespace: &str) -> bool {
+        let prefix = self.queue_key(namespace, "");
+        let from = self.cached.queues.range(prefix.clone()..);
+        let mut queues = from.take_while(|(key, _)| key.starts_with(&prefix));
         queues.any(|(_, cached)| cached.row.settings.retention.is_some())
     }
 
     /// How long workers may be silent that have runs of this queue.
-    pub fn lost_after(&self, route: &Route) -> Millis {
+    pub fn lost_after(&self, route: &QueueBinding) -> Millis {
         let cached = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
         cached.map_or(limits::WORKER_LOST_AFTER, |cached| cached.row.settings.lost_after())
     }
 
     /// How long one may be that claims from these before it is lost, and before it is weak: the shortest times that any
     /// of them says.
-    pub fn shortest_silence<'a>(
+    pub fn shortest_worker_timeouts<'a>(
         &self,
         namespace: &str,
         queues: impl Iterator<Item = &'a String>,
-    ) -> (Later<Millis>, Later<Millis>) {
+    ) -> (Trailing<Millis>, Trailing<Millis>) {
         let cached = queues.filter_map(|queue| self.cached.queues.get(&self.queue_key(namespace, queue)));
-        let said: Vec<_> = cached.map(|cached| cached.row.settings).collect();
-        let says_weak = said.iter().any(|settings| settings.weak_after.is_some());
-        let says_lost = says_weak || said.iter().any(|settings| settings.lost_after.is_some());
-        let lost_after = said.iter().map(QueueSettings::lost_after).min().filter(|_| says_lost);
-        let weak_after = said.iter().map(QueueSettings::weak_after).min().filter(|_| says_weak);
-        (Later(lost_after.map(Box::new)), Later(weak_after.map(Box::new)))
+        let all_settings: Vec<_> = cached.map(|cached| cached.row.settings).collect();
+        let sets_weak = all_settings.iter().any(|settings| settings.weak_after.is_some());
+        let sets_lost = sets_weak || all_settings.iter().any(|settings| settings.lost_after.is_some());
+        let lost_after = all_settings.iter().map(QueueSettings::lost_after).min().filter(|_| sets_lost);
+        let weak_after = all_settings.iter().map(QueueSettings::weak_after).min().filter(|_| sets_weak);
+        (Trailing(lost_after.map(Box::new)), Trailing(weak_after.map(Box::new)))
     }
 
-    pub fn delete_queue(&mut self, namespace: &str, queue: &str) -> Answer {
+    pub fn delete_queue(&mut self, namespace: &str, queue: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
         self.check_queue(namespace, queue)?;
         let key = self.queue_key(namespace, queue);
         let Queue { waiting, leased, .. } = self.cached.queues[&key].row;
-        if !self.own_queues(namespace, queue).is_empty() {
+        if !self.private_queues_of(namespace, queue).is_empty() {
             return reject(Code::QueueNotEmpty, format!("workers of queue {queue:?} have yet to do their parts"));
         }
         if (waiting, leased) != (0, 0) {
@@ -289,7 +291,7 @@ impl Apply<'_> {
     }
 
     /// All queues of a namespace in which there is nothing any more.
-    pub fn forget_queues(&mut self, namespace: &str) {
+    pub fn delete_namespace_queues(&mut self, namespace: &str) {
         let prefix = self.queue_key(namespace, "");
         let from = self.cached.queues.range(prefix.clone()..);
         let keys: Vec<_> = from.map(|(key, _)| key.clone()).take_while(|key| key.starts_with(&prefix)).collect();
@@ -300,18 +302,19 @@ impl Apply<'_> {
     }
 
     /// Somebody may have a run of this queue that waits there.
-    fn call_workers(&mut self, namespace: &str, queue: &str) {
+    fn emit_queue_ready(&mut self, namespace: &str, queue: &str) {
         let Some(cached) = self.cached.queues.get(&self.queue_key(namespace, queue)) else { return };
-        let choosy = cached.row.wanted().iter().filter(|wanted| wanted.waiting > 0);
-        let is_for_all = choosy.clone().map(|wanted| wanted.waiting).sum::<u64>() < cached.row.waiting;
-        let wanted = if is_for_all { Vec::new() } else { choosy.map(|wanted| wanted.labels.clone()).collect() };
-        self.emit(Effect::QueueReady { namespace: namespace.to_owned(), queue: queue.to_owned(), wanted });
+        let selectors = cached.row.selectors().iter().filter(|selector| selector.waiting > 0);
+        let has_unlabelled_run = selectors.clone().map(|selector| selector.waiting).sum::<u64>() < cached.row.waiting;
+        let wanted =
+            if has_unlabelled_run { Vec::new() } else { selectors.map(|wanted| wanted.labels.clone()).collect() };
+        self.emit(Effect::QueueReady { namespace: namespace.to_owned(), queue: queue.to_owned(), selectors: wanted });
     }
 
     /// The same for what waits beside a queue, for one worker each: the queue's limits hold that back, too.
-    fn call_each_alone(&mut self, namespace: &str, queue: &str) {
-        for own in self.own_queues(namespace, queue) {
-            self.call_workers(namespace, &own);
+    fn emit_private_queues_ready(&mut self, namespace: &str, queue: &str) {
+        for private in self.private_queues_of(namespace, queue) {
+            self.emit_queue_ready(namespace, &private);
         }
     }
 
@@ -319,40 +322,40 @@ impl Apply<'_> {
     pub fn enqueue(&mut self, run: &mut Run, since: Timestamp) {
         let id = run.id;
         let work = run.work.as_mut().expect("only runs for workers wait in queues");
-        work.stage = Stage::Waiting { since };
+        work.stage = QueueStage::Waiting { since };
         let route = work.route.clone();
-        self.arm_giving_up(run);
-        self.announce(run);
-        let name = route.place();
+        self.arm_deadline(run);
+        self.emit_run_changed(run);
+        let name = route.queue_name();
         if route.worker.is_some() {
             // Its limits hold for what waits beside it. It may have been deleted since the part was made.
             let shared = self.queue_key(&route.namespace, &route.queue);
             if !self.cached.queues.contains_key(&shared) {
-                self.queue_of(shared);
+                self.queue_mut(shared);
             }
         }
         let key = self.queue_key(&route.namespace, &name);
-        let place = Place { rank: self.queue_of(key.clone()).rank_of(&route), run: id };
-        tables::put_waiting(self.overlay, &key, place, since);
-        let cached = self.queue_of(key);
-        cached.count(place.rank, 1);
-        cached.heads.entry(place.rank).or_default().add(Waiting { run: id, since });
+        let position = QueuePosition { rank: self.queue_mut(key.clone()).rank_of(&route), run: id };
+        tables::put_queue_entry(self.overlay, &key, position, since);
+        let cached = self.queue_mut(key);
+        cached.adjust_waiting(position.rank, 1);
+        cached.heads.entry(position.rank).or_default().add(WaitingRun { run: id, since });
         let queue = name.into_owned();
-        let Route { namespace, labels, .. } = route;
+        let QueueBinding { namespace, labels, .. } = route;
         let wanted = if labels.is_empty() { Vec::new() } else { vec![labels] };
-        self.emit(Effect::QueueReady { namespace, queue, wanted });
+        self.emit(Effect::QueueReady { namespace, queue, selectors: wanted });
     }
 
     /// A run in a queue goes to its place there, as if it had always had this priority. The caller writes it.
     pub fn set_priority_in_queue(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
         let Some(stage) = run.work.as_ref().map(|work| work.stage.clone()) else { return Ok(()) };
-        if let Stage::Waiting { .. } = stage {
+        if let QueueStage::Waiting { .. } = stage {
             self.leave_queue(run)?;
         }
         if let Some(work) = &mut run.work {
             work.route.priority = priority;
         }
-        if let Stage::Waiting { since } = stage {
+        if let QueueStage::Waiting { since } = stage {
             self.enqueue(run, since);
         }
         Ok(())
@@ -361,88 +364,95 @@ impl Apply<'_> {
     /// The run leaves its queue, or its worker: it ends, or goes back.
     pub fn leave_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(work) = &run.work else { return Ok(()) };
-        let Route { namespace, queue, .. } = &work.route;
-        if matches!(work.stage, Stage::Waiting { .. }) {
-            let key = self.queue_key(namespace, &work.route.place());
-            let rank = self.queue_of(key.clone()).rank_of(&work.route);
-            self.dequeue(key.clone(), Place { rank, run: run.id })?;
-            self.forget_if_empty(key);
+        let QueueBinding { namespace, queue, .. } = &work.route;
+        if matches!(work.stage, QueueStage::Waiting { .. }) {
+            let key = self.queue_key(namespace, &work.route.queue_name());
+            let rank = self.queue_mut(key.clone()).rank_of(&work.route);
+            self.dequeue(key.clone(), QueuePosition { rank, run: run.id })?;
+            self.delete_private_queue_if_empty(key);
         } else if run.lease().is_some() {
-            let cached = self.queue_of(self.queue_key(namespace, queue));
+            let cached = self.queue_mut(self.queue_key(namespace, queue));
             cached.row.leased -= 1;
             if cached.row.settings.concurrency.is_some() {
                 if cached.row.waiting > 0 {
-                    self.call_workers(namespace, queue);
+                    self.emit_queue_ready(namespace, queue);
                 }
-                self.call_each_alone(namespace, queue);
+                self.emit_private_queues_ready(namespace, queue);
             }
         }
         Ok(())
     }
 
     /// What waits beside a queue for one worker each, by name.
-    fn own_queues(&self, namespace: &str, queue: &str) -> Vec<String> {
-        let prefix = self.queue_key(namespace, &own_queue(queue, ""));
+    fn private_queues_of(&self, namespace: &str, queue: &str) -> Vec<String> {
+        let prefix = self.queue_key(namespace, &private_queue(queue, ""));
         let keys = self.cached.queues.range(prefix.clone()..).map(|(key, _)| key);
         let keys = keys.take_while(|key| key.starts_with(&prefix));
-        keys.filter_map(|key| Some(keys::read_beside(key)?.1.to_owned())).collect()
+        keys.filter_map(|key| Some(keys::parse_subspace_key(key)?.1.to_owned())).collect()
     }
 
     /// What waits for one worker alone has a row as long as there is anything.
-    fn forget_if_empty(&mut self, key: Vec<u8>) {
-        if self.cached.queues.get(&key).is_some_and(|cached| cached.is_of_one && cached.row.waiting == 0) {
+    fn delete_private_queue_if_empty(&mut self, key: Vec<u8>) {
+        if self.cached.queues.get(&key).is_some_and(|cached| cached.is_private && cached.row.waiting == 0) {
             self.cached.queues.remove(&key);
             self.overlay.delete(keys::NAMES, key);
         }
     }
 
     /// Takes one run out of a queue from wherever it is.
-    fn dequeue(&mut self, key: Vec<u8>, place: Place) -> StoreResult<()> {
-        self.overlay.delete(keys::NAMES, keys::waiting(&key, place));
-        let head = self.cached.queues[&key].heads[&place.rank].clone();
-        let left = head.without(place, &self.read(), &key)?;
-        let cached = self.queue_of(key);
-        cached.count(place.rank, -1);
-        match left {
-            Some(head) => cached.heads.insert(place.rank, head),
-            None => cached.heads.remove(&place.rank),
+    fn dequeue(&mut self, key: Vec<u8>, position: QueuePosition) -> StoreResult<()> {
+        self.overlay.delete(keys::NAMES, keys::queue_entry_key(&key, position));
+        let head = self.cached.queues[&key].heads[&position.rank].clone();
+        let remaining = head.without(position, &self.read(), &key)?;
+        let cached = self.queue_mut(key);
+        cached.adjust_waiting(position.rank, -1);
+        match remaining {
+            Some(head) => cached.heads.insert(position.rank, head),
+            None => cached.heads.remove(&position.rank),
         };
         Ok(())
     }
 
     /// Takes the runs out of a queue that go next to a worker with these labels, at most so many; and says after how long
     /// its rate allows more, if that is what holds them back.
-    pub fn take_next(
+    pub fn dequeue_for_claim(
         &mut self,
         (namespace, queue): (&str, &str),
         labels: &Labels,
-        most: u64,
+        max: u64,
     ) -> StoreResult<(Vec<RunId>, Option<Millis>)> {
         let (key, now) = (self.queue_key(namespace, queue), self.time);
         let Some(cached) = self.cached.queues.get(&key) else { return Ok((Vec::new(), None)) };
-        let shared_key = self.queue_key(namespace, read_own_queue(queue).map_or(queue, |(shared, _)| shared));
+        let shared_key = self.queue_key(namespace, parse_private_queue(queue).map_or(queue, |(shared, _)| shared));
         let Some(limits) = self.cached.queues.get(&shared_key).map(|shared| &shared.row) else {
             return Ok((Vec::new(), None));
         };
         let allowed = limits.allows(now);
-        let most = most.min(allowed);
+        let max = max.min(allowed);
         let waiting = cached.row.waiting_for(labels);
-        if most == 0 || waiting == 0 {
-            let again_in = limits.opens_in(now).filter(|_| waiting > 0);
-            sometimes!(RateReached, again_in.is_some());
-            return Ok((Vec::new(), again_in));
+        if max == 0 || waiting == 0 {
+            let retry_in = limits.opens_in(now).filter(|_| waiting > 0);
+            sometimes!(RateReached, retry_in.is_some());
+            return Ok((Vec::new(), retry_in));
         }
         let (read, turns) = (self.read(), cached.row.turns.clone());
-        let wanted = cached.row.wanted().iter().zip(1..);
-        let lacking = wanted.filter(|(wanted, _)| !suits(&wanted.labels, labels));
-        let lacking: BTreeSet<u16> = lacking.map(|(_, place)| place).collect();
-        sometimes!(RunNotForThisWorker, !lacking.is_empty());
-        let picking = Picking { read: &read, key: &key, queue: cached, lacking, begun: BTreeMap::new(), turns };
-        let picked = picking.pick(most)?;
-        for place in &picked.runs {
-            self.overlay.delete(keys::NAMES, keys::waiting(&key, *place));
+        let selectors = cached.row.selectors().iter().zip(1..);
+        let unmatched = selectors.filter(|(selector, _)| !labels_match(&selector.labels, labels));
+        let unmatched: BTreeSet<u16> = unmatched.map(|(_, index)| index).collect();
+        sometimes!(RunNotForThisWorker, !unmatched.is_empty());
+        let picker = Picker {
+            read: &read,
+            key: &key,
+            queue: cached,
+            unmatched,
+            changed_heads: BTreeMap::new(),
+            last_served: turns,
+        };
+        let picked = picker.pick(max)?;
+        for position in &picked.runs {
+            self.overlay.delete(keys::NAMES, keys::queue_entry_key(&key, *position));
         }
-        let cached = self.queue_of(key.clone());
+        let cached = self.queue_mut(key.clone());
         for (rank, head) in picked.heads {
             match head {
                 Some(head) => cached.heads.insert(rank, head),
@@ -450,18 +460,19 @@ impl Apply<'_> {
             };
         }
         let count = picked.runs.len() as u64;
-        picked.runs.iter().for_each(|place| cached.count(place.rank, -1));
-        let waits: BTreeSet<i8> = cached.heads.keys().map(|rank| rank.priority()).collect();
-        cached.row.turns = picked.turns.into_iter().filter(|(priority, _)| waits.contains(priority)).collect();
-        let is_more = cached.row.waiting_for(labels) > 0;
-        self.forget_if_empty(key);
-        let shared = &mut self.queue_of(shared_key).row;
+        picked.runs.iter().for_each(|position| cached.adjust_waiting(position.rank, -1));
+        let waiting_priorities: BTreeSet<i8> = cached.heads.keys().map(|rank| rank.priority()).collect();
+        cached.row.turns =
+            picked.last_served.into_iter().filter(|(priority, _)| waiting_priorities.contains(priority)).collect();
+        let has_more = cached.row.waiting_for(labels) > 0;
+        self.delete_private_queue_if_empty(key);
+        let shared = &mut self.queue_mut(shared_key).row;
         shared.leased += count;
         if let Some(rate) = shared.settings.rate {
-            shared.bucket = shared.bucket.filled(rate, now).less(count);
+            shared.bucket = shared.bucket.filled(rate, now).take(count);
         }
-        let again_in = shared.opens_in(now).filter(|_| is_more);
-        Ok((picked.runs.into_iter().map(|place| place.run).collect(), again_in))
+        let retry_in = shared.opens_in(now).filter(|_| has_more);
+        Ok((picked.runs.into_iter().map(|position| position.run).collect(), retry_in))
     }
 }
 
@@ -483,27 +494,27 @@ mod tests {
     /// With a run for every worker, of which there is one, and the task that is its part.
     fn with_part() -> (Machine, TaskId) {
         let mut m = Machine::new();
-        m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..for_workers() }, None);
+        m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() }, None);
         let about = AboutWorker { queues: vec!["mail".into()], ..AboutWorker::default() };
         m.run(Command::HearWorkers { workers: vec![(worker("w"), about)] });
-        let whole = m.trigger("a");
-        let token = m.get_run(whole).token;
-        assert!(m.attempt(whole, token, AttemptAction::Parts));
-        let part = m.get_run(whole).parts().expect("it has parts").tasks[0].0;
+        let parent = m.trigger("a");
+        let token = m.get_run(parent).token;
+        assert!(m.attempt(parent, token, AttemptAction::Parts));
+        let part = m.get_run(parent).parts().expect("it has parts").tasks[0].0;
         (m, part)
     }
 
-    fn claim_own() -> Claim {
-        Claim { queues: vec![own_queue("mail", "w"), "mail".into()], ..claim_of("w", None, 9) }
+    fn claim_private() -> Claim {
+        Claim { queues: vec![private_queue("mail", "w"), "mail".into()], ..claim_of("w", None, 9) }
     }
 
     #[test]
-    fn a_namespace_has_so_many_queues_and_no_more() {
+    fn queues_per_namespace_are_limited() {
         let mut m = Machine::new();
         let all = (0..limits::QUEUES).map(|number| put(&format!("q{number}"), QueueSettings::default()));
         assert!(m.run_all(all.collect()).iter().all(|reply| *reply == Reply::Done));
         assert_eq!(code(&m.run(put("more", QueueSettings::default()))), Some(Code::LimitExceeded));
-        let task = m.prepared_put("a", for_workers(), PutMode::Create, None);
+        let task = m.prepared_put("a", queue_task(), PutMode::Create, None);
         assert_eq!(code(&m.run(Command::PutTask(Box::new(task)))), Some(Code::LimitExceeded), "nor by a task");
         assert_eq!(m.run(put("q0", QueueSettings::default())), Reply::Done, "it is there");
         m.run(Command::CreateNamespace { namespace: "other".into() });
@@ -512,14 +523,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_queue_is_read_in_steps_and_keeps_its_order() {
+    fn long_queue_is_read_in_batches_and_keeps_its_order() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
-        let mut runs: Vec<RunId> = (0..3 * super::AT_HAND).map(|_| m.trigger("a")).collect();
+        m.create("a", queue_task(), None);
+        let mut runs: Vec<RunId> = (0..3 * super::PREFETCH_RUNS).map(|_| m.trigger("a")).collect();
         let first = m.claim(claim_of("w", None, 1))[0];
         // One that is at hand, and one that is not.
-        for place in [2, 2 * super::AT_HAND] {
-            let run = runs.remove(place);
+        for index in [2, 2 * super::PREFETCH_RUNS] {
+            let run = runs.remove(index);
             m.run(Command::CancelRun { namespace: "default".into(), run });
         }
         m.complete("w", (first.run, first.token), Completion::Released);
@@ -531,39 +542,39 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_part_is_called_when_the_queue_goes_on() {
+    fn private_queue_is_signalled_when_the_queue_resumes() {
         let (mut m, part) = with_part();
         m.run(put("mail", QueueSettings { paused: true, ..QueueSettings::default() }));
         m.fire(part, None);
-        assert!(m.claim(claim_own()).is_empty(), "it is paused");
+        assert!(m.claim(claim_private()).is_empty(), "it is paused");
         m.run(put("mail", QueueSettings::default()));
-        let (namespace, queue) = ("default".into(), own_queue("mail", "w"));
-        let ready = Effect::QueueReady { namespace, queue, wanted: Vec::new() };
+        let (namespace, queue) = ("default".into(), private_queue("mail", "w"));
+        let ready = Effect::QueueReady { namespace, queue, selectors: Vec::new() };
         assert!(m.effects.contains(&ready), "{:?}", m.effects);
-        assert_eq!(m.claim(claim_own()).len(), 1);
+        assert_eq!(m.claim(claim_private()).len(), 1);
     }
 
     #[test]
-    fn who_has_a_part_is_called_when_a_place_is_free() {
+    fn private_queue_is_signalled_when_a_slot_is_freed() {
         let (mut m, part) = with_part();
         m.run(put("mail", QueueSettings { concurrency: Some(1), ..QueueSettings::default() }));
-        m.create("b", for_workers(), None);
+        m.create("b", queue_task(), None);
         m.trigger("b");
         let claimed = m.claim(claim_of("x", None, 1))[0];
         m.fire(part, None);
-        assert!(m.claim(claim_own()).is_empty(), "there is no place");
+        assert!(m.claim(claim_private()).is_empty(), "there is no place");
         m.complete("x", (claimed.run, claimed.token), Completion::Succeeded { output: None });
-        let called = m.effects.iter().filter_map(|effect| match effect {
+        let signalled = m.effects.iter().filter_map(|effect| match effect {
             Effect::QueueReady { queue, .. } => Some(queue.clone()),
             _ => None,
         });
-        assert_eq!(called.collect::<Vec<_>>(), [own_queue("mail", "w")]);
+        assert_eq!(signalled.collect::<Vec<_>>(), [private_queue("mail", "w")]);
     }
 
     #[test]
-    fn a_run_in_parts_has_a_queue_again_before_it_has_parts() {
+    fn fan_out_recreates_a_deleted_queue_before_its_parts_exist() {
         let mut m = Machine::new();
-        m.create("a", TaskSpec { shards: Some(2), ..for_workers() }, None);
+        m.create("a", TaskSpec { shards: Some(2), ..queue_task() }, None);
         assert_eq!(m.run(delete()), Reply::Done);
         m.trigger("a");
         assert!(m.view().queue("default", "mail").unwrap().is_some(), "workers look there already");
@@ -575,7 +586,7 @@ mod tests {
         assert_eq!(m.run(delete()), Reply::Done);
         m.fire(part, None);
         assert_eq!(code(&m.run(delete())), Some(Code::QueueNotEmpty), "the part waits");
-        let claimed = m.claim(claim_own());
+        let claimed = m.claim(claim_private());
         assert_eq!(claimed.len(), 1);
         assert_eq!(code(&m.run(delete())), Some(Code::QueueNotEmpty), "the worker has it");
         m.complete("w", (claimed[0].run, claimed[0].token), Completion::Succeeded { output: None });
@@ -583,22 +594,22 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_one_worker_alone_has_a_queue_as_long_as_it_waits() {
+    fn private_queue_exists_only_while_a_run_waits_in_it() {
         let (mut m, part) = with_part();
-        let is_there = |m: &Machine| m.view().queue("default", &own_queue("mail", "w")).unwrap().is_some();
-        assert!(!is_there(&m), "the part has yet to fire");
+        let exists = |m: &Machine| m.view().queue("default", &private_queue("mail", "w")).unwrap().is_some();
+        assert!(!exists(&m), "the part has yet to fire");
         let run = m.fire(part, None).unwrap();
-        assert!(is_there(&m));
+        assert!(exists(&m));
         assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None);
-        assert!(!is_there(&m));
+        assert!(!exists(&m));
         assert_eq!(m.run(delete()), Reply::Done, "nothing is left beside it");
     }
 
     #[test]
-    fn workers_are_called_when_a_place_is_free_and_somebody_waits_for_it() {
+    fn freed_slot_signals_workers_only_if_a_run_waits_for_it() {
         for (concurrency, waiting, expected) in [(Some(1), 1, true), (Some(1), 0, false), (None, 1, false)] {
             let mut m = Machine::new();
-            m.create("a", for_workers(), None);
+            m.create("a", queue_task(), None);
             m.run(put("mail", QueueSettings { concurrency, ..QueueSettings::default() }));
             m.trigger("a");
             let claimed = m.claim(claim_of("w", None, 1))[0];
@@ -606,53 +617,53 @@ mod tests {
                 m.trigger("a");
             }
             m.complete("w", (claimed.run, claimed.token), Completion::Succeeded { output: None });
-            let is_called = m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. }));
-            assert_eq!(is_called, expected, "{concurrency:?}, {waiting} waiting");
+            let is_signalled = m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. }));
+            assert_eq!(is_signalled, expected, "{concurrency:?}, {waiting} waiting");
         }
     }
 
     #[test]
-    fn who_is_called_hears_which_labels_are_wanted_if_all_want_some() {
+    fn queue_ready_lists_selectors_only_if_every_run_has_one() {
         let mut m = Machine::new();
         let target = Target::Queue(QueueTarget { labels: gpu(), ..QueueTarget::new("mail") });
-        m.create("picky", TaskSpec { target, ..for_workers() }, None);
-        m.create("any", for_workers(), None);
-        let called = |m: &mut Machine| {
+        m.create("picky", TaskSpec { target, ..queue_task() }, None);
+        m.create("any", queue_task(), None);
+        let signalled = |m: &mut Machine| {
             m.run(put("mail", QueueSettings::default()));
             match &m.effects[..] {
-                [Effect::QueueReady { wanted, .. }] => wanted.clone(),
+                [Effect::QueueReady { selectors: wanted, .. }] => wanted.clone(),
                 effects => panic!("{effects:?}"),
             }
         };
-        assert_eq!(called(&mut m), Vec::<Labels>::new(), "nothing waits");
+        assert_eq!(signalled(&mut m), Vec::<Labels>::new(), "nothing waits");
         m.trigger("picky");
-        assert_eq!(called(&mut m), [gpu()]);
+        assert_eq!(signalled(&mut m), [gpu()]);
         m.trigger("any");
-        assert_eq!(called(&mut m), Vec::<Labels>::new());
+        assert_eq!(signalled(&mut m), Vec::<Labels>::new());
     }
 
     #[test]
-    fn a_worker_is_told_to_come_again_only_if_there_is_more_for_it() {
+    fn claim_returns_a_retry_delay_only_if_more_runs_wait() {
         for (runs, expected) in [(1, None), (2, Some(Millis(1000)))] {
             let mut m = Machine::new();
-            m.create("a", for_workers(), None);
+            m.create("a", queue_task(), None);
             m.run(put("mail", QueueSettings { rate: Some("1/s".parse().unwrap()), ..QueueSettings::default() }));
             for _ in 0..runs {
                 m.trigger("a");
             }
-            let again_in = [1, 0].map(|count| match m.run(Command::Claim(Box::new(claim_of("w", None, 9)))) {
+            let retry_in = [1, 0].map(|count| match m.run(Command::Claim(Box::new(claim_of("w", None, 9)))) {
                 Reply::Claimed(claiming) if claiming.runs.len() == count => claiming.again_in,
                 reply => panic!("{reply:?}"),
             });
-            assert_eq!(again_in, [expected; 2], "{runs} runs");
+            assert_eq!(retry_in, [expected; 2], "{runs} runs");
         }
     }
 
     #[test]
-    fn who_comes_last_goes_last_though_few_of_those_before_him_are_at_hand() {
+    fn new_run_does_not_overtake_runs_that_are_not_prefetched() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
-        let mut runs: Vec<RunId> = (0..super::AT_HAND + 4).map(|_| m.trigger("a")).collect();
+        m.create("a", queue_task(), None);
+        let mut runs: Vec<RunId> = (0..super::PREFETCH_RUNS + 4).map(|_| m.trigger("a")).collect();
         assert_eq!(m.claim(claim_of("w", None, 10)).len(), 10);
         runs.push(m.trigger("a"));
         let claimed: Vec<RunId> = m.claim(claim_of("w", None, 99)).iter().map(|claimed| claimed.run).collect();

@@ -8,19 +8,19 @@ use campanile_model::{
     DELETED_KEPT, FINISHED_KEPT, LedgerRow, OnFinish, Origin, Reply, Run, RunState, TaskId, TaskState, TaskStatus,
     Timestamp, limits,
 };
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 
-use super::context::{Answer, Apply};
-use crate::keys::{self, Left};
+use super::context::{Apply, ApplyResult};
+use crate::keys::{self, RunBlob};
 use crate::tables;
 
 impl Apply<'_> {
     /// No timer is ever entered below the time of its entry, so nothing that is still to come can be lost up to there. What is
     /// there already the leader has looked at.
-    pub fn trim_timers(&mut self, before: Timestamp) -> Answer {
+    pub fn trim_timers(&mut self, before: Timestamp) -> ApplyResult {
         let before = before.min(self.time);
         if before > self.cached.globals.timers_trimmed_until {
-            let key = |at| keys::instant_in(self.partition, at).to_vec();
+            let key = |at| keys::instant_prefix(self.partition, at).to_vec();
             self.overlay.delete_range(keys::TIME, key(self.cached.globals.timers_trimmed_until), key(before));
             self.cached.globals.timers_trimmed_until = before;
         }
@@ -28,63 +28,63 @@ impl Apply<'_> {
     }
 
     /// Replies the number of lines folded.
-    pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_lines: u32) -> Answer {
+    pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_entries: u32) -> ApplyResult {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
-        let done = self.fold_lines(&mut task, before, max_lines)?;
+        let done = self.compact_ledger(&mut task, before, max_entries)?;
         if done > 0 {
             sometimes!(LedgerTrimmed);
-            self.put(&task);
+            self.save_task(&task);
         }
         Ok(Reply::Lines { done })
     }
 
     /// Folds the oldest lines that lie wholly before `before`. Those of live runs stay, and hold up no others: one run may
     /// be repeated for weeks. So do those of dead letters that their queue keeps, up to [`limits::DEAD_KEPT`].
-    fn fold_lines(&mut self, task: &mut TaskState, before: Timestamp, max_lines: u32) -> Answer<u32> {
-        let mut most = max_lines as usize + task.live.len();
-        if task.lines as usize > most && self.keeps_letters(&task.namespace) {
-            most += limits::DEAD_KEPT as usize;
+    fn compact_ledger(&mut self, task: &mut TaskState, before: Timestamp, max_entries: u32) -> ApplyResult<u32> {
+        let mut scan_limit = max_entries as usize + task.live.len();
+        if task.lines as usize > scan_limit && self.has_dead_letter_retention(&task.namespace) {
+            scan_limit += limits::DEAD_KEPT as usize;
         }
-        let rows = tables::oldest_ledger_rows(&self.read(), task.id, most)?;
-        let (mut done, mut letters) = (0, VecDeque::new());
-        for (line, row) in rows {
-            if done == max_lines {
+        let rows = tables::oldest_ledger_rows(&self.read(), task.id, scan_limit)?;
+        let (mut done, mut dead_letters) = (0, VecDeque::new());
+        for (entry_key, row) in rows {
+            if done == max_entries {
                 break;
             }
-            let (line, version) = match row {
-                LedgerRow::Fired { .. } if line.scheduled_at >= before => break,
+            let (entry_key, version) = match row {
+                LedgerRow::Fired { .. } if entry_key.scheduled_at >= before => break,
                 LedgerRow::Fired { run } if tables::is_live(&self.read(), run)? => continue,
                 LedgerRow::Fired { run } => {
-                    let run = tables::known_finished_run(&self.read(), run)?;
-                    if run.is_to_be_followed() {
+                    let run = tables::required_finished_run(&self.read(), run)?;
+                    if run.is_on_end_due() {
                         continue;
                     }
-                    let (line, run) = if self.is_kept_letter(&run, task)? {
-                        letters.push_back((line, run));
-                        if letters.len() <= limits::DEAD_KEPT as usize {
+                    let (entry_key, run) = if self.is_retained_dead_letter(&run, task)? {
+                        dead_letters.push_back((entry_key, run));
+                        if dead_letters.len() <= limits::DEAD_KEPT as usize {
                             continue;
                         }
-                        letters.pop_front().expect("it is not empty")
+                        dead_letters.pop_front().expect("it is not empty")
                     } else {
-                        (line, run)
+                        (entry_key, run)
                     };
                     let version = run.version;
                     task.folded.not_started += u64::from(run.state == RunState::Missed);
                     self.remove_run(&run, &task.namespace);
                     task.folded.fired += 1;
-                    task.folded.triggered += u64::from(line.origin != Origin::Schedule);
-                    (line, version)
+                    task.folded.triggered += u64::from(entry_key.origin != Origin::Schedule);
+                    (entry_key, version)
                 }
                 LedgerRow::Range { last, .. } if last >= before => break,
                 LedgerRow::Range { count, reason, version, .. } => {
                     task.folded.add(reason, count);
-                    if task.open_line.is_some_and(|open| open.first == line.scheduled_at) {
+                    if task.open_line.is_some_and(|open| open.first == entry_key.scheduled_at) {
                         task.open_line = None;
                     }
-                    (line, version)
+                    (entry_key, version)
                 }
             };
-            tables::delete_ledger_row(self.overlay, line);
+            tables::delete_ledger_row(self.overlay, entry_key);
             self.release_version(task, version)?;
             done += 1;
         }
@@ -93,7 +93,7 @@ impl Apply<'_> {
     }
 
     /// Replies `Done` when the task is gone or is to stay, and the number of lines removed while there are more.
-    pub fn expire_task(&mut self, id: TaskId, max_lines: u32) -> Answer {
+    pub fn expire_task(&mut self, id: TaskId, max_entries: u32) -> ApplyResult {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Done) };
         match expires_at(&task) {
             Some(at) if at <= self.time => {}
@@ -104,16 +104,16 @@ impl Apply<'_> {
             }
             None => return Ok(Reply::Done),
         }
-        let folded = self.fold_lines(&mut task, Timestamp::from_millis(i64::MAX), max_lines)?;
-        if task.lines > 0 && folded == max_lines {
-            sometimes!(TaskWentInParts);
-            self.put(&task);
-            return Ok(Reply::Lines { done: folded });
+        let compacted = self.compact_ledger(&mut task, Timestamp::from_millis(i64::MAX), max_entries)?;
+        if task.lines > 0 && compacted == max_entries {
+            sometimes!(TaskRemovedInSteps);
+            self.save_task(&task);
+            return Ok(Reply::Lines { done: compacted });
         }
         let one_shot_run = task.one_shot_run.map(|(_, run)| run);
         let one_shot_stays = match one_shot_run {
             Some(run) => match tables::finished_run(&self.read(), run)? {
-                Some(run) => run.is_to_be_followed() || self.is_kept_letter(&run, &task)?,
+                Some(run) => run.is_on_end_due() || self.is_retained_dead_letter(&run, &task)?,
                 None => true,
             },
             None => false,
@@ -121,13 +121,13 @@ impl Apply<'_> {
         if task.lines > 0 || one_shot_stays || !task.live.is_empty() {
             // A run is live, or a dead letter that its queue keeps: look again later.
             let deleted = task.status == TaskStatus::Deleted;
-            let kept = if deleted { bound!(DeletedKept, DELETED_KEPT) } else { bound!(FinishedKept, FINISHED_KEPT) };
-            self.arm_expiry(id, kept);
-            self.put(&task);
+            let delay = if deleted { knob!(DeletedKept, DELETED_KEPT) } else { knob!(FinishedKept, FINISHED_KEPT) };
+            self.arm_expiry(id, delay);
+            self.save_task(&task);
             return Ok(Reply::Done);
         }
         if let Some(run) = one_shot_run {
-            let run = tables::known_finished_run(&self.read(), run)?;
+            let run = tables::required_finished_run(&self.read(), run)?;
             self.remove_run(&run, &task.namespace);
         }
         self.remove_task(&task);
@@ -137,38 +137,38 @@ impl Apply<'_> {
     /// Removes a run that has finished, and what lies with it.
     fn remove_run(&mut self, run: &Run, namespace: &str) {
         tables::delete_finished_run(self.overlay, run.id);
-        if self.forget_dead_letter(run, namespace) {
-            tables::delete_left(self.overlay, run.id, Left::Successor);
+        if self.remove_dead_letter(run, namespace) {
+            tables::delete_run_blob(self.overlay, run.id, RunBlob::Replay);
         }
         if run.own_payload {
-            tables::delete_left(self.overlay, run.id, Left::Payload);
+            tables::delete_run_blob(self.overlay, run.id, RunBlob::Payload);
         }
         if run.work.is_some() {
-            tables::delete_left(self.overlay, run.id, Left::Output);
+            tables::delete_run_blob(self.overlay, run.id, RunBlob::Output);
         }
         if run.parts().is_some() {
-            tables::delete_left(self.overlay, run.id, Left::Workers);
+            tables::delete_run_blob(self.overlay, run.id, RunBlob::Workers);
         }
     }
 
     fn remove_task(&mut self, task: &TaskState) {
         // Superseded versions went with the last of their lines.
         tables::delete_spec(self.overlay, task.id, task.version);
-        sometimes!(DeletedTaskWent, task.status == TaskStatus::Deleted);
-        sometimes!(FinishedTaskWent, task.status == TaskStatus::Finished);
+        sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
+        sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
         if task.status != TaskStatus::Deleted {
-            self.count(&task.namespace, |counts| counts.tasks -= 1);
-            tables::delete_name(self.overlay, task);
+            self.update_counts(&task.namespace, |counts| counts.tasks -= 1);
+            tables::delete_task_name(self.overlay, task);
         }
         tables::delete_task(self.overlay, task.id);
     }
 
     /// Replies the number of keys forgotten. Keys that are still valid stay.
-    pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> Answer {
+    pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> ApplyResult {
         let before = before.min(self.time);
         let (lower, upper) = (
-            keys::instant_in(self.partition, self.cached.keys_expired_until),
-            keys::instant_in(self.partition, before),
+            keys::instant_prefix(self.partition, self.cached.keys_expired_until),
+            keys::instant_prefix(self.partition, before),
         );
         if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
@@ -191,13 +191,13 @@ impl Apply<'_> {
         }
         for key in expired {
             let corrupt = || crate::StoreError::Corrupt(format!("key {key:02x?} in family idem_expiry"));
-            let (at, named) = keys::read_key_expiry(&key).ok_or_else(corrupt)?;
+            let (at, idem_key) = keys::parse_expiry_key(&key).ok_or_else(corrupt)?;
             if done == max_keys {
                 // There may be more. All before this one are gone.
                 self.cached.keys_expired_until = at;
             }
-            self.overlay.delete(keys::IDEM, named.to_vec());
-            self.count_key(named, -1)?;
+            self.overlay.delete(keys::IDEM, idem_key.to_vec());
+            self.adjust_key_count(idem_key, -1)?;
             self.overlay.delete(keys::IDEM_EXPIRY, key);
         }
         Ok(Reply::Lines { done })
@@ -210,11 +210,11 @@ fn expires_at(task: &TaskState) -> Option<Timestamp> {
         TaskStatus::Active | TaskStatus::Paused => None,
         TaskStatus::Deleted => Some(Timestamp::MIN),
         TaskStatus::Finished => {
-            let goes = task.one_shot || task.on_finish == OnFinish::Delete;
-            let kept = bound!(FinishedKept, FINISHED_KEPT);
+            let expires = task.one_shot || task.on_finish == OnFinish::Delete;
+            let retention = knob!(FinishedKept, FINISHED_KEPT);
             // A one-shot is counted from its decision, any other from the end of its last run.
             let ended = if task.one_shot { task.version_at } else { task.last_ended };
-            goes.then(|| ended.max(task.version_at).max(task.decided_until).saturating_add(kept))
+            expires.then(|| ended.max(task.version_at).max(task.decided_until).saturating_add(retention))
         }
     }
 }
@@ -224,29 +224,29 @@ mod tests {
     use campanile_model::*;
 
     use super::super::testing::*;
-    use crate::{Effect, Left};
+    use crate::{Effect, RunBlob};
 
     #[test]
-    fn trimming_passes_a_live_run_and_keeps_the_balance() {
+    fn trimming_skips_a_live_run_and_keeps_the_counts() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let runs = [2, 3, 4, 5].map(|n| m.fire(id, next(60 * n)).unwrap());
         for run in [runs[0], runs[1], runs[3]] {
             m.outcome(run, Outcome::Succeeded);
         }
-        let trim = |max_lines| Command::TrimLedger { task: id, before: at(9999), max_lines };
+        let trim = |max_entries| Command::TrimLedger { task: id, before: at(9999), max_lines: max_entries };
         assert_eq!(m.run(trim(1)), Reply::Lines { done: 1 });
         assert_eq!(m.run(trim(9)), Reply::Lines { done: 2 });
         let task = m.task(id);
         assert_eq!((task.lines, task.tally.fired, task.folded.fired), (1, 4, 3));
-        let there = runs.map(|run| m.view().run(run).unwrap().is_some());
-        assert_eq!(there, [false, false, true, false]);
+        let exists = runs.map(|run| m.view().run(run).unwrap().is_some());
+        assert_eq!(exists, [false, false, true, false]);
         m.outcome(runs[2], Outcome::Succeeded);
         assert_eq!(m.run(trim(9)), Reply::Lines { done: 1 });
     }
 
     #[test]
-    fn a_range_goes_when_all_of_it_is_old() {
+    fn range_is_trimmed_only_when_all_of_it_is_old() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         m.decide(id, Decision::Lapse { last: at(180), count: 3, reason: Reason::Coalesced }, next(240));
@@ -260,19 +260,19 @@ mod tests {
     }
 
     #[test]
-    fn a_run_goes_when_it_is_older_than_that() {
+    fn run_is_trimmed_only_when_older_than_the_cutoff() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let run = m.fire(id, next(120)).unwrap();
         m.outcome(run, Outcome::Succeeded);
-        let gone = [60, 61].map(|secs| m.run(Command::TrimLedger { task: id, before: at(secs), max_lines: 9 }));
-        assert_eq!(gone, [0, 1].map(|done| Reply::Lines { done }));
+        let replies = [60, 61].map(|secs| m.run(Command::TrimLedger { task: id, before: at(secs), max_lines: 9 }));
+        assert_eq!(replies, [0, 1].map(|done| Reply::Lines { done }));
     }
 
     #[test]
-    fn the_names_of_those_who_were_to_do_a_run_go_with_it() {
+    fn worker_list_of_a_broadcast_is_removed_with_the_run() {
         let mut m = Machine::new();
-        let task = m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..for_workers() }, None);
+        let task = m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() }, None);
         let about = AboutWorker { queues: vec!["mail".into()], ..AboutWorker::default() };
         m.run(Command::HearWorkers { workers: vec![(worker("w"), about)] });
         let run = m.trigger("a");
@@ -280,30 +280,30 @@ mod tests {
         assert!(m.attempt(run, token, AttemptAction::Parts));
         m.run(Command::CancelRun { namespace: "default".into(), run });
         assert!(m.attempt(run, token, AttemptAction::Parts), "its part is taken back");
-        let there = [0; 2].map(|_| {
-            let there = m.view().left(run, Left::Workers).unwrap().is_some();
+        let exists = [0; 2].map(|_| {
+            let exists = m.view().run_blob(run, RunBlob::Workers).unwrap().is_some();
             m.run(Command::TrimLedger { task, before: at(9999), max_lines: 9 });
-            there
+            exists
         });
-        assert_eq!(there, [true, false]);
+        assert_eq!(exists, [true, false]);
     }
 
     #[test]
-    fn many_lines_are_noticed() {
+    fn trim_due_is_emitted_when_the_ledger_exceeds_its_retention() {
         let mut m = Machine::new();
         let retention = Retention { runs: 2, age: Millis(0) };
         let id = m.create("a", TaskSpec { retention, ..recurring() }, next(60));
-        let noticed: Vec<_> = (2..8)
+        let is_trim_due: Vec<_> = (2..8)
             .map(|n| {
                 m.fire(id, next(60 * n));
                 m.effects.contains(&Effect::TrimDue { task: id })
             })
             .collect();
-        assert_eq!(noticed, [false, false, true, false, false, false]);
+        assert_eq!(is_trim_due, [false, false, true, false, false, false]);
     }
 
     #[test]
-    fn a_finished_one_shot_goes_after_a_day_unless_its_run_is_live() {
+    fn finished_one_shot_expires_after_a_day_unless_its_run_is_live() {
         let mut m = Machine::new();
         let id = m.create("a", one_shot(60), next(60));
         let run = m.fire(id, None).unwrap();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_task_goes_a_day_after_its_last_run_though_that_was_triggered_by_hand() {
+    fn manual_run_postpones_the_expiry_of_a_finished_task() {
         let mut m = Machine::new();
         let spec = TaskSpec { on_finish: OnFinish::Delete, remaining: Some(1), ..recurring() };
         let id = m.create("a", spec, next(60));
@@ -347,25 +347,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_deleted_task_goes_soon_after_its_last_run() {
+    fn deleted_task_is_removed_soon_after_its_last_run() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let run = m.fire(id, next(120)).unwrap();
         m.delete("a", false);
         let deleted_at = m.now;
-        let kept = |m: &Machine| Effect::ExpiryArmed { task: id, wake_at: m.now.saturating_add(DELETED_KEPT) };
-        assert!(m.effects.contains(&kept(&m)), "{:?}", m.effects);
+        let expiry_armed = |m: &Machine| Effect::ExpiryArmed { task: id, wake_at: m.now.saturating_add(DELETED_KEPT) };
+        assert!(m.effects.contains(&expiry_armed(&m)), "{:?}", m.effects);
         m.now = deleted_at.saturating_add(DELETED_KEPT);
         let expire = Command::ExpireTask { task: id, max_lines: 10 };
         m.run(expire.clone());
-        assert_eq!(m.effects, [kept(&m)], "its run is live");
+        assert_eq!(m.effects, [expiry_armed(&m)], "its run is live");
         m.outcome(run, Outcome::Succeeded);
         m.run(expire);
         assert_eq!((m.view().task(id).unwrap(), m.view().run(run).unwrap()), (None, None));
     }
 
     #[test]
-    fn an_expiry_timer_that_came_too_early_comes_again() {
+    fn early_expiry_timer_is_armed_again() {
         let mut m = Machine::new();
         let id = m.create("a", one_shot(60), next(60));
         let run = m.fire(id, None).unwrap();
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_timer_that_came_too_late_does_nothing() {
+    fn stale_expiry_timer_does_nothing() {
         let mut m = Machine::new();
         let id = m.create("a", one_shot(60), next(60));
         let run = m.fire(id, None).unwrap();
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_taken_again_survives_the_end_of_its_first_bearer() {
+    fn reused_name_survives_the_expiry_of_the_old_task() {
         let mut m = Machine::new();
         let old = m.create("a", recurring(), next(60));
         m.delete("a", false);
@@ -407,9 +407,9 @@ mod tests {
         m.now = at(70);
         m.run(Command::TrimTimers { before: at(1000) });
         assert_eq!(m.view().timers_trimmed_until(), at(70), "the future is not trimmed");
-        let left: Vec<_> =
+        let remaining: Vec<_> =
             m.view().timers(None, Timestamp::LAST, 9).unwrap().iter().map(|row| row.key.wake_at).collect();
-        assert_eq!(left, [at(90)]);
+        assert_eq!(remaining, [at(90)]);
         m.run(Command::TrimTimers { before: at(10) });
         assert_eq!(m.view().timers_trimmed_until(), at(70));
         m.create("late", one_shot(5), next(5));
@@ -417,9 +417,9 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_forgotten_when_they_have_expired() {
+    fn keys_are_deleted_only_after_they_expire() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         let keyed = |key: &str| {
             let idempotency = Some(Idempotency { key: key.into(), fingerprint: 1 });
             Command::TriggerTask(TriggerTask { task: named("a"), idempotency })
@@ -441,9 +441,9 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_expired_first_are_forgotten_first() {
+    fn keys_are_deleted_in_order_of_expiry() {
         let mut m = Machine::new();
-        m.create("a", by_hand(), None);
+        m.create("a", manual_task(), None);
         for secs in 0..3 {
             m.now = at(secs);
             let idempotency = Some(Idempotency { key: format!("of-{secs}"), fingerprint: 1 });
@@ -455,10 +455,10 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_task_goes_a_part_at_a_time() {
+    fn deleted_task_is_removed_in_batches() {
         for (runs, expected) in [(5, vec![2, 2]), (4, vec![2]), (1, vec![])] {
             let mut m = Machine::new();
-            let id = m.create("a", by_hand(), None);
+            let id = m.create("a", manual_task(), None);
             for _ in 0..runs {
                 let run = m.trigger("a");
                 m.outcome(run, Outcome::Succeeded);
@@ -474,29 +474,29 @@ mod tests {
     }
 
     #[test]
-    fn a_run_stays_until_it_has_been_followed() {
+    fn run_is_kept_until_its_follow_up_is_applied() {
         let mut m = Machine::new();
-        let followed = |of: TaskSpec| TaskSpec { on_end: Some("after".into()), ..of };
-        let once = m.create("once", followed(one_shot(60)), next(60));
-        let often = m.create("often", followed(recurring()), next(60));
+        let with_successor = |spec: TaskSpec| TaskSpec { on_end: Some("after".into()), ..spec };
+        let once = m.create("once", with_successor(one_shot(60)), next(60));
+        let often = m.create("often", with_successor(recurring()), next(60));
         let runs = [m.fire(once, None).unwrap(), m.fire(often, next(120)).unwrap()];
         runs.iter().for_each(|run| assert!(m.outcome(*run, Outcome::Succeeded)));
         m.now = at(60).saturating_add(FINISHED_KEPT);
-        let go = |m: &mut Machine| {
+        let collect_garbage = |m: &mut Machine| {
             m.run(Command::ExpireTask { task: once, max_lines: 9 });
             m.run(Command::TrimLedger { task: often, before: m.now, max_lines: 9 });
             runs.map(|run| m.view().run(run).unwrap().is_some())
         };
-        assert_eq!(go(&mut m), [true, true]);
+        assert_eq!(collect_garbage(&mut m), [true, true]);
         for run in runs {
             let token = m.get_run(run).token;
             assert!(m.attempt(run, token, AttemptAction::Follow));
         }
-        assert_eq!(go(&mut m), [false, false]);
+        assert_eq!(collect_garbage(&mut m), [false, false]);
     }
 
     #[test]
-    fn those_behind_a_live_run_go_one_after_the_other() {
+    fn runs_after_a_live_run_are_trimmed_one_by_one() {
         let mut m = Machine::new();
         let id = m.create("a", with_overlap(Overlap::Skip), next(9000));
         let runs = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
@@ -509,9 +509,9 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_never_began_is_counted_after_it_has_gone() {
+    fn missed_run_is_still_counted_after_it_is_trimmed() {
         let mut m = Machine::new();
-        let id = m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..for_workers() }, None);
+        let id = m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..queue_task() }, None);
         let (missed, done) = (m.trigger("a"), m.trigger("a"));
         let token = m.get_run(missed).token;
         m.run(Command::CancelRun { namespace: "default".into(), run: done });
@@ -523,52 +523,53 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_on_after_those_before_it_have_gone() {
+    fn open_range_still_grows_after_earlier_entries_are_trimmed() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
-        let lapse = |secs, reason| Decision::Lapse { last: at(secs), count: 1, reason };
-        m.decide(id, lapse(60, Reason::Coalesced), next(120));
-        m.decide(id, lapse(120, Reason::BeyondWindow), next(180));
+        let skip = |secs, reason| Decision::Lapse { last: at(secs), count: 1, reason };
+        m.decide(id, skip(60, Reason::Coalesced), next(120));
+        m.decide(id, skip(120, Reason::BeyondWindow), next(180));
         assert_eq!(m.run(Command::TrimLedger { task: id, before: at(61), max_lines: 9 }), Reply::Lines { done: 1 });
-        m.decide(id, lapse(180, Reason::BeyondWindow), next(240));
-        let lines = m.view().ledger(id, &Default::default()).unwrap().items;
-        assert_eq!(lines.iter().map(|line| (line.last, line.count)).collect::<Vec<_>>(), [(at(180), 2)]);
+        m.decide(id, skip(180, Reason::BeyondWindow), next(240));
+        let entries = m.view().ledger(id, &Default::default()).unwrap().items;
+        assert_eq!(entries.iter().map(|entry| (entry.last, entry.count)).collect::<Vec<_>>(), [(at(180), 2)]);
     }
 
     #[test]
-    fn what_a_run_was_given_and_has_left_goes_with_it() {
+    fn payload_output_and_dead_letter_are_removed_with_the_run() {
         let mut m = Machine::new();
-        let id = m.create("a", for_workers(), None);
+        let id = m.create("a", queue_task(), None);
         let failed =
             Completion::Failed { error: "why".into(), retry: Default::default(), prepared: Some(Outcome::Failed) };
         let output = Some(Json::from_value(&"out".into()));
         let runs = [Completion::Succeeded { output }, failed].map(|result| {
-            let (namespace, what) = ("default".into(), Started::Task("a".into()));
-            let (payload, carried) = (Some(Json::from_value(&"in".into())), Carried::default());
+            let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+            let (payload, carried) = (Some(Json::from_value(&"in".into())), RunContext::default());
             let start = StartRun { namespace, what, payload, carried, idempotency: None };
             let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
             let token = m.claim(claim_of("w", None, 1))[0].token;
             m.complete("w", (started.run, token), result);
             started.run
         });
-        let there = |m: &Machine| {
+        let exists = |m: &Machine| {
             runs.map(|run| {
-                let left = [Left::Payload, Left::Output].map(|what| m.view().left(run, what).unwrap().is_some());
-                (left, m.view().is_dead_letter("default", "mail", run).unwrap())
+                let blobs =
+                    [RunBlob::Payload, RunBlob::Output].map(|kind| m.view().run_blob(run, kind).unwrap().is_some());
+                (blobs, m.view().is_dead_letter("default", "mail", run).unwrap())
             })
         };
-        assert_eq!(there(&m), [([true, true], false), ([true, false], true)]);
+        assert_eq!(exists(&m), [([true, true], false), ([true, false], true)]);
         let (namespace, run, payload, idempotency) = ("default".into(), runs[1], None, None);
         m.run(Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency })));
-        assert!(m.view().successor(run).unwrap().is_some());
+        assert!(m.view().replay_of(run).unwrap().is_some());
         m.run(Command::TrimLedger { task: id, before: at(9999), max_lines: 9 });
-        assert_eq!((there(&m), m.view().successor(run).unwrap()), ([([false, false], false); 2], None));
+        assert_eq!((exists(&m), m.view().replay_of(run).unwrap()), ([([false, false], false); 2], None));
     }
 
     #[test]
-    fn a_deleted_task_waits_for_its_last_run_and_for_nothing_that_went_before() {
+    fn deleted_task_keeps_only_its_live_run_until_that_ends() {
         let mut m = Machine::new();
-        let id = m.create("a", by_hand(), None);
+        let id = m.create("a", manual_task(), None);
         let runs = [m.trigger("a"), m.trigger("a")];
         m.outcome(runs[0], Outcome::Succeeded);
         m.delete("a", false);

@@ -3,95 +3,95 @@
 //! A task that tracks its runs lists the live ones in log order. Those that wait for their turn (`buffer_*`) stand at
 //! the end of the list: a run starts at once only where none waits.
 
-use campanile_model::codec::Later;
+use campanile_model::codec::Trailing;
 use campanile_model::{
-    AttemptRecord, AttemptResult, Carried, FINISHED_KEPT, Fan, Flow, Followed, Json, Level, NodeId, OnFinish, Origin,
-    Overlap, Parts, Reason, Run, RunFlow, RunId, RunReply, RunState, Share, Stage, TaskState, TaskStatus, Timestamp,
-    Token, Work, WorkerName, limits,
+    AttemptRecord, AttemptResult, FINISHED_KEPT, FairnessBucket, FanOut, Json, Level, NodeId, OnEndState, OnFinish,
+    Origin, Overlap, Parts, QueueStage, QueuedRun, Reason, Run, RunContext, RunId, RunPolicy, RunPolicyState, RunReply,
+    RunState, TaskState, TaskStatus, Timestamp, Token, WorkerName, limits,
 };
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 
-use super::context::{Answer, Apply};
+use super::context::{Apply, ApplyResult};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::Left;
+use crate::keys::RunBlob;
 use crate::{lookups, tables};
 
 /// What the overlap policy makes of an occurrence.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Start {
-    Now,
+pub(super) enum OverlapDecision {
+    StartNow,
     /// Behind the runs that are live.
-    Waiting,
-    Dropped(Reason),
+    Buffer,
+    Skip(Reason),
 }
 
 /// What a run is given that does not come by schedule.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Given {
+pub(super) struct RunInput {
     /// In the place of its task's.
     pub payload: Option<Json>,
-    pub carried: Option<Carried>,
+    pub carried: Option<RunContext>,
     /// The run that somebody wanted again.
     pub retry_of: Option<RunId>,
     /// The run after whose end it is started.
     pub caused_by: Option<RunId>,
 }
 
-impl Given {
+impl RunInput {
     /// The task's own flow, with the keys that the payload makes.
-    pub fn flow_of(&self, task: &TaskState) -> Option<Flow> {
+    pub fn policy_for(&self, task: &TaskState) -> Option<RunPolicy> {
         let mut flow = task.flow.as_deref().cloned();
         if let Some(carried) = &self.carried {
-            flow.get_or_insert_default().carry(carried);
+            flow.get_or_insert_default().apply_context(carried);
         }
-        flow.filter(|flow| *flow != Flow::default())
+        flow.filter(|flow| *flow != RunPolicy::default())
     }
 }
 
 /// Whether one more live run is listed. The policies that hold runs back bound the list by themselves, and need all of
 /// it.
-fn has_room(task: &TaskState) -> bool {
-    let holds_back = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
-    holds_back || task.live.len() < bound!(TrackedRuns, limits::TRACKED_RUNS)
+fn can_track_run(task: &TaskState) -> bool {
+    let needs_full_list = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
+    needs_full_list || task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
 }
 
 impl Apply<'_> {
     /// Applies the overlap policy to the task's live runs before another one comes.
-    pub fn make_room(&mut self, task: &mut TaskState, origin: Origin) -> StoreResult<Start> {
+    pub fn apply_overlap(&mut self, task: &mut TaskState, origin: Origin) -> StoreResult<OverlapDecision> {
         if task.live.is_empty() {
-            return Ok(Start::Now);
+            return Ok(OverlapDecision::StartNow);
         }
         Ok(match task.overlap {
-            Overlap::Allow => Start::Now,
-            Overlap::Skip if origin == Origin::Schedule => Start::Dropped(Reason::Overlap),
-            Overlap::Skip => Start::Now,
+            Overlap::Allow => OverlapDecision::StartNow,
+            Overlap::Skip if origin == Origin::Schedule => OverlapDecision::Skip(Reason::Overlap),
+            Overlap::Skip => OverlapDecision::StartNow,
             Overlap::BufferOne => {
-                self.discard_waiting(task)?;
-                Start::Waiting
+                self.cancel_buffered_runs(task)?;
+                OverlapDecision::Buffer
             }
             Overlap::BufferAll if self.buffer_is_full(task)? => {
                 sometimes!(BufferFull);
-                Start::Dropped(Reason::BufferFull)
+                OverlapDecision::Skip(Reason::BufferFull)
             }
-            Overlap::BufferAll => Start::Waiting,
+            Overlap::BufferAll => OverlapDecision::Buffer,
             Overlap::CancelOther => {
                 for id in std::mem::take(&mut task.live) {
-                    let run = tables::known_live_run(&self.read(), id)?;
-                    self.cancel(run, &task.namespace)?;
+                    let run = tables::required_live_run(&self.read(), id)?;
+                    self.end_run_as_cancelled(run, &task.namespace)?;
                 }
-                Start::Now
+                OverlapDecision::StartNow
             }
         })
     }
 
     /// Those that wait stand at the end of the list.
     pub fn buffer_is_full(&self, task: &TaskState) -> StoreResult<bool> {
-        let Some(place) = task.live.len().checked_sub(bound!(BufferedRuns, limits::BUFFERED_RUNS)) else {
+        let Some(index) = task.live.len().checked_sub(knob!(BufferedRuns, limits::BUFFERED_RUNS)) else {
             return Ok(false);
         };
-        let run = tables::known_live_run(&self.read(), task.live[place])?;
-        Ok(run.waits_for_its_turn())
+        let run = tables::required_live_run(&self.read(), task.live[index])?;
+        Ok(run.is_buffered())
     }
 
     /// See [`lookups::live_runs_of`].
@@ -105,30 +105,30 @@ impl Apply<'_> {
         task: &mut TaskState,
         (scheduled_at, due_at): (Timestamp, Timestamp),
         origin: Origin,
-        waits: bool,
-        given: &Given,
+        is_buffered: bool,
+        input: &RunInput,
     ) -> StoreResult<RunReply> {
-        let place = self.next_place();
-        let flow = given.flow_of(task).unwrap_or_default();
+        let position = self.next_log_position();
+        let flow = input.policy_for(task).unwrap_or_default();
         let dedup = flow.dedup.clone();
-        let is_whole = matches!(flow.fan, Some(Fan::Whole { .. } | Fan::Each(_)));
-        let fair = given.carried.as_ref().and_then(|it| it.fair.clone());
-        let has_flow = flow != Flow::default() || given.caused_by.is_some();
+        let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
+        let fair = input.carried.as_ref().and_then(|carried| carried.fair.clone());
+        let has_flow = flow != RunPolicy::default() || input.caused_by.is_some();
         let flow = has_flow.then(|| {
-            let (namespace, caused_by) = (task.namespace.clone(), given.caused_by);
-            let parts = is_whole.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
-            Box::new(RunFlow { flow, namespace, caused_by, parts: Later(parts), ..RunFlow::default() })
+            let (namespace, caused_by) = (task.namespace.clone(), input.caused_by);
+            let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
+            Box::new(RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() })
         });
         // Its parts are what waits for workers, who find them by the queue.
-        let mut route = task.route.clone().filter(|_| !is_whole);
-        if let Some(route) = task.route.as_ref().filter(|_| is_whole) {
-            self.make_queue(route);
+        let mut route = task.route.clone().filter(|_| !is_parent);
+        if let Some(route) = task.route.as_ref().filter(|_| is_parent) {
+            self.ensure_queue(route);
         }
         if let (Some(route), Some(fair)) = (&mut route, &fair) {
-            route.share = Share::of(fair);
+            route.share = FairnessBucket::of(fair);
         }
         let run = Run {
-            id: RunId::at(place),
+            id: RunId::at(position),
             task: task.id,
             version: task.version,
             scheduled_at,
@@ -143,37 +143,37 @@ impl Apply<'_> {
             retry_at: None,
             finished_at: None,
             attempts: Vec::new(),
-            work: route.map(|route| Box::new(Work::new(route))),
-            retry_of: given.retry_of,
-            own_payload: given.payload.is_some(),
-            flow: Later(flow),
+            work: route.map(|route| Box::new(QueuedRun::new(route))),
+            retry_of: input.retry_of,
+            own_payload: input.payload.is_some(),
+            flow: Trailing(flow),
         };
-        if let Some(payload) = &given.payload {
-            tables::put_left(self.overlay, run.id, Left::Payload, payload);
+        if let Some(payload) = &input.payload {
+            tables::put_run_blob(self.overlay, run.id, RunBlob::Payload, payload);
         }
         let started = RunReply { run: run.id, occurrence: run.occurrence() };
-        self.take_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
-        self.count(&task.namespace, |counts| counts.live_runs += 1);
-        sometimes!(RunNotListed, task.tracks_runs() && !has_room(task));
-        if task.tracks_runs() && has_room(task) {
+        self.take_dedup_key(&task.namespace, dedup.as_ref(), &started, due_at)?;
+        self.update_counts(&task.namespace, |counts| counts.live_runs += 1);
+        sometimes!(RunNotListed, task.tracks_runs() && !can_track_run(task));
+        if task.tracks_runs() && can_track_run(task) {
             task.live.push(run.id);
         }
-        self.enter_fired(task, &run);
-        if waits {
-            self.arm_giving_up(&run);
-            self.announce(&run);
+        self.record_fired(task, &run);
+        if is_buffered {
+            self.arm_deadline(&run);
+            self.emit_run_changed(&run);
             tables::put_live_run(self.overlay, &run);
         } else {
-            self.hand_out(run, Token::at(place))?;
+            self.start_attempt(run, Token::at(position))?;
         }
         Ok(started)
     }
 
     /// Starts the run's next attempt, if no limit holds it back: the owner of the task's shard delivers it. One for workers
     /// waits for a claim, which gives it a token of its own.
-    pub fn hand_out(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
+    pub fn start_attempt(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
         if run.shards().is_some() {
-            return self.split(run, token);
+            return self.start_fan_out(run, token);
         }
         if !self.admit(&mut run)? {
             return Ok(());
@@ -194,7 +194,7 @@ impl Apply<'_> {
         run.epoch = shard.epoch;
         run.retry_at = None;
         tables::put_live_run(self.overlay, &run);
-        self.announce(&run);
+        self.emit_run_changed(&run);
         self.emit(Effect::AttemptReady { run: Box::new(run) });
         Ok(())
     }
@@ -202,13 +202,13 @@ impl Apply<'_> {
     /// Enters how the current attempt ended in the run's history.
     pub fn record_attempt(&self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
         assert!(run.state == RunState::Running, "an attempt of run {} ends while it is {:?}", run.id, run.state);
-        if run.attempts.len() >= bound!(AttemptHistory, limits::ATTEMPT_HISTORY) {
+        if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
             run.attempts.remove(0);
         }
         // To builds before this level, what a node has claimed is nobody's.
-        let by_lease = self.cached.globals.level >= Level::ROOM;
-        let node = if by_lease { run.node().unwrap_or_default() } else { run.owner };
+        let records_claiming_node = self.cached.globals.level >= Level::ROOM;
+        let node = if records_claiming_node { run.node().unwrap_or_default() } else { run.owner };
         run.attempts.push(AttemptRecord {
             number: run.attempt,
             token: run.token,
@@ -220,41 +220,41 @@ impl Apply<'_> {
         });
     }
 
-    /// Ends a run of this namespace. What that means for its task is up to the caller: see [`Self::tell`].
-    pub fn end(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
+    /// Ends a run of this namespace. What that means for its task is up to the caller: see [`Self::on_run_ended`].
+    pub fn end_run(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
         assert!(!run.state.is_finished(), "run {} ends twice", run.id);
         assert!(state.is_finished(), "run {} ends as {state:?}", run.id);
         self.leave_queue(&run)?;
-        self.leave_flow(&mut run)?;
-        let has_parts = |flow: &RunFlow| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
+        self.release_limits(&mut run)?;
+        let has_parts = |flow: &RunPolicyState| flow.parts.as_ref().is_some_and(|parts| !parts.tasks.is_empty());
         if let Some(flow) = run.flow.as_mut().filter(|flow| flow.flow.is_followed || has_parts(flow)) {
-            flow.followed = Followed::Due;
+            flow.followed = OnEndState::Due;
         }
         if let Some(work) = &mut run.work {
             if std::mem::take(&mut work.checkpoint) {
-                tables::delete_left(self.overlay, run.id, Left::Checkpoint);
+                tables::delete_run_blob(self.overlay, run.id, RunBlob::Checkpoint);
             }
-            if matches!(work.stage, Stage::Waiting { .. }) {
-                work.stage = Stage::Outside;
+            if matches!(work.stage, QueueStage::Waiting { .. }) {
+                work.stage = QueueStage::Outside;
             }
         }
         run.state = state;
         run.retry_at = None;
         run.finished_at = Some(self.time);
-        self.enter_dead_letter(&run, namespace);
+        self.add_dead_letter(&run, namespace);
         if run.never_began() && self.level() >= Level::V16 {
             self.free_dedup_key(&run)?;
             self.restore_dead_letter(&run, namespace)?;
         }
         tables::move_finished_run(self.overlay, &run);
-        self.count(namespace, |counts| counts.live_runs -= 1);
-        self.announce(&run);
+        self.update_counts(namespace, |counts| counts.live_runs -= 1);
+        self.emit_run_changed(&run);
         self.emit(Effect::RunEnded { run: run.id, token: run.token, owner: run.owner });
         self.arm_follow_up(&run);
         Ok(run)
     }
 
-    pub fn cancel(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
+    pub fn end_run_as_cancelled(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
         if let Some(lease) = run.lease() {
             let worker = WorkerName { namespace: namespace.to_owned(), name: lease.worker.clone() };
             self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
@@ -262,33 +262,33 @@ impl Apply<'_> {
         if run.state == RunState::Running {
             self.record_attempt(&mut run, AttemptResult::Cancelled, None, String::new());
         }
-        self.end(run, RunState::Cancelled, namespace)
+        self.end_run(run, RunState::Cancelled, namespace)
     }
 
     /// Cancels the runs that wait for their turn: they were fired, but will not start. Returns their number.
-    pub fn discard_waiting(&mut self, task: &mut TaskState) -> StoreResult<u32> {
+    pub fn cancel_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<u32> {
         let mut cancelled = 0;
         while let Some(id) = task.live.last() {
-            let run = tables::known_live_run(&self.read(), *id)?;
-            if !run.waits_for_its_turn() {
+            let run = tables::required_live_run(&self.read(), *id)?;
+            if !run.is_buffered() {
                 break;
             }
             task.live.pop();
-            self.cancel(run, &task.namespace)?;
+            self.end_run_as_cancelled(run, &task.namespace)?;
             cancelled += 1;
         }
         Ok(cancelled)
     }
 
     /// Lets the task know that its run has ended, if that concerns it. With `gone`, the receiver wants no more.
-    pub fn tell(&mut self, mut task: TaskState, run: &Run, gone: bool) -> Answer<()> {
+    pub fn on_run_ended(&mut self, mut task: TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
         if run.state == RunState::Missed {
             sometimes!(RunMissed);
             task.tally.add(Reason::NotStarted, 1);
-            self.put(&task);
+            self.save_task(&task);
         }
         if gone {
-            self.pause_task_of_whole(run)?;
+            self.pause_parent_task(run)?;
         }
         if !task.tracks_runs() && !gone {
             return Ok(());
@@ -296,16 +296,16 @@ impl Apply<'_> {
         task.live.retain(|id| *id != run.id);
         task.last_ended = self.time;
         self.count_failure(&mut task, run, gone)?;
-        self.promote(&mut task)?;
+        self.start_next_buffered_run(&mut task)?;
         if task.status == TaskStatus::Finished && self.may_expire(&task) && !task.one_shot {
-            self.arm_expiry(task.id, bound!(FinishedKept, FINISHED_KEPT));
+            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
         }
-        self.put(&task);
+        self.save_task(&task);
         Ok(())
     }
 
     /// Runs of an older version say nothing about the current one, which may go to another place.
-    fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> Answer<()> {
+    fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
         if run.version != task.version {
             return Ok(());
         }
@@ -322,12 +322,12 @@ impl Apply<'_> {
     }
 
     /// Starts the first waiting run if no other is live.
-    fn promote(&mut self, task: &mut TaskState) -> StoreResult<()> {
+    fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(first) = task.live.first() else { return Ok(()) };
-        let run = tables::known_live_run(&self.read(), *first)?;
-        if run.waits_for_its_turn() {
-            let token = Token::at(self.next_place());
-            self.hand_out(run, token)?;
+        let run = tables::required_live_run(&self.read(), *first)?;
+        if run.is_buffered() {
+            let token = Token::at(self.next_log_position());
+            self.start_attempt(run, token)?;
         }
         Ok(())
     }
@@ -339,7 +339,7 @@ impl Apply<'_> {
         task.open_line = None;
         self.emit(Effect::TaskDisarmed { task: task.id });
         if self.may_expire(task) {
-            self.arm_expiry(task.id, bound!(FinishedKept, FINISHED_KEPT));
+            self.arm_expiry(task.id, knob!(FinishedKept, FINISHED_KEPT));
         }
     }
 
@@ -357,7 +357,7 @@ mod tests {
     use super::super::testing::*;
 
     #[test]
-    fn a_run_says_where_it_comes_from() {
+    fn run_records_its_occurrence_and_owner() {
         let mut m = Machine::new();
         let due = Some(Next { scheduled_at: at(60), due_at: at(61) });
         let task = m.create("a", recurring(), due);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_says_which_node_has_made_it() {
+    fn attempt_records_the_node_that_executed_it() {
         for (level, expected) in [(Level::TENANCY, NodeId(0)), (Level::ROOM, NodeId(7))] {
             let mut m = Machine::at_level(level).with_node();
             m.create("a", TaskSpec::new(Vec::new(), Target::Exec(ExecTarget::new(vec!["/bin/true".into()]))), None);
@@ -401,21 +401,21 @@ mod tests {
     }
 
     #[test]
-    fn who_starts_a_run_may_say_whose_turn_it_takes() {
+    fn manual_run_can_set_its_fair_key() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
-        let (namespace, what) = ("default".into(), Started::Task("a".into()));
-        let carried = Carried { fair: Some("b".into()), ..Carried::default() };
+        m.create("a", queue_task(), None);
+        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload: None, carried, idempotency: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("it starts") };
-        let shares = [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("it waits").route.share);
-        assert_eq!(shares, [Share::of("b"), Share::of("")]);
+        let buckets = [started.run, m.trigger("a")].map(|run| m.get_run(run).work.expect("it waits").route.share);
+        assert_eq!(buckets, [FairnessBucket::of("b"), FairnessBucket::of("")]);
     }
 
     #[test]
-    fn who_was_cancelled_in_a_queue_waits_there_no_more() {
+    fn cancelled_run_leaves_its_queue() {
         let mut m = Machine::new();
-        m.create("a", for_workers(), None);
+        m.create("a", queue_task(), None);
         let run = m.trigger("a");
         assert!(m.get_run(run).is_in_queue());
         m.run(Command::CancelRun { namespace: "default".into(), run });
@@ -423,13 +423,13 @@ mod tests {
     }
 
     #[test]
-    fn a_task_goes_on_in_whatever_way_its_run_was_ended() {
+    fn task_stays_active_however_its_run_is_aborted() {
         let dedup = Some(Dedup { key: "k".into(), ttl: Millis::from_secs(60), mode: DedupMode::Replace });
         let (start_by, pause_on_failure) = (Some(Millis::from_secs(5)), Some(9));
-        let spec = TaskSpec { dedup, start_by, pause_on_failure, ..for_workers() };
-        let asked_to_stop = |m: &mut Machine, run: RunId| {
+        let spec = TaskSpec { dedup, start_by, pause_on_failure, ..queue_task() };
+        let claim_and_stop = |m: &mut Machine, run: RunId| {
             let token = m.claim(claim_of("w", None, 1))[0].token;
-            m.beat("w", (run, token), None);
+            m.heartbeat("w", (run, token), None);
             m.run(Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(9) });
             token
         };
@@ -442,11 +442,14 @@ mod tests {
                 assert!(m.attempt(run, Token::default(), AttemptAction::Expire));
             },
             &|m, run| {
-                let token = asked_to_stop(m, run);
-                assert_eq!(m.complete("w", (run, token), Completion::Released), Completing::Taken(RunState::Cancelled));
+                let token = claim_and_stop(m, run);
+                assert_eq!(
+                    m.complete("w", (run, token), Completion::Released),
+                    CompleteReply::Taken(RunState::Cancelled)
+                );
             },
             &|m, run| {
-                let token = asked_to_stop(m, run);
+                let token = claim_and_stop(m, run);
                 m.now = at(11);
                 assert!(m.attempt(run, token, AttemptAction::Cancel));
             },

@@ -41,12 +41,12 @@ pub fn one_shot(secs: i64) -> TaskSpec {
     TaskSpec::new(vec![Schedule::At(at(secs))], target())
 }
 
-pub fn by_hand() -> TaskSpec {
+pub fn manual_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), target())
 }
 
 /// Fires by hand, and waits in the queue `mail`.
-pub fn for_workers() -> TaskSpec {
+pub fn queue_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
@@ -98,7 +98,7 @@ impl Machine {
     }
 
     /// Nothing has been applied.
-    pub fn unborn() -> Self {
+    pub fn blank() -> Self {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
         let applier = store.applier();
         Self { store, applier, index: 0, now: at(0), effects: Vec::new(), log: Vec::new() }
@@ -106,7 +106,7 @@ impl Machine {
 
     /// The same as a cluster begins, or as one of an earlier build is.
     pub fn at_level(level: Level) -> Self {
-        let mut machine = Self::unborn();
+        let mut machine = Self::blank();
         while machine.store.level() < level {
             machine.run(Command::RaiseLevel { to: machine.store.level().next() });
         }
@@ -176,24 +176,24 @@ impl Machine {
         self.view().run(id).unwrap().expect("the run is there")
     }
 
-    pub fn line(&self, id: TaskId, decision: Decision, following: Option<Next>) -> FireLine {
+    pub fn fire_item(&self, id: TaskId, decision: Decision, next_occurrence: Option<Next>) -> FireItem {
         let task = self.task(id);
         let scheduled_at = task.next.expect("something is due").scheduled_at;
-        FireLine { task: id, version: task.version, scheduled_at, decision, next: following }
+        FireItem { task: id, version: task.version, scheduled_at, decision, next: next_occurrence }
     }
 
     /// Fires the task's next occurrence when it is due. The run, if it got one.
-    pub fn fire(&mut self, id: TaskId, following: Option<Next>) -> Option<RunId> {
-        self.decide(id, Decision::Fire, following);
+    pub fn fire(&mut self, id: TaskId, next_occurrence: Option<Next>) -> Option<RunId> {
+        self.decide(id, Decision::Fire, next_occurrence);
         let index = self.index;
         let runs = self.view().live_runs(None, usize::MAX).unwrap();
         runs.into_iter().map(|run| run.id).find(|id| id.place().index() == index)
     }
 
-    pub fn decide(&mut self, id: TaskId, decision: Decision, following: Option<Next>) {
-        let line = self.line(id, decision, following);
+    pub fn decide(&mut self, id: TaskId, decision: Decision, next_occurrence: Option<Next>) {
+        let item = self.fire_item(id, decision, next_occurrence);
         self.now = self.now.max(self.task(id).next.unwrap().due_at);
-        assert_eq!(self.run(Command::Fire { lines: vec![line] }), Reply::Lines { done: 1 });
+        assert_eq!(self.run(Command::Fire { lines: vec![item] }), Reply::Lines { done: 1 });
     }
 
     pub fn outcome(&mut self, run: RunId, result: Outcome) -> bool {
@@ -202,16 +202,16 @@ impl Machine {
     }
 
     pub fn outcome_with(&mut self, run: RunId, token: Token, result: Outcome) -> bool {
-        let line = OutcomeLine { run, token, result, status: Some(200), error: String::new() };
-        match self.run(Command::Outcomes { lines: vec![line] }) {
+        let item = OutcomeItem { run, token, result, status: Some(200), error: String::new() };
+        match self.run(Command::Outcomes { lines: vec![item] }) {
             Reply::Outcomes { accepted } => accepted[0],
             reply => panic!("{reply:?}"),
         }
     }
 
     pub fn attempt(&mut self, run: RunId, expected: Token, action: AttemptAction) -> bool {
-        let lines = vec![AttemptLine { run, expected, action }];
-        self.run(Command::Attempts { lines }) == Reply::Lines { done: 1 }
+        let items = vec![AttemptItem { run, expected, action }];
+        self.run(Command::Attempts { lines: items }) == Reply::Lines { done: 1 }
     }
 
     /// The run that there is then: a new one, unless its dedup key is taken.
@@ -222,26 +222,31 @@ impl Machine {
         }
     }
 
-    pub fn claim(&mut self, claim: Claim) -> Vec<Claimed> {
+    pub fn claim(&mut self, claim: Claim) -> Vec<LeasedRun> {
         match self.run(Command::Claim(Box::new(claim))) {
             Reply::Claimed(claiming) => claiming.runs,
             reply => panic!("{reply:?}"),
         }
     }
 
-    pub fn beat(&mut self, by: &str, (run, token): (RunId, Token), checkpoint: Option<&str>) -> Beating {
+    pub fn heartbeat(
+        &mut self,
+        worker_name: &str,
+        (run, token): (RunId, Token),
+        checkpoint: Option<&str>,
+    ) -> HeartbeatReply {
         let checkpoint = checkpoint.map(|text| Json::from_value(&text.into()));
-        let lines = vec![BeatLine { run, token, progress: Some(500), checkpoint }];
-        match self.run(Command::Beat(Box::new(Beat { worker: worker(by), lines }))) {
-            Reply::Beaten { lines } => lines[0],
+        let items = vec![HeartbeatItem { run, token, progress: Some(500), checkpoint }];
+        match self.run(Command::Beat(Box::new(Beat { worker: worker(worker_name), lines: items }))) {
+            Reply::Beaten { lines: items } => items[0],
             reply => panic!("{reply:?}"),
         }
     }
 
-    pub fn complete(&mut self, by: &str, (run, token): (RunId, Token), result: Completion) -> Completing {
-        let lines = vec![CompleteLine { run, token, result }];
-        match self.run(Command::Complete(Box::new(Complete { worker: worker(by), lines }))) {
-            Reply::Completed { lines } => lines[0],
+    pub fn complete(&mut self, worker_name: &str, (run, token): (RunId, Token), result: Completion) -> CompleteReply {
+        let items = vec![CompleteItem { run, token, result }];
+        match self.run(Command::Complete(Box::new(Complete { worker: worker(worker_name), lines: items }))) {
+            Reply::Completed { lines: items } => items[0],
             reply => panic!("{reply:?}"),
         }
     }
@@ -260,12 +265,12 @@ impl Machine {
     }
 
     /// Whether each attempt handed out by the last entry is of this run.
-    pub fn handed_out(&self) -> Vec<RunId> {
-        let handed = self.effects.iter().filter_map(|effect| match effect {
+    pub fn ready_attempts(&self) -> Vec<RunId> {
+        let ready = self.effects.iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run } => Some(run.id),
             _ => None,
         });
-        handed.collect()
+        ready.collect()
     }
 }
 

@@ -14,7 +14,7 @@ use strum::VariantNames;
 use super::testing::*;
 use crate::effect::TaskTimer;
 use crate::engine::Family;
-use crate::keys::{self, Beside};
+use crate::keys::{self, Subspace};
 use crate::{Effect, Manifest, ManifestFile};
 
 struct Transcript {
@@ -23,10 +23,10 @@ struct Transcript {
 }
 
 impl Transcript {
-    fn say(&mut self, what: &str, secs: i64, commands: Vec<Command>) -> Vec<Reply> {
+    fn step(&mut self, title: &str, secs: i64, commands: Vec<Command>) -> Vec<Reply> {
         self.m.now = at(secs);
         let replies = self.m.run_all(commands.clone());
-        writeln!(self.text, "\n## {what}\nentry {} at +{secs}s", self.m.index).unwrap();
+        writeln!(self.text, "\n## {title}\nentry {} at +{secs}s", self.m.index).unwrap();
         for (command, reply) in commands.iter().zip(&replies) {
             writeln!(self.text, "  > {}", short(command)).unwrap();
             writeln!(self.text, "  < {}", short(reply)).unwrap();
@@ -37,23 +37,23 @@ impl Transcript {
         replies
     }
 
-    fn put(&mut self, what: &str, secs: i64, name: &str, spec: TaskSpec, next: Option<Next>) -> TaskId {
+    fn put(&mut self, title: &str, secs: i64, name: &str, spec: TaskSpec, next: Option<Next>) -> TaskId {
         let put = self.m.prepared_put(name, spec, PutMode::Upsert, next);
-        match self.say(what, secs, vec![Command::PutTask(Box::new(put))]).remove(0) {
+        match self.step(title, secs, vec![Command::PutTask(Box::new(put))]).remove(0) {
             Reply::Task(reply) => reply.id,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn fire(&mut self, what: &str, secs: i64, id: TaskId, decision: Decision, next: Option<Next>) {
-        let line = self.m.line(id, decision, next);
-        self.say(what, secs, vec![Command::Fire { lines: vec![line] }]);
+    fn fire(&mut self, title: &str, secs: i64, id: TaskId, decision: Decision, next: Option<Next>) {
+        let item = self.m.fire_item(id, decision, next);
+        self.step(title, secs, vec![Command::Fire { lines: vec![item] }]);
     }
 
-    fn outcome(&mut self, what: &str, secs: i64, run: RunId, result: Outcome) {
+    fn outcome(&mut self, title: &str, secs: i64, run: RunId, result: Outcome) {
         let token = self.m.get_run(run).token;
-        let line = OutcomeLine { run, token, result, status: Some(503), error: "HTTP 503".into() };
-        self.say(what, secs, vec![Command::Outcomes { lines: vec![line] }]);
+        let item = OutcomeItem { run, token, result, status: Some(503), error: "HTTP 503".into() };
+        self.step(title, secs, vec![Command::Outcomes { lines: vec![item] }]);
     }
 
     fn last_live(&self) -> RunId {
@@ -61,9 +61,9 @@ impl Transcript {
     }
 
     /// Every row of the state.
-    fn rows(&mut self, what: &str) {
+    fn dump_rows(&mut self, title: &str) {
         let view = self.m.view();
-        writeln!(self.text, "\n## {what}\nrows at index {}, time {}", view.index(), view.time()).unwrap();
+        writeln!(self.text, "\n## {title}\nrows at index {}, time {}", view.index(), view.time()).unwrap();
         for family in keys::FAMILIES {
             for row in view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false) {
                 let (key, value) = row.unwrap();
@@ -75,13 +75,13 @@ impl Transcript {
                     keys::META if key.ends_with(keys::ACCESS) => {
                         ("access".into(), row_text::<crate::tables::AccessCounts>(&value))
                     }
-                    keys::META => ("position".into(), row_text::<crate::tables::Position>(&value)),
-                    keys::NAMES => (escaped(&key), beside_text(&key, &value)),
+                    keys::META => ("position".into(), row_text::<crate::tables::AppliedPosition>(&value)),
+                    keys::NAMES => (escaped(&key), subspace_row_text(&key, &value)),
                     keys::TASKS => (hex(&key), row_text::<TaskState>(&value)),
                     keys::SPECS => (hex(&key), row_text::<TaskSpec>(&value)),
                     keys::VERSIONS => (hex(&key), row_text::<crate::tables::VersionRow>(&value)),
                     keys::TIME => {
-                        let timer = keys::read_timer(&key).unwrap();
+                        let timer = keys::parse_timer_key(&key).unwrap();
                         let value = match timer.timer {
                             Timer::Task(_) => row_text::<TaskTimer>(&value),
                             Timer::Retry(_) => row_text::<crate::tables::RetryTimer>(&value),
@@ -90,9 +90,9 @@ impl Transcript {
                         };
                         (format!("{} {:?}", timer.wake_at, timer.timer), value)
                     }
-                    keys::RUNS if key.len() > 8 => (hex(&key), row_text::<crate::tables::LeftRow>(&value)),
+                    keys::RUNS if key.len() > 8 => (hex(&key), row_text::<crate::tables::RunBlobRow>(&value)),
                     keys::LIVE | keys::RUNS => (hex(&key), row_text::<Run>(&value)),
-                    keys::LEDGER => (short(&keys::read_ledger(&key).unwrap()), row_text::<LedgerRow>(&value)),
+                    keys::LEDGER => (short(&keys::parse_ledger_key(&key).unwrap()), row_text::<LedgerRow>(&value)),
                     keys::IDEM => (escaped(&key), row_text::<IdempotencyRow>(&value)),
                     keys::IDEM_EXPIRY => (hex(&key), String::new()),
                     keys::NAMESPACES => (escaped(&key), row_text::<Namespace>(&value)),
@@ -105,21 +105,21 @@ impl Transcript {
     }
 }
 
-fn beside_text(key: &[u8], value: &[u8]) -> String {
-    match Beside::of(key) {
+fn subspace_row_text(key: &[u8], value: &[u8]) -> String {
+    match Subspace::of(key) {
         None => row_text::<crate::tables::NameRow>(value),
-        Some(Beside::Queue) => row_text::<Queue>(value),
-        Some(Beside::Waiting) => row_text::<crate::tables::WaitingRow>(value),
-        Some(Beside::Worker) => row_text::<WorkerState>(value),
-        Some(Beside::Claim) => row_text::<ClaimRow>(value),
-        Some(Beside::Line) => row_text::<Line>(value),
-        Some(Beside::Token) => row_text::<AccessToken>(value),
-        Some(Beside::Secret) => row_text::<Secret>(value),
-        Some(Beside::Replacement) => row_text::<campanile_model::Replacement>(value),
-        Some(Beside::Role) => row_text::<Role>(value),
-        Some(Beside::Audit) => row_text::<AuditRow>(value),
-        Some(Beside::AuditCount) => row_text::<crate::tables::AuditCount>(value),
-        Some(Beside::Dead | Beside::InLine | Beside::AuditOf) => String::new(),
+        Some(Subspace::Queue) => row_text::<Queue>(value),
+        Some(Subspace::QueueEntry) => row_text::<crate::tables::QueueEntryRow>(value),
+        Some(Subspace::Worker) => row_text::<WorkerState>(value),
+        Some(Subspace::Claim) => row_text::<ClaimRow>(value),
+        Some(Subspace::WaitQueue) => row_text::<WaitQueue>(value),
+        Some(Subspace::Token) => row_text::<AccessToken>(value),
+        Some(Subspace::Secret) => row_text::<Secret>(value),
+        Some(Subspace::TokenReplacement) => row_text::<campanile_model::Replacement>(value),
+        Some(Subspace::Role) => row_text::<Role>(value),
+        Some(Subspace::Audit) => row_text::<AuditRow>(value),
+        Some(Subspace::AuditCount) => row_text::<crate::tables::AuditCount>(value),
+        Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => String::new(),
     }
 }
 
@@ -156,10 +156,10 @@ fn short(value: &dyn std::fmt::Debug) -> String {
     text
 }
 
-fn tell() -> Transcript {
+fn record_transcript() -> Transcript {
     let mut t = Transcript { m: Machine::empty(), text: "# A transcript of the state machine\n".into() };
     let shards = |owner| (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(owner))).collect::<Vec<_>>();
-    t.say("The first node comes up", 0, vec![Command::NodeUp { node: NodeId(1), incarnation: 11, shards: shards(1) }]);
+    t.step("The first node comes up", 0, vec![Command::NodeUp { node: NodeId(1), incarnation: 11, shards: shards(1) }]);
     let once = t.put("A one-shot", 1, "once", one_shot(10), next(10));
     let every = t.put("A recurring task", 2, "every", with_overlap(Overlap::BufferOne), next(62));
     t.fire("The one-shot fires", 10, once, Decision::Fire, None);
@@ -172,16 +172,16 @@ fn tell() -> Transcript {
     );
     let token = t.m.get_run(first).token;
     let retry = |expected| Command::Attempts {
-        lines: vec![AttemptLine { run: first, expected, action: AttemptAction::Retry }],
+        lines: vec![AttemptItem { run: first, expected, action: AttemptAction::Retry }],
     };
-    t.say("Too early for that", 12, vec![retry(token)]);
-    t.say("Now it is time", 13, vec![retry(token)]);
+    t.step("Too early for that", 12, vec![retry(token)]);
+    t.step("Now it is time", 13, vec![retry(token)]);
     t.outcome("It succeeds", 14, first, Outcome::Succeeded);
     t.fire("The recurring task fires", 62, every, Decision::Fire, next(122));
     let lost = t.last_live();
     t.fire("And again, while its run is live", 122, every, Decision::Fire, next(182));
     t.fire("And again: the waiting run gives way", 182, every, Decision::Fire, next(242));
-    t.say(
+    t.step(
         "Its node is lost",
         190,
         vec![
@@ -191,10 +191,10 @@ fn tell() -> Transcript {
     );
     t.outcome("What the lost node says is refused", 191, lost, Outcome::Succeeded);
     let expected = t.m.get_run(lost).token;
-    let lines = vec![AttemptLine { run: lost, expected, action: AttemptAction::Repeat }];
-    t.say("The attempt is repeated elsewhere", 192, vec![Command::Attempts { lines }]);
+    let lines = vec![AttemptItem { run: lost, expected, action: AttemptAction::Repeat }];
+    t.step("The attempt is repeated elsewhere", 192, vec![Command::Attempts { lines }]);
     t.outcome("And succeeds: the waiting run starts", 193, lost, Outcome::Succeeded);
-    t.say(
+    t.step(
         "A node gives up a shard",
         194,
         vec![
@@ -202,39 +202,40 @@ fn tell() -> Transcript {
             Command::MoveShards { shards: vec![(ShardId(7), NodeId(3))] },
         ],
     );
-    let lapse = Decision::Lapse { last: at(482), count: 5, reason: Reason::BeyondWindow };
-    t.fire("A long time later, occurrences were missed", 5000, every, lapse, next(542));
+    let skip = Decision::Lapse { last: at(482), count: 5, reason: Reason::BeyondWindow };
+    t.fire("A long time later, occurrences were missed", 5000, every, skip, next(542));
     let trigger =
         TriggerTask { task: named("every"), idempotency: Some(Idempotency { key: "again".into(), fingerprint: 5 }) };
-    t.say(
+    t.step(
         "A pause while something is due is a conflict",
         5001,
         vec![Command::PauseTask(PauseTask { task: named("every"), if_version: None })],
     );
-    let line = t.m.line(every, Decision::Lapse { last: at(4982), count: 75, reason: Reason::BeyondWindow }, next(5042));
-    t.say(
+    let item =
+        t.m.fire_item(every, Decision::Lapse { last: at(4982), count: 75, reason: Reason::BeyondWindow }, next(5042));
+    t.step(
         "Prepared, it settles that first",
         5002,
         vec![
-            Command::Fire { lines: vec![line] },
+            Command::Fire { lines: vec![item] },
             Command::PauseTask(PauseTask { task: named("every"), if_version: Some(1) }),
         ],
     );
-    let lapse = Decision::Lapse { last: at(5042), count: 1, reason: Reason::Paused };
-    t.fire("Paused, it does not fire", 5042, every, lapse, next(5102));
+    let skip = Decision::Lapse { last: at(5042), count: 1, reason: Reason::Paused };
+    t.fire("Paused, it does not fire", 5042, every, skip, next(5102));
     t.put("It is changed; its ledger speaks of the version before", 5045, "every", recurring(), next(5102));
-    t.say(
+    t.step(
         "Triggered by hand, and asked twice",
         5050,
         vec![Command::TriggerTask(trigger.clone()), Command::TriggerTask(trigger)],
     );
-    work(&mut t);
-    let unwanted = flow(&mut t);
-    t.rows("The state");
+    script_workers(&mut t);
+    let leftover = script_policies_and_access(&mut t);
+    t.dump_rows("The state");
     let within = Millis::from_secs(5);
     let stop = |run| Command::StopRun { namespace: "default".into(), run, within };
-    t.say("Nobody wants the others any more", 5060, unwanted.map(stop).into());
-    t.say(
+    t.step("Nobody wants the others any more", 5060, leftover.map(stop).into());
+    t.step(
         "The ledger is trimmed, the recurring task deleted",
         5060,
         vec![
@@ -243,7 +244,7 @@ fn tell() -> Transcript {
         ],
     );
     let run = t.m.trigger("once");
-    t.say(
+    t.step(
         "A run is cancelled by hand",
         5070,
         vec![
@@ -253,7 +254,7 @@ fn tell() -> Transcript {
         ],
     );
     let delete = |max_keys| Command::DeleteNamespace { namespace: "other".into(), force: false, max_keys };
-    t.say(
+    t.step(
         "A namespace comes and goes",
         5080,
         vec![
@@ -263,13 +264,13 @@ fn tell() -> Transcript {
             delete(1),
         ],
     );
-    t.say(
+    t.step(
         "A definition that the build cannot use is looked at again later",
         5090,
         vec![Command::PostponeTimer { task: every, version: 1, wake_at: at(6000) }],
     );
     let (namespace, queue) = ("default".into(), "mail".into());
-    t.say(
+    t.step(
         "What is left goes, in small steps",
         90_000,
         vec![
@@ -285,21 +286,21 @@ fn tell() -> Transcript {
     );
     let ended = t.m.effects.iter().any(|effect| matches!(effect, Effect::RunEnded { .. }));
     assert!(!ended, "nothing was live any more");
-    t.rows("What remains");
+    t.dump_rows("What remains");
     t
 }
 
 /// Workers come and do what waits in a queue: most of it.
-fn work(t: &mut Transcript) {
+fn script_workers(t: &mut Transcript) {
     let deadline = Some(Millis::from_secs(3600));
-    t.put("A task for workers", 5051, "mails", TaskSpec { deadline, ..for_workers() }, None);
+    t.put("A task for workers", 5051, "mails", TaskSpec { deadline, ..queue_task() }, None);
     let trigger = || Command::TriggerTask(TriggerTask { task: named("mails"), idempotency: None });
-    t.say("Three of its runs wait", 5052, vec![trigger(), trigger(), trigger()]);
+    t.step("Three of its runs wait", 5052, vec![trigger(), trigger(), trigger()]);
     let settings = QueueSettings { rate: "1/s".parse().ok(), concurrency: Some(2), ..QueueSettings::default() };
     let (namespace, queue) = ("default".into(), "mail".into());
     let capacity = Some(3);
     let about = AboutWorker { capacity, ..AboutWorker::default() };
-    t.say(
+    t.step(
         "Their queue gives out two at a time, and workers are heard",
         5053,
         vec![
@@ -308,33 +309,33 @@ fn work(t: &mut Transcript) {
         ],
     );
     let claim = |id| Command::Claim(Box::new(claim_of("w1", Some(id), 5)));
-    let replies = t.say("One claims, and asks again", 5054, vec![claim("1"), claim("1")]);
-    let Reply::Claimed(Claiming { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
-    let Claimed { run, token, .. } = runs[0];
+    let replies = t.step("One claims, and asks again", 5054, vec![claim("1"), claim("1")]);
+    let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
+    let LeasedRun { run, token, .. } = runs[0];
     let checkpoint = Some(Json::from_value(&7.into()));
-    let lines = vec![BeatLine { run, token, progress: Some(250), checkpoint }];
-    let beat = Command::Beat(Box::new(Beat { worker: worker("w1"), lines }));
-    t.say("It says that it has begun", 5055, vec![beat]);
-    let replies = t.say("The rate allows one more", 5056, vec![claim("2")]);
-    let Reply::Claimed(Claiming { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
-    let unwanted = CompleteLine { run: runs[0].run, token: runs[0].token, result: Completion::Released };
+    let lines = vec![HeartbeatItem { run, token, progress: Some(250), checkpoint }];
+    let heartbeat = Command::Beat(Box::new(Beat { worker: worker("w1"), lines }));
+    t.step("It says that it has begun", 5055, vec![heartbeat]);
+    let replies = t.step("The rate allows one more", 5056, vec![claim("2")]);
+    let Reply::Claimed(ClaimReply { runs, .. }) = &replies[0] else { panic!("{replies:?}") };
+    let released = CompleteItem { run: runs[0].run, token: runs[0].token, result: Completion::Released };
     let output = Some(Json::from_value(&"sent".into()));
-    let done = CompleteLine { run, token, result: Completion::Succeeded { output } };
-    let otherwise = CompleteLine { run, token, result: Completion::Released };
-    let lines = vec![done.clone(), done, otherwise, unwanted.clone(), unwanted];
+    let done = CompleteItem { run, token, result: Completion::Succeeded { output } };
+    let conflicting = CompleteItem { run, token, result: Completion::Released };
+    let lines = vec![done.clone(), done, conflicting, released.clone(), released];
     let complete = Command::Complete(Box::new(Complete { worker: worker("w1"), lines }));
-    t.say("It is done, says so twice, and then something else; the other goes back, twice, too", 5057, vec![complete]);
+    t.step("It is done, says so twice, and then something else; the other goes back, twice, too", 5057, vec![complete]);
     let retry = |run| {
         let payload = Some(Json::from_value(&"again".into()));
         Command::RetryRun(Box::new(RetryRun { namespace: "default".into(), run, payload, idempotency: None }))
     };
-    let forget = Command::ForgetDead { namespace: "default".into(), runs: vec![run] };
-    t.say("Somebody wants it again, and one that is not over", 5058, vec![retry(run), retry(RunId(run.0 + 1)), forget]);
+    let purge = Command::ForgetDead { namespace: "default".into(), runs: vec![run] };
+    t.step("Somebody wants it again, and one that is not over", 5058, vec![retry(run), retry(RunId(run.0 + 1)), purge]);
 }
 
 /// Runs that share limits, and what follows them. Answers those that are left.
-fn flow(t: &mut Transcript) -> [RunId; 2] {
-    let Target::Http(receiver) = by_hand().target else { panic!("a webhook") };
+fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
+    let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
     let limited = TaskSpec {
         concurrency: Some(Concurrency { key: "shared".into(), limit: 1 }),
         rate_limit: "1/s".parse().ok().map(|rate| RateLimit { key: "shared".into(), rate }),
@@ -342,50 +343,50 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
         start_by: Some(Millis::from_secs(600)),
         on_success: Some("after".into()),
         callback: Some(receiver),
-        ..by_hand()
+        ..manual_task()
     };
     t.put("A task that another one follows", 5059, "limited", limited, None);
-    t.put("The one that follows", 5059, "after", by_hand(), None);
+    t.put("The one that follows", 5059, "after", manual_task(), None);
     let start = |number: u8| {
         let payload = Some(Json::from_value(&number.into()));
-        let carried = Carried { dedup: Some(format!("only-{number}")), ..Carried::default() };
-        let (namespace, what) = ("default".into(), Started::Task("limited".into()));
+        let carried = RunContext { dedup: Some(format!("only-{number}")), ..RunContext::default() };
+        let (namespace, what) = ("default".into(), RunSource::Task("limited".into()));
         Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
     };
     let replies =
-        t.say("One goes, two stand in line, and one is there", 5059, vec![start(1), start(2), start(3), start(3)]);
-    let run = |place: usize| match &replies[place] {
+        t.step("One goes, two stand in line, and one is there", 5059, vec![start(1), start(2), start(3), start(3)]);
+    let run = |index: usize| match &replies[index] {
         Reply::Run(reply) | Reply::Deduplicated(reply) => reply.run,
         reply => panic!("{reply:?}"),
     };
     assert_eq!(run(2), run(3), "its key is taken");
-    let first = Command::PrioritizeRun { namespace: "default".into(), run: run(2), priority: 5 };
-    let now = Command::RetryNow { namespace: "default".into(), run: run(0) };
-    t.say("The last is to go first, and one to be retried that has not failed", 5059, vec![first, now]);
+    let prioritize = Command::PrioritizeRun { namespace: "default".into(), run: run(2), priority: 5 };
+    let retry_now = Command::RetryNow { namespace: "default".into(), run: run(0) };
+    t.step("The last is to go first, and one to be retried that has not failed", 5059, vec![prioritize, retry_now]);
     t.outcome("One has ended, and lets in the next", 5059, run(0), Outcome::Succeeded);
     let expected = t.m.get_run(run(0)).token;
-    let follow = || AttemptLine { run: run(0), expected, action: AttemptAction::Follow };
-    t.say("What follows it follows once", 5059, vec![Command::Attempts { lines: vec![follow(), follow()] }]);
+    let follow = || AttemptItem { run: run(0), expected, action: AttemptAction::Follow };
+    t.step("What follows it follows once", 5059, vec![Command::Attempts { lines: vec![follow(), follow()] }]);
     t.outcome("And ends", 5059, t.last_live(), Outcome::Succeeded);
-    let in_parts = TaskSpec { shards: Some(2), success_ratio: Some(Ratio(500)), ..by_hand() };
-    t.put("A task that is done in parts", 5059, "parts", in_parts, None);
+    let sharded = TaskSpec { shards: Some(2), success_ratio: Some(Ratio(500)), ..manual_task() };
+    t.put("A task that is done in parts", 5059, "parts", sharded, None);
     let start = Command::TriggerTask(TriggerTask { task: named("parts"), idempotency: None });
-    t.say("It is triggered", 5059, vec![start]);
-    let (whole, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
-    let parts = AttemptLine { run: whole, expected, action: AttemptAction::Parts };
-    t.say("Its parts are made", 5059, vec![Command::Attempts { lines: vec![parts] }]);
-    let for_each = TaskSpec { broadcast: Some(Broadcast::default()), ..for_workers() };
-    t.put("A task for every worker", 5059, "each", for_each, None);
+    t.step("It is triggered", 5059, vec![start]);
+    let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
+    let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
+    t.step("Its parts are made", 5059, vec![Command::Attempts { lines: vec![parts] }]);
+    let broadcast = TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() };
+    t.put("A task for every worker", 5059, "each", broadcast, None);
     let about = AboutWorker { queues: vec!["mail".into()], ..AboutWorker::default() };
-    t.say("One is there", 5059, vec![Command::HearWorkers { workers: vec![(worker("w"), about)] }]);
+    t.step("One is there", 5059, vec![Command::HearWorkers { workers: vec![(worker("w"), about)] }]);
     let start = Command::TriggerTask(TriggerTask { task: named("each"), idempotency: None });
-    t.say("It is triggered", 5059, vec![start]);
-    let (whole, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
-    let parts = AttemptLine { run: whole, expected, action: AttemptAction::Parts };
-    t.say("It gets its part", 5059, vec![Command::Attempts { lines: vec![parts] }]);
+    t.step("It is triggered", 5059, vec![start]);
+    let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
+    let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
+    t.step("It gets its part", 5059, vec![Command::Attempts { lines: vec![parts] }]);
     let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let put = |name: &str| Command::PutRole { name: name.into(), role: role.clone() };
-    t.say("Roles are made", 5059, vec![put("reader"), put("follower")]);
+    t.step("Roles are made", 5059, vec![put("reader"), put("follower")]);
     let grants = vec![Grant { role: "reader".into(), namespace: Some("default".into()), queues: Vec::new() }];
     let (created_at, expires_at) = (Timestamp::MIN, Some(at(9000)));
     let token = AccessToken {
@@ -405,10 +406,10 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
         groups: vec!["platform".into()],
     };
     let command = Command::CreateToken { name: "ci".into(), token: Box::new(token) };
-    t.say("Somebody makes a token", 5059, vec![Command::By(Box::new(Acting { by: by.clone(), command }))]);
+    t.step("Somebody makes a token", 5059, vec![Command::By(Box::new(Authenticated { by: by.clone(), command }))]);
     let row =
         AuditRow { by, did: "GET /v1/audit".into(), refused: Some(Code::Forbidden), count: 3, ..AuditRow::default() };
-    t.say("Another thing was refused to him", 5059, vec![Command::Audit { rows: vec![row] }]);
+    t.step("Another thing was refused to him", 5059, vec![Command::Audit { rows: vec![row] }]);
     let secret = |name: &str| {
         let before = Some(("sealed:k1:b2xk".to_owned(), at(9000)));
         let secret = Secret { hosts: Vec::new(), value: "sealed:k1:bmV3".into(), before, changed_at: at(5059) };
@@ -420,22 +421,22 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
         }
     };
     let delete = Command::DeleteSecret { namespace: "default".into(), name: "old".into() };
-    t.say("Secrets are set, and one goes", 5059, vec![secret("hook"), secret("old"), delete]);
+    t.step("Secrets are set, and one goes", 5059, vec![secret("hook"), secret("old"), delete]);
     let quota = Quota { tasks: Some(1), webhooks_in_flight: Some(9), ..Quota::default() };
     let networks = NetworkRules { allow: vec!["10.0.0.0/8".into()], ..NetworkRules::default() };
-    let bounds = vec![
+    let settings = vec![
         Command::SetQuota { namespace: "default".into(), quota },
         Command::SetNetworks { namespace: "default".into(), networks },
     ];
-    t.say("The namespace has enough, and may call what is denied to others", 5059, bounds);
+    t.step("The namespace has enough, and may call what is denied to others", 5059, settings);
     let sealed = vec![("sealed:k1:b2xk".to_owned(), "sealed:k2:bmV3".to_owned())];
     let seal = Command::SealTask { task: TaskId(1), version: 1, sealed };
-    t.say("There is another key, and a version that is gone", 5059, vec![seal]);
-    let more = t.m.prepared_put("more", by_hand(), PutMode::Upsert, None);
-    t.say("A task too many", 5059, vec![Command::PutTask(Box::new(more))]);
-    t.say("The token is used", 5059, vec![Command::UseTokens { names: vec!["ci".into()] }]);
+    t.step("There is another key, and a version that is gone", 5059, vec![seal]);
+    let more = t.m.prepared_put("more", manual_task(), PutMode::Upsert, None);
+    t.step("A task too many", 5059, vec![Command::PutTask(Box::new(more))]);
+    t.step("The token is used", 5059, vec![Command::UseTokens { names: vec!["ci".into()] }]);
     let revoke = Command::RevokeToken { name: "ci".into() };
-    t.say("It is revoked, and its role goes", 5059, vec![revoke, Command::DeleteRole { name: "reader".into() }]);
+    t.step("It is revoked, and its role goes", 5059, vec![revoke, Command::DeleteRole { name: "reader".into() }]);
     let token = AccessToken {
         makers: Vec::new(),
         hash: [6; 32],
@@ -445,22 +446,22 @@ fn flow(t: &mut Transcript) -> [RunId; 2] {
         expires_at: None,
         used_at: None,
     };
-    t.say("Another one is made", 5059, vec![Command::CreateToken { name: "new".into(), token: Box::new(token) }]);
+    t.step("Another one is made", 5059, vec![Command::CreateToken { name: "new".into(), token: Box::new(token) }]);
     let replace = Command::ReplaceFileToken { name: "admin".into(), retired: [1; 32].into(), current: [2; 32].into() };
-    t.say("The first token is replaced", 5059, vec![replace]);
+    t.step("The first token is replaced", 5059, vec![replace]);
     let task = campanile_model::TaskName { namespace: "default".into(), name: "more".into() };
     let resume = Command::ResumeSkipping(campanile_model::ResumeTask { task, if_version: None });
-    t.say("A task that does not exist is resumed", 5059, vec![resume]);
+    t.step("A task that does not exist is resumed", 5059, vec![resume]);
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 1, max_rows: 9 };
-    t.say("Of what was written down the last stays", 5059, vec![trim]);
+    t.step("Of what was written down the last stays", 5059, vec![trim]);
     [run(1), run(2)]
 }
 
 /// Rows and commands of this build, in all their forms: see [`campanile_model::fixtures`].
 #[test]
-fn whatever_was_ever_stored_reads() {
+fn every_stored_format_still_decodes() {
     let mut all = Fixtures::new("..", "state.txt");
-    let machine = tell().m;
+    let machine = record_transcript().m;
     let mut commands = BTreeSet::new();
     for (_, entry) in &machine.log {
         all.add(entry);
@@ -469,10 +470,10 @@ fn whatever_was_ever_stored_reads() {
     assert_eq!(commands, Command::VARIANTS.iter().copied().collect(), "the log has every command");
     let files = vec![ManifestFile { name: "000011.sst".into(), bytes: 77, crc32: 5 }];
     let id = "300-00000001".into();
-    all.add(&Manifest { id, partition: Partition::FIRST, index: 300, mark: vec![1], files });
+    all.add(&Manifest { id, partition: Partition::FIRST, index: 300, applied_meta: vec![1], files });
     for at in [5050, 5056, 5059, 90_000] {
         // Rows of the state in the middle and at the end.
-        let mut replayed = Machine::unborn();
+        let mut replayed = Machine::blank();
         for (index, entry) in machine.log.iter().filter(|(_, entry)| entry.time <= super::testing::at(at)) {
             replayed.applier.apply(*index, entry).unwrap();
             replayed.index = *index;
@@ -497,32 +498,32 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
         keys::META if key.ends_with(keys::SHARDS) => add::<ShardTable>(all, value),
         keys::META if key.ends_with(keys::GLOBALS) => add::<crate::tables::Globals>(all, value),
         keys::META if key.ends_with(keys::ACCESS) => add::<crate::tables::AccessCounts>(all, value),
-        keys::META => add::<crate::tables::Position>(all, value),
-        keys::NAMES => match Beside::of(key) {
+        keys::META => add::<crate::tables::AppliedPosition>(all, value),
+        keys::NAMES => match Subspace::of(key) {
             None => add::<crate::tables::NameRow>(all, value),
-            Some(Beside::Queue) => add::<Queue>(all, value),
-            Some(Beside::Waiting) => add::<crate::tables::WaitingRow>(all, value),
-            Some(Beside::Worker) => add::<WorkerState>(all, value),
-            Some(Beside::Claim) => add::<ClaimRow>(all, value),
-            Some(Beside::Line) => add::<Line>(all, value),
-            Some(Beside::Token) => add::<AccessToken>(all, value),
-            Some(Beside::Secret) => add::<Secret>(all, value),
-            Some(Beside::Replacement) => add::<campanile_model::Replacement>(all, value),
-            Some(Beside::Role) => add::<Role>(all, value),
-            Some(Beside::Audit) => add::<AuditRow>(all, value),
-            Some(Beside::AuditCount) => add::<crate::tables::AuditCount>(all, value),
-            Some(Beside::Dead | Beside::InLine | Beside::AuditOf) => {}
+            Some(Subspace::Queue) => add::<Queue>(all, value),
+            Some(Subspace::QueueEntry) => add::<crate::tables::QueueEntryRow>(all, value),
+            Some(Subspace::Worker) => add::<WorkerState>(all, value),
+            Some(Subspace::Claim) => add::<ClaimRow>(all, value),
+            Some(Subspace::WaitQueue) => add::<WaitQueue>(all, value),
+            Some(Subspace::Token) => add::<AccessToken>(all, value),
+            Some(Subspace::Secret) => add::<Secret>(all, value),
+            Some(Subspace::TokenReplacement) => add::<campanile_model::Replacement>(all, value),
+            Some(Subspace::Role) => add::<Role>(all, value),
+            Some(Subspace::Audit) => add::<AuditRow>(all, value),
+            Some(Subspace::AuditCount) => add::<crate::tables::AuditCount>(all, value),
+            Some(Subspace::DeadLetter | Subspace::WaitQueueEntry | Subspace::AuditIndex) => {}
         },
         keys::TASKS => add::<TaskState>(all, value),
         keys::SPECS => add::<TaskSpec>(all, value),
         keys::VERSIONS => add::<crate::tables::VersionRow>(all, value),
-        keys::TIME => match keys::read_timer(key).unwrap().timer {
+        keys::TIME => match keys::parse_timer_key(key).unwrap().timer {
             Timer::Task(_) => add::<TaskTimer>(all, value),
             Timer::Retry(_) => add::<crate::tables::RetryTimer>(all, value),
             Timer::Expire(_) => {}
             Timer::Leases(_) => add::<crate::tables::LeaseTimer>(all, value),
         },
-        keys::RUNS if key.len() > 8 => add::<crate::tables::LeftRow>(all, value),
+        keys::RUNS if key.len() > 8 => add::<crate::tables::RunBlobRow>(all, value),
         keys::LIVE | keys::RUNS => add::<Run>(all, value),
         keys::LEDGER => add::<LedgerRow>(all, value),
         keys::IDEM => add::<IdempotencyRow>(all, value),
@@ -533,18 +534,18 @@ fn add_row(all: &mut Fixtures, family: Family, key: &[u8], value: &[u8]) {
 }
 
 #[test]
-fn the_state_machine_behaves_as_written_down() {
+fn transcript_matches_the_golden_file() {
     let path = Path::new("tests/golden/apply.txt");
-    let told = tell().text;
+    let actual = record_transcript().text;
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, &told).unwrap();
+        std::fs::write(path, &actual).unwrap();
     }
-    let written = std::fs::read_to_string(path).unwrap_or_default();
-    if let Some((number, (told, written))) =
-        told.lines().zip(written.lines()).enumerate().find(|(_, (told, written))| told != written)
+    let golden = std::fs::read_to_string(path).unwrap_or_default();
+    if let Some((number, (actual, golden))) =
+        actual.lines().zip(golden.lines()).enumerate().find(|(_, (actual, golden))| actual != golden)
     {
-        panic!("line {}:\n  written {written}\n  told    {told}", number + 1);
+        panic!("line {}:\n  written {golden}\n  told    {actual}", number + 1);
     }
-    assert_eq!(told.lines().count(), written.lines().count(), "the transcript has another length");
+    assert_eq!(actual.lines().count(), golden.lines().count(), "the transcript has another length");
 }

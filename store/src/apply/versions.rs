@@ -13,7 +13,7 @@ impl Apply<'_> {
     pub fn supersede_version(&mut self, task: &mut TaskState) {
         match std::mem::take(&mut task.version_lines) {
             0 => tables::delete_spec(self.overlay, task.id, task.version),
-            lines => tables::put_version_lines(self.overlay, task.id, task.version, lines),
+            entries => tables::put_version_refs(self.overlay, task.id, task.version, entries),
         }
     }
 
@@ -23,9 +23,9 @@ impl Apply<'_> {
             task.version_lines -= 1;
             return Ok(());
         }
-        match tables::known_version_lines(&self.read(), task.id, version)? - 1 {
+        match tables::required_version_refs(&self.read(), task.id, version)? - 1 {
             0 => tables::delete_version(self.overlay, task.id, version),
-            lines => tables::put_version_lines(self.overlay, task.id, version, lines),
+            entries => tables::put_version_refs(self.overlay, task.id, version, entries),
         }
         Ok(())
     }
@@ -38,23 +38,23 @@ mod tests {
     use super::super::testing::*;
 
     /// The versions of a task that are kept.
-    fn kept(m: &Machine, id: TaskId) -> Vec<u32> {
+    fn stored_versions(m: &Machine, id: TaskId) -> Vec<u32> {
         let newest = m.view().task(id).unwrap().map_or(99, |task| task.version);
         (1..=newest).filter(|version| m.view().spec(id, *version).unwrap().is_some()).collect()
     }
 
     #[test]
-    fn a_version_under_which_nothing_was_decided_goes_with_its_update() {
+    fn unreferenced_version_is_deleted_on_update() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         for secs in 61..90 {
             m.put("a", recurring(), next(secs));
         }
-        assert_eq!(kept(&m, id), [30]);
+        assert_eq!(stored_versions(&m, id), [30]);
     }
 
     #[test]
-    fn a_version_is_kept_while_a_line_is_of_it() {
+    fn version_is_kept_while_a_ledger_entry_refers_to_it() {
         let mut m = Machine::new();
         let id = m.create("a", recurring(), next(60));
         let first = m.fire(id, next(120)).unwrap();
@@ -64,20 +64,20 @@ mod tests {
         m.put("a", recurring(), next(241));
         let trigger = m.trigger("a");
         m.put("a", recurring(), next(242));
-        assert_eq!(kept(&m, id), [1, 2, 3, 4]);
+        assert_eq!(stored_versions(&m, id), [1, 2, 3, 4]);
         let trim = |max_lines| Command::TrimLedger { task: id, before: at(9999), max_lines };
         m.run(trim(9));
-        assert_eq!(kept(&m, id), [1, 3, 4], "the runs of two are live");
+        assert_eq!(stored_versions(&m, id), [1, 3, 4], "the runs of two are live");
         m.outcome(first, Outcome::Succeeded);
         m.run(trim(1));
-        assert_eq!(kept(&m, id), [3, 4]);
+        assert_eq!(stored_versions(&m, id), [3, 4]);
         m.outcome(trigger, Outcome::Succeeded);
         m.run(trim(1));
-        assert_eq!(kept(&m, id), [4], "the current one stays");
+        assert_eq!(stored_versions(&m, id), [4], "the current one stays");
         let last = m.fire(id, next(300)).unwrap();
         m.outcome(last, Outcome::Succeeded);
         m.run(trim(1));
-        assert_eq!(kept(&m, id), [4]);
+        assert_eq!(stored_versions(&m, id), [4]);
     }
 
     #[test]
@@ -87,13 +87,13 @@ mod tests {
         let first = m.fire(id, None).unwrap();
         m.outcome(first, Outcome::Succeeded);
         m.put("a", one_shot(20), next(20));
-        assert_eq!(kept(&m, id), [1, 2]);
+        assert_eq!(stored_versions(&m, id), [1, 2]);
         let second = m.fire(id, None).unwrap();
         m.put("a", recurring(), next(60));
-        assert_eq!(kept(&m, id), [1, 2, 3]);
+        assert_eq!(stored_versions(&m, id), [1, 2, 3]);
         m.outcome(second, Outcome::Succeeded);
         m.run(Command::TrimLedger { task: id, before: at(9999), max_lines: 9 });
-        assert_eq!(kept(&m, id), [3]);
+        assert_eq!(stored_versions(&m, id), [3]);
     }
 
     #[test]
@@ -108,9 +108,9 @@ mod tests {
         for run in m.view().live_runs(None, 9).unwrap() {
             m.outcome(run.id, Outcome::Succeeded);
         }
-        assert_eq!(kept(&m, id), [1, 2, 3, 4]);
+        assert_eq!(stored_versions(&m, id), [1, 2, 3, 4]);
         while m.run(Command::ExpireTask { task: id, max_lines: 1 }) != Reply::Done {}
         assert!(m.view().task(id).unwrap().is_none());
-        assert!(kept(&m, id).is_empty());
+        assert!(stored_versions(&m, id).is_empty());
     }
 }

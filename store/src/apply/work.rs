@@ -7,70 +7,78 @@
 use std::collections::BTreeMap;
 
 use campanile_model::api::RetryAsked;
-use campanile_model::codec::Later;
+use campanile_model::codec::Trailing;
 use campanile_model::{
-    Beat, BeatLine, Beating, Claim, ClaimRow, Claimed, Claiming, Code, Complete, CompleteLine, Completing, Completion,
-    Delivery, Lease, Level, Millis, NodeId, Outcome, Reply, Route, Run, RunFlow, RunId, RunState, Stage, TaskId,
-    TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder, limits, read_own_queue,
+    Beat, Claim, ClaimReply, ClaimRow, Code, Complete, CompleteItem, CompleteReply, Completion, Delivery,
+    HeartbeatItem, HeartbeatReply, Lease, LeasedRun, Level, Millis, NodeId, Outcome, QueueBinding, QueueStage, Reply,
+    Run, RunId, RunPolicyState, RunState, TaskId, TaskState, Timer, Timestamp, Token, WorkerName, WorkerOrder, limits,
+    parse_private_queue,
 };
-use campanile_seam::{bound, planted, sometimes};
+use campanile_seam::{knob, planted, sometimes};
 
-use super::context::{Answer, Apply, reject};
+use super::context::{Apply, ApplyResult, reject};
+use crate::duplicate_completion::reply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::keys::{Left, TimerKey};
-use crate::repeated::told_before;
+use crate::keys::{RunBlob, TimerKey};
 use crate::tables;
 
 /// Leases by when they end: one timer for all that end together.
-type Ending = BTreeMap<Timestamp, Vec<RunId>>;
+type LeaseExpiries = BTreeMap<Timestamp, Vec<RunId>>;
 
 impl Apply<'_> {
-    pub fn claim(&mut self, claim: &Claim) -> Answer {
+    pub fn handle_claim(&mut self, claim: &Claim) -> ApplyResult {
         let namespace = &claim.worker.namespace;
         self.check_namespace(namespace)?;
         // What there is for this worker alone may have gone meanwhile.
-        for queue in claim.queues.iter().filter(|queue| read_own_queue(queue).is_none()) {
+        for queue in claim.queues.iter().filter(|queue| parse_private_queue(queue).is_none()) {
             self.check_queue(namespace, queue)?;
         }
-        let most = if self.is_overdue(&claim.worker)? { claim.max.min(1) } else { claim.max };
-        let mut worker = self.hear(&claim.worker)?;
-        self.take_in(&claim.worker, &mut worker, (&claim.about, &claim.queues));
-        let (mut claiming, mut ending) = (Claiming::default(), Ending::new());
+        let max = if self.is_suspect_with_leases(&claim.worker)? { claim.max.min(1) } else { claim.max };
+        let mut worker = self.touch_worker(&claim.worker)?;
+        self.update_worker(&claim.worker, &mut worker, (&claim.about, &claim.queues));
+        let (mut reply, mut expiries) = (ClaimReply::default(), LeaseExpiries::new());
         let id = claim.id.as_deref().unwrap_or_default();
-        if let Some(before) = self.recall_claim(&claim.worker, &worker, id)? {
-            claiming.runs = self.still_held(&before, &mut ending)?;
-            sometimes!(ClaimAnsweredAgain, !claiming.runs.is_empty());
+        if let Some(previous) = self.stored_claim(&claim.worker, &worker, id)? {
+            reply.runs = self.replay_claim(&previous, &mut expiries)?;
+            sometimes!(ClaimAnsweredAgain, !reply.runs.is_empty());
         }
-        if claiming.runs.is_empty() && worker.order == WorkerOrder::Work {
-            self.claim_anew(claim, most, &mut claiming, &mut ending)?;
+        if reply.runs.is_empty() && worker.order == WorkerOrder::Work {
+            self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
             // Builds before this level forget those without an id.
-            let is_remembered = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
-            if !claiming.runs.is_empty() && is_remembered {
-                self.remember_claim(&claim.worker, &mut worker, id, &claiming.runs);
+            let is_stored = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
+            if !reply.runs.is_empty() && is_stored {
+                self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
             }
         }
-        self.arm_leases(ending);
+        self.arm_leases(expiries);
         self.put_worker(&claim.worker, &worker);
-        Ok(Reply::Claimed(claiming))
+        Ok(Reply::Claimed(reply))
     }
 
-    fn claim_anew(&mut self, claim: &Claim, max: u32, claiming: &mut Claiming, ending: &mut Ending) -> StoreResult<()> {
+    fn claim_new_runs(
+        &mut self,
+        claim: &Claim,
+        max: u32,
+        reply: &mut ClaimReply,
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<()> {
         for queue in &claim.queues {
-            let most = u64::from(max) - claiming.runs.len() as u64;
-            if most == 0 {
+            let remaining = u64::from(max) - reply.runs.len() as u64;
+            if remaining == 0 {
                 break;
             }
-            let is_anothers = read_own_queue(queue).is_some_and(|(_, worker)| worker != claim.worker.name);
-            if is_anothers {
+            let is_other_workers_queue =
+                parse_private_queue(queue).is_some_and(|(_, worker)| worker != claim.worker.name);
+            if is_other_workers_queue {
                 continue;
             }
             let from = (claim.worker.namespace.as_str(), queue.as_str());
-            let (runs, again_in) = self.take_next(from, &claim.about.labels, most)?;
-            claiming.again_in = claiming.again_in.into_iter().chain(again_in).min();
+            let (runs, retry_in) = self.dequeue_for_claim(from, &claim.about.labels, remaining)?;
+            reply.again_in = reply.again_in.into_iter().chain(retry_in).min();
             for (run, id) in tables::live_runs(self.base, &runs)?.into_iter().zip(runs) {
-                let run = tables::live_run_over(self.overlay, run, id)?;
-                claiming.runs.push(self.lease_out((run, id), claim, ending)?);
+                let run = tables::overlaid_live_run(self.overlay, run, id)?;
+                reply.runs.push(self.grant_lease((run, id), claim, expiries)?);
             }
         }
         Ok(())
@@ -78,29 +86,29 @@ impl Apply<'_> {
 
     /// Those of a claim's runs that are its worker's still. The answer may have been lost: their time begins anew, but for that
     /// of a cancel. What it has asked for again and again, and never begun, goes back in the end.
-    fn still_held(&mut self, claim: &ClaimRow, ending: &mut Ending) -> StoreResult<Vec<Claimed>> {
+    fn replay_claim(&mut self, claim: &ClaimRow, expiries: &mut LeaseExpiries) -> StoreResult<Vec<LeasedRun>> {
         let now = self.time;
-        let again_for = Millis(ClaimRow::ASKED_AGAIN * bound!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
-        let is_old = claim.since.as_deref().is_some_and(|since| now.since(*since) >= again_for);
-        let knows_grace = self.cached.globals.level >= Level::ACCOUNTS;
+        let replay_window = Millis(ClaimRow::REPEAT_WINDOW_FACTOR * knob!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
+        let is_old = claim.since.as_deref().is_some_and(|since| now.since(*since) >= replay_window);
+        let honours_cancel_deadline = self.cached.globals.level >= Level::ACCOUNTS;
         let mut held = Vec::new();
         for (id, token) in &claim.runs {
             let run = tables::live_run(&self.read(), *id)?;
             let Some(mut run) = run.filter(|run| run.token == *token && run.lease().is_some()) else { continue };
-            let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by).filter(|_| knows_grace);
-            let ends_by = run.ends_by().into_iter().chain(cancelled_by).min();
+            let cancelled_by = run.flow.as_ref().and_then(|flow| flow.cancelled_by).filter(|_| honours_cancel_deadline);
+            let deadline = run.ends_by().into_iter().chain(cancelled_by).min();
             if let Some(work) = &mut run.work
-                && let Stage::Leased(lease) = &mut work.stage
+                && let QueueStage::Leased(lease) = &mut work.stage
                 && !lease.confirmed
             {
                 if is_old {
                     continue;
                 }
-                lease.times_out = times_out(now, &work.route, ends_by);
+                lease.times_out = attempt_deadline(now, &work.route, deadline);
             }
-            let claimed = Claimed { run: *id, token: *token, task: run.task, version: run.version };
+            let claimed = LeasedRun { run: *id, token: *token, task: run.task, version: run.version };
             // One that was begun may have taken as long as it may meanwhile.
-            if self.renew(&mut run, ending) > Millis(0) {
+            if self.renew_lease(&mut run, expiries) > Millis(0) {
                 held.push(claimed);
             }
         }
@@ -108,64 +116,76 @@ impl Apply<'_> {
     }
 
     /// Gives a worker its time again. Answers how long the run is its own.
-    fn renew(&mut self, run: &mut Run, ending: &mut Ending) -> Millis {
+    fn renew_lease(&mut self, run: &mut Run, expiries: &mut LeaseExpiries) -> Millis {
         let now = self.time;
-        let Some(Stage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return Millis(0) };
-        let may_be_silent = lease.may_be_silent(bound!(ConfirmWithin, limits::CONFIRM_WITHIN));
-        let lasts = lease.renew(now, may_be_silent);
-        ending.entry(lease.until).or_default().push(run.id);
+        let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return Millis(0) };
+        let max_silence = lease.max_silence(knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
+        let duration = lease.renew(now, max_silence);
+        expiries.entry(lease.until).or_default().push(run.id);
         tables::put_live_run(self.overlay, run);
-        lasts
+        duration
     }
 
     /// Starts the next attempt of a run that was taken out of its queue.
-    fn lease_out(
+    fn grant_lease(
         &mut self,
         (run, id): (Option<Run>, RunId),
         claim: &Claim,
-        ending: &mut Ending,
-    ) -> StoreResult<Claimed> {
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<LeasedRun> {
         let missing = || crate::StoreError::Corrupt(format!("run {id} waits in a queue and is not live"));
         let mut run = run.ok_or_else(missing)?;
-        let token = Token::at(self.next_place());
+        let token = Token::at(self.next_log_position());
         assert!(token > run.token, "run {id} has token {} and is given {token}", run.token);
-        let ends_by = run.ends_by();
+        let deadline = run.ends_by();
         let work = run.work.as_mut().expect("what waits in a queue is for workers");
         let lost_after = self.lost_after(&work.route);
         let period = claim.lease.min(lost_after);
-        let times_out = times_out(self.time, &work.route, ends_by);
-        let waited_since = if let Stage::Waiting { since } = work.stage { since } else { self.time };
+        let times_out = attempt_deadline(self.time, &work.route, deadline);
+        let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
         let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
         // A node has begun when it has claimed; others say so with their first beat.
         let (confirmed, progress) = (work.route.queue.starts_with('@'), None);
-        work.stage =
-            Stage::Leased(Lease { worker, period, renewed_at, until, times_out, confirmed, progress, waited_since });
+        work.stage = QueueStage::Leased(Lease {
+            worker,
+            period,
+            renewed_at,
+            until,
+            times_out,
+            confirmed,
+            progress,
+            waited_since,
+        });
         run.state = RunState::Running;
         run.attempt += 1;
         (run.token, run.owner, run.epoch) = (token, NodeId::default(), 0);
-        self.announce(&run);
-        self.renew(&mut run, ending);
-        Ok(Claimed { run: id, token, task: run.task, version: run.version })
+        self.emit_run_changed(&run);
+        self.renew_lease(&mut run, expiries);
+        Ok(LeasedRun { run: id, token, task: run.task, version: run.version })
     }
 
     /// Nobody led who could hear the worker: it gets the time again that it had.
     pub fn extend_lease(&mut self, mut run: Run) {
         sometimes!(LeaseExtended);
-        let mut ending = Ending::new();
-        self.renew(&mut run, &mut ending);
-        self.arm_leases(ending);
+        let mut expiries = LeaseExpiries::new();
+        self.renew_lease(&mut run, &mut expiries);
+        self.arm_leases(expiries);
     }
 
     /// Its worker is to end a run by then, and loses it otherwise.
-    pub fn end_lease_by(&mut self, run: &mut Run, by: Timestamp) {
+    pub fn end_lease_by(&mut self, run: &mut Run, deadline: Timestamp) {
         if let Some(flow) = run.flow.as_mut() {
-            flow.cancelled_by = Some(by);
+            flow.cancelled_by = Some(deadline);
         } else {
             let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
-            run.flow = Later(Some(Box::new(RunFlow { namespace, cancelled_by: Some(by), ..RunFlow::default() })));
+            run.flow = Trailing(Some(Box::new(RunPolicyState {
+                namespace,
+                cancelled_by: Some(deadline),
+                ..RunPolicyState::default()
+            })));
         }
-        let Some(Stage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return };
-        lease.end_by(by);
+        let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return };
+        lease.end_by(deadline);
         let (until, worker) = (lease.until, lease.worker.clone());
         let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
         self.arm_leases([(until, vec![run.id])].into());
@@ -174,141 +194,151 @@ impl Apply<'_> {
         self.emit(Effect::WorkCancelled { worker, run: run.id, token: run.token });
     }
 
-    pub fn arm_leases(&mut self, ending: Ending) {
-        for (wake_at, runs) in ending {
-            let place = self.next_place();
+    pub fn arm_leases(&mut self, expiries: LeaseExpiries) {
+        for (wake_at, runs) in expiries {
+            let place = self.next_log_position();
             tables::put_lease_timer(self.overlay, TimerKey { wake_at, timer: Timer::Leases(place) }, runs);
-            self.emit(Effect::LeasesArmed { place, wake_at });
+            self.emit(Effect::LeasesArmed { position: place, wake_at });
         }
     }
 
-    pub fn beat(&mut self, beat: &Beat) -> Answer {
-        self.check_namespace(&beat.worker.namespace)?;
-        self.note_worker(&beat.worker)?;
-        let mut ending = Ending::new();
-        let lines = beat.lines.iter().map(|line| self.beat_line(line, &beat.worker, &mut ending));
-        let lines = lines.collect::<StoreResult<_>>()?;
-        self.arm_leases(ending);
-        Ok(Reply::Beaten { lines })
+    pub fn handle_heartbeat(&mut self, heartbeat: &Beat) -> ApplyResult {
+        self.check_namespace(&heartbeat.worker.namespace)?;
+        self.touch_worker_if_stale(&heartbeat.worker)?;
+        let mut expiries = LeaseExpiries::new();
+        let results =
+            heartbeat.lines.iter().map(|item| self.apply_heartbeat_item(item, &heartbeat.worker, &mut expiries));
+        let results = results.collect::<StoreResult<_>>()?;
+        self.arm_leases(expiries);
+        Ok(Reply::Beaten { lines: results })
     }
 
-    fn beat_line(&mut self, line: &BeatLine, by: &WorkerName, ending: &mut Ending) -> StoreResult<Beating> {
-        let Some(mut run) = tables::live_run(&self.read(), line.run)? else {
-            let ended = tables::finished_run(&self.read(), line.run)?;
-            let is_its = |run: &Run| run.token == line.token;
-            let ended = ended.filter(|run| is_its(run) && self.is_of(run, by));
-            return Ok(ended.map_or(Beating::Lost, |run| Beating::Ended(run.state)));
+    fn apply_heartbeat_item(
+        &mut self,
+        item: &HeartbeatItem,
+        worker: &WorkerName,
+        expiries: &mut LeaseExpiries,
+    ) -> StoreResult<HeartbeatReply> {
+        let Some(mut run) = tables::live_run(&self.read(), item.run)? else {
+            let ended = tables::finished_run(&self.read(), item.run)?;
+            let has_token = |run: &Run| run.token == item.token;
+            let ended = ended.filter(|run| has_token(run) && self.is_visible_to_worker(run, worker));
+            return Ok(ended.map_or(HeartbeatReply::Lost, |run| HeartbeatReply::Ended(run.state)));
         };
-        let is_held = self.is_held(&run, line.token, by);
-        if let Some(checkpoint) = line.checkpoint.as_ref().filter(|_| is_held) {
-            tables::put_left(self.overlay, run.id, Left::Checkpoint, checkpoint);
+        let is_held = self.holds_lease(&run, item.token, worker);
+        if let Some(checkpoint) = item.checkpoint.as_ref().filter(|_| is_held) {
+            tables::put_run_blob(self.overlay, run.id, RunBlob::Checkpoint, checkpoint);
         }
         if !is_held {
-            return Ok(Beating::Lost);
+            return Ok(HeartbeatReply::Lost);
         }
         if let Some(work) = &mut run.work {
-            work.checkpoint |= line.checkpoint.is_some();
-            if let Stage::Leased(lease) = &mut work.stage {
+            work.checkpoint |= item.checkpoint.is_some();
+            if let QueueStage::Leased(lease) = &mut work.stage {
                 lease.confirmed = true;
-                lease.progress = line.progress.or(lease.progress);
+                lease.progress = item.progress.or(lease.progress);
             }
         }
-        let lasts = self.renew(&mut run, ending);
+        let duration = self.renew_lease(&mut run, expiries);
         let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
-        Ok(if is_cancelled { Beating::ToStop(lasts) } else { Beating::Leased(lasts) })
+        Ok(if is_cancelled { HeartbeatReply::ToStop(duration) } else { HeartbeatReply::Leased(duration) })
     }
 
-    pub fn complete(&mut self, complete: &Complete) -> Answer {
+    pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
         self.check_namespace(&complete.worker.namespace)?;
-        for CompleteLine { run, token, result } in &complete.lines {
+        for CompleteItem { run, token, result } in &complete.lines {
             // What follows a failure is the leader's to say, by the run as it is.
             if matches!(result, Completion::Failed { prepared: None, .. })
-                && tables::live_run(&self.read(), *run)?.is_some_and(|run| self.is_held(&run, *token, &complete.worker))
+                && tables::live_run(&self.read(), *run)?
+                    .is_some_and(|run| self.holds_lease(&run, *token, &complete.worker))
             {
                 return reject(Code::Conflict, format!("run {run} was claimed while its end was prepared"));
             }
         }
-        let runs: Vec<RunId> = complete.lines.iter().map(|line| line.run).collect();
+        let runs: Vec<RunId> = complete.lines.iter().map(|item| item.run).collect();
         let runs = tables::live_runs(self.base, &runs)?;
         // Most of them end with it, which is their tasks' business.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
         let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
-        let mut lines = Vec::with_capacity(complete.lines.len());
-        for (line, run) in complete.lines.iter().zip(runs) {
+        let mut results = Vec::with_capacity(complete.lines.len());
+        for (item, run) in complete.lines.iter().zip(runs) {
             let task = run.as_ref().and_then(|_| tasks.next()).flatten();
-            lines.push(self.complete_line(line, (run, task), &complete.worker)?);
+            results.push(self.apply_completion_item(item, (run, task), &complete.worker)?);
         }
-        Ok(Reply::Completed { lines })
+        Ok(Reply::Completed { lines: results })
     }
 
     /// The run and its task are as they were before this batch.
-    fn complete_line(
+    fn apply_completion_item(
         &mut self,
-        line: &CompleteLine,
+        item: &CompleteItem,
         (run, task): (Option<Run>, Option<TaskState>),
-        by: &WorkerName,
-    ) -> Answer<Completing> {
-        let live = tables::live_run_over(self.overlay, run, line.run)?;
-        let Some(mut run) = live.clone().filter(|run| self.is_held(run, line.token, by)) else {
-            let known = match live {
+        worker: &WorkerName,
+    ) -> ApplyResult<CompleteReply> {
+        let live = tables::overlaid_live_run(self.overlay, run, item.run)?;
+        let Some(mut run) = live.clone().filter(|run| self.holds_lease(run, item.token, worker)) else {
+            let stored = match live {
                 Some(run) => Some(run),
-                None => tables::finished_run(&self.read(), line.run)?,
+                None => tables::finished_run(&self.read(), item.run)?,
             };
-            return Ok(match known.filter(|run| self.is_of(run, by)) {
-                Some(known) => told_before(&self.read(), &known, line)?,
-                None => Completing::Lost,
+            return Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
+                Some(stored) => reply(&self.read(), &stored, item)?,
+                None => CompleteReply::Lost,
             });
         };
-        if line.result.gives_back() && self.cached.globals.level >= Level::PACE {
-            let released = Some(line.token);
+        if item.result.gives_back() && self.cached.globals.level >= Level::PACE {
+            let released = Some(item.token);
             run.work.iter_mut().for_each(|work| work.released = released);
         }
-        let state = match &line.result {
+        let state = match &item.result {
             Completion::Released | Completion::Declined
                 if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) =>
             {
-                let task = tables::known_task(&self.read(), run.task)?;
-                let run = self.cancel(run, &task.namespace)?;
-                self.tell(task, &run, false)?;
+                let task = tables::required_task(&self.read(), run.task)?;
+                let run = self.end_run_as_cancelled(run, &task.namespace)?;
+                self.on_run_ended(task, &run, false)?;
                 run.state
             }
-            Completion::Released if self.is_begun_for_good(&run)? => {
+            Completion::Released if self.is_started_at_most_once(&run)? => {
                 let error = "its worker gave it back after it had begun, and it is delivered at most once";
-                self.conclude(run, task, Outcome::Failed, None, error.to_owned())?
+                self.finish_attempt(run, task, Outcome::Failed, None, error.to_owned())?
             }
             Completion::Released | Completion::Declined => {
-                let is_begun = line.result == Completion::Released && self.is_begun(&run);
-                run.work.iter_mut().for_each(|work| work.begun |= is_begun);
-                self.give_back(run)?;
+                let has_started = item.result == Completion::Released && self.has_worker_started(&run);
+                run.work.iter_mut().for_each(|work| work.begun |= has_started);
+                self.requeue(run)?;
                 RunState::Pending
             }
             Completion::Succeeded { output } => {
                 if let Some(output) = output.as_ref() {
-                    tables::put_left(self.overlay, run.id, Left::Output, output);
+                    tables::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
                 }
-                self.conclude(run, task, Outcome::Succeeded, None, String::new())?
+                self.finish_attempt(run, task, Outcome::Succeeded, None, String::new())?
             }
             Completion::Failed { error, retry, prepared } => {
-                let left = if *retry == RetryAsked::Elsewhere { self.pass_on(run)? } else { Some(run) };
-                match left {
-                    Some(run) => self.conclude(run, task, prepared.unwrap_or(Outcome::Failed), None, error.clone())?,
+                let not_reassigned =
+                    if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
+                match not_reassigned {
+                    Some(run) => {
+                        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), None, error.clone())?
+                    }
                     None => RunState::Pending,
                 }
             }
         };
-        Ok(Completing::Taken(state))
+        Ok(CompleteReply::Taken(state))
     }
 
     /// Whether the worker that has a run has begun with it. What a node gives back it has not begun. Builds before this level did
     /// not ask.
-    fn is_begun(&self, run: &Run) -> bool {
+    fn has_worker_started(&self, run: &Run) -> bool {
         let is_confirmed = run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed);
         is_confirmed && self.cached.globals.level >= Level::ACCOUNTS
     }
 
     /// Whether nobody else may begin with it.
-    fn is_begun_for_good(&self, run: &Run) -> StoreResult<bool> {
-        if !self.is_begun(run) {
+    fn is_started_at_most_once(&self, run: &Run) -> StoreResult<bool> {
+        if !self.has_worker_started(run) {
             return Ok(false);
         }
         let spec = tables::spec(&self.read(), run.task, run.version)?;
@@ -317,20 +347,20 @@ impl Apply<'_> {
 
     /// Whether an attempt is this worker's now. No two attempts share a token, but tokens can be guessed: a caller has to know the name
     /// of the worker, too.
-    fn is_held(&self, run: &Run, token: Token, by: &WorkerName) -> bool {
-        let is_current = run.token == token || planted!(StaleWorkerHeard);
-        let is_named = |lease: &Lease| lease.worker == by.name || !self.is_callers;
-        is_current && run.lease().is_some_and(is_named) && self.is_of(run, by)
+    fn holds_lease(&self, run: &Run, token: Token, worker: &WorkerName) -> bool {
+        let is_current = run.token == token || planted!(StaleWorkerAccepted);
+        let name_matches = |lease: &Lease| lease.worker == worker.name || !self.is_external;
+        is_current && run.lease().is_some_and(name_matches) && self.is_visible_to_worker(run, worker)
     }
 
     /// Whether the run is of the worker's namespace. What nodes do is no caller's.
-    fn is_of(&self, run: &Run, by: &WorkerName) -> bool {
-        let work = run.work.as_ref().filter(|work| work.route.namespace == by.namespace);
-        work.is_some_and(|work| !self.is_callers || !work.route.queue.starts_with('@'))
+    fn is_visible_to_worker(&self, run: &Run, worker: &WorkerName) -> bool {
+        let work = run.work.as_ref().filter(|work| work.route.namespace == worker.namespace);
+        work.is_some_and(|work| !self.is_external || !work.route.queue.starts_with('@'))
     }
 
     /// A worker gives a run back, or never knew of it: its attempt does not count.
-    pub fn give_back(&mut self, mut run: Run) -> StoreResult<()> {
+    pub fn requeue(&mut self, mut run: Run) -> StoreResult<()> {
         let since = run.lease().map_or(self.time, |lease| lease.waited_since);
         self.undo_attempt(&mut run)?;
         self.enqueue(&mut run, since);
@@ -341,15 +371,15 @@ impl Apply<'_> {
     /// A worker has claimed a run and sent no heartbeat. The run goes back to its queue, after a delay if that keeps
     /// happening: a worker that does the work and never sends a heartbeat would otherwise repeat it without a pause.
     pub fn return_unconfirmed(&mut self, mut run: Run) -> StoreResult<()> {
-        let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.give_back(run) };
+        let Some(work) = run.work.as_mut().filter(|_| self.level() >= Level::V16) else { return self.requeue(run) };
         work.returns = work.returns.saturating_add(1);
         let delay = work.return_delay();
         if delay == Millis(0) {
-            return self.give_back(run);
+            return self.requeue(run);
         }
         self.undo_attempt(&mut run)?;
         // `start_by` counts again, because the run has not begun.
-        self.arm_giving_up(&run);
+        self.arm_deadline(&run);
         self.wait_for_attempt(run, RunState::Pending, delay)
     }
 
@@ -364,9 +394,9 @@ impl Apply<'_> {
 }
 
 /// When an attempt that begins now has taken as long as it may, or its run has.
-fn times_out(now: Timestamp, route: &Route, ends_by: Option<Timestamp>) -> Timestamp {
-    let of_attempt = now.saturating_add(route.timeout);
-    ends_by.map_or(of_attempt, |ends_by| of_attempt.min(ends_by))
+fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Timestamp>) -> Timestamp {
+    let timeout_at = now.saturating_add(route.timeout);
+    deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use campanile_model::*;
 
 use super::super::testing::*;
-use crate::{Effect, Left};
+use crate::{Effect, RunBlob};
 
 pub(super) const SUCCEEDED: Completion = Completion::Succeeded { output: None };
 
@@ -11,7 +11,7 @@ pub(super) fn failed(outcome: Outcome) -> Completion {
     Completion::Failed { error: "why".into(), retry: Default::default(), prepared: Some(outcome) }
 }
 
-pub(super) fn held(claimed: &Claimed) -> (RunId, Token) {
+pub(super) fn lease_of(claimed: &LeasedRun) -> (RunId, Token) {
     (claimed.run, claimed.token)
 }
 
@@ -20,17 +20,17 @@ pub(super) fn queue(m: &Machine) -> Queue {
 }
 
 /// With one task, triggered so often.
-pub(super) fn machine(runs: usize) -> (Machine, Vec<RunId>) {
+pub(super) fn machine_with_runs(runs: usize) -> (Machine, Vec<RunId>) {
     let mut m = Machine::new();
-    m.create("a", for_workers(), None);
+    m.create("a", queue_task(), None);
     let runs = (0..runs).map(|_| m.trigger("a")).collect();
     (m, runs)
 }
 
 #[test]
-fn a_run_waits_until_a_worker_has_done_it() {
-    let (mut m, runs) = machine(1);
-    assert!(m.handed_out().is_empty(), "no node delivers it");
+fn run_is_queued_claimed_and_completed() {
+    let (mut m, runs) = machine_with_runs(1);
+    assert!(m.ready_attempts().is_empty(), "no node delivers it");
     assert!(m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. })));
     assert_eq!((m.get_run(runs[0]).state, queue(&m).waiting, queue(&m).leased), (RunState::Pending, 1, 0));
     let claimed = m.claim(claim_of("w", None, 9));
@@ -41,52 +41,52 @@ fn a_run_waits_until_a_worker_has_done_it() {
     assert_eq!((queue(&m).waiting, queue(&m).leased), (0, 1));
     let output: Option<Json> = r#"{"sent":1,"to":"ann"}"#.parse().ok();
     let done = Completion::Succeeded { output: output.clone() };
-    assert_eq!(m.complete("w", held(&claimed[0]), done.clone()), Completing::Taken(RunState::Succeeded));
-    assert_eq!(m.complete("w", held(&claimed[0]), done), Completing::Taken(RunState::Succeeded), "said again");
+    assert_eq!(m.complete("w", lease_of(&claimed[0]), done.clone()), CompleteReply::Taken(RunState::Succeeded));
+    assert_eq!(m.complete("w", lease_of(&claimed[0]), done), CompleteReply::Taken(RunState::Succeeded), "said again");
     let rewritten = Completion::Succeeded { output: r#"{"to":"ann","sent":1.0}"#.parse().ok() };
-    assert_eq!(m.complete("w", held(&claimed[0]), rewritten), Completing::Taken(RunState::Succeeded));
-    let otherwise = m.complete("w", held(&claimed[0]), failed(Outcome::Failed));
-    assert_eq!(otherwise, Completing::Otherwise(RunState::Succeeded));
-    let another = m.complete("w", held(&claimed[0]), SUCCEEDED);
-    assert_eq!(another, Completing::Otherwise(RunState::Succeeded), "with another output it is another end");
-    assert_eq!(m.view().left(runs[0], Left::Output).unwrap(), output);
+    assert_eq!(m.complete("w", lease_of(&claimed[0]), rewritten), CompleteReply::Taken(RunState::Succeeded));
+    let conflicting = m.complete("w", lease_of(&claimed[0]), failed(Outcome::Failed));
+    assert_eq!(conflicting, CompleteReply::Otherwise(RunState::Succeeded));
+    let other_output = m.complete("w", lease_of(&claimed[0]), SUCCEEDED);
+    assert_eq!(other_output, CompleteReply::Otherwise(RunState::Succeeded), "with another output it is another end");
+    assert_eq!(m.view().run_blob(runs[0], RunBlob::Output).unwrap(), output);
     assert_eq!((queue(&m).waiting, queue(&m).leased), (0, 0));
     assert_eq!(m.view().counts().unwrap().live_runs, 0);
 }
 
 #[test]
-fn a_caller_says_nothing_of_runs_that_others_have() {
+fn caller_cannot_complete_runs_of_other_workers_or_nodes() {
     let mut m = Machine::new();
-    m.create("mail", for_workers(), None);
+    m.create("mail", queue_task(), None);
     m.create("handler", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
     let complete = |m: &mut Machine, by: &str, (run, token): (RunId, Token), name: &str| {
-        let lines = vec![CompleteLine { run, token, result: SUCCEEDED }];
+        let lines = vec![CompleteItem { run, token, result: SUCCEEDED }];
         let command = Command::Complete(Box::new(Complete { worker: worker(name), lines }));
-        let acting = Acting { by: Actor { name: by.into(), ..Actor::default() }, command };
+        let acting = Authenticated { by: Actor { name: by.into(), ..Actor::default() }, command };
         match m.run(Command::By(Box::new(acting))) {
             Reply::Completed { lines } => lines[0],
             reply => panic!("{reply:?}"),
         }
     };
     m.trigger("mail");
-    let mail = held(&m.claim(claim_of("w", None, 1))[0]);
-    assert_eq!(complete(&mut m, "token:x", mail, "x"), Completing::Lost, "a token can be guessed");
-    assert_eq!(complete(&mut m, "token:w", mail, "w"), Completing::Taken(RunState::Succeeded));
+    let mail = lease_of(&m.claim(claim_of("w", None, 1))[0]);
+    assert_eq!(complete(&mut m, "token:x", mail, "x"), CompleteReply::Lost, "a token can be guessed");
+    assert_eq!(complete(&mut m, "token:w", mail, "w"), CompleteReply::Taken(RunState::Succeeded));
     m.trigger("handler");
     let queues = vec![format!("{HANDLER_QUEUE}h")];
-    let handler = held(&m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0]);
-    assert_eq!(complete(&mut m, "token:x", handler, "node-1"), Completing::Lost, "whatever he calls himself");
-    assert_eq!(complete(&mut m, "cluster", handler, "node-1"), Completing::Taken(RunState::Succeeded));
+    let handler = lease_of(&m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0]);
+    assert_eq!(complete(&mut m, "token:x", handler, "node-1"), CompleteReply::Lost, "whatever he calls himself");
+    assert_eq!(complete(&mut m, "cluster", handler, "node-1"), CompleteReply::Taken(RunState::Succeeded));
 }
 
 #[test]
-fn a_claim_that_is_asked_for_again_gets_the_same_runs() {
-    let (mut m, runs) = machine(3);
+fn repeated_claim_gets_the_same_runs() {
+    let (mut m, runs) = machine_with_runs(3);
     let first = m.claim(claim_of("w", Some("1"), 2));
     assert_eq!(m.claim(claim_of("w", Some("1"), 2)), first);
     let second = m.claim(claim_of("w", Some("2"), 2));
     assert_eq!(second.iter().map(|claimed| claimed.run).collect::<Vec<_>>(), runs[2..]);
-    m.complete("w", held(&first[0]), SUCCEEDED);
+    m.complete("w", lease_of(&first[0]), SUCCEEDED);
     let more = m.trigger("a");
     assert_eq!(m.claim(claim_of("w", Some("1"), 2)), first[1..], "what is done is done, and nothing takes its place");
     let others = m.claim(claim_of("x", Some("1"), 2));
@@ -94,52 +94,54 @@ fn a_claim_that_is_asked_for_again_gets_the_same_runs() {
 }
 
 #[test]
-fn a_claim_that_is_asked_for_late_begins_then() {
+fn repeated_claim_restarts_the_timeout_of_an_unconfirmed_run() {
     let mut m = Machine::new();
-    m.create("a", TaskSpec { timeout: Millis::from_secs(10), ..for_workers() }, None);
+    m.create("a", TaskSpec { timeout: Millis::from_secs(10), ..queue_task() }, None);
     let run = m.trigger("a");
     let first = m.claim(claim_of("w", Some("1"), 1));
     // Nobody led meanwhile.
     m.now = at(12);
     assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first);
     assert!(!m.attempt(run, first[0].token, AttemptAction::Return), "it has its time again");
-    assert_eq!(m.beat("w", held(&first[0]), None), Beating::Leased(Millis::from_secs(10)));
+    assert_eq!(m.heartbeat("w", lease_of(&first[0]), None), HeartbeatReply::Leased(Millis::from_secs(10)));
     m.now = at(40);
     assert!(m.claim(claim_of("w", Some("1"), 1)).is_empty(), "what was begun has timed out");
 }
 
 #[test]
-fn a_claim_is_not_asked_for_without_end_by_who_never_begins() {
-    for is_begun in [true, false] {
-        let (mut m, runs) = machine(1);
+fn repeating_a_claim_cannot_hold_an_unconfirmed_run_forever() {
+    for is_confirmed in [true, false] {
+        let (mut m, runs) = machine_with_runs(1);
         let first = m.claim(claim_of("w", Some("1"), 1));
         for secs in [4, 8, 12, 14] {
             m.now = at(secs);
             assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first);
         }
-        if is_begun {
-            m.beat("w", held(&first[0]), None);
+        if is_confirmed {
+            m.heartbeat("w", lease_of(&first[0]), None);
         }
         m.now = at(15);
-        assert_eq!(m.claim(claim_of("w", Some("1"), 1)).len(), usize::from(is_begun));
+        assert_eq!(m.claim(claim_of("w", Some("1"), 1)).len(), usize::from(is_confirmed));
         m.now = at(20);
-        assert_eq!(m.attempt(runs[0], first[0].token, AttemptAction::Return), !is_begun, "nothing has renewed it");
+        assert_eq!(m.attempt(runs[0], first[0].token, AttemptAction::Return), !is_confirmed, "nothing has renewed it");
     }
 }
 
 #[test]
-fn the_most_urgent_goes_first_and_shares_take_turns() {
+fn most_urgent_run_goes_first_and_fair_keys_take_turns() {
     let mut m = Machine::new();
     let with = |priority, fair_key: &str| TaskSpec {
         priority,
         target: Target::Queue(QueueTarget { fair_key: Some(fair_key.into()), ..QueueTarget::new("mail") }),
-        ..for_workers()
+        ..queue_task()
     };
     for (name, priority, key) in [("low", -10, "a"), ("flood", 0, "a"), ("small", 0, "b"), ("high", 5, "a")] {
         m.create(name, with(priority, key), None);
     }
     let runs: Vec<RunId> = ["low", "flood", "flood", "flood", "small", "high"].map(|name| m.trigger(name)).into();
-    let order = |m: &mut Machine, by, max| m.claim(claim_of(by, None, max)).iter().map(|it| it.run).collect::<Vec<_>>();
+    let order = |m: &mut Machine, by, max| {
+        m.claim(claim_of(by, None, max)).iter().map(|claimed| claimed.run).collect::<Vec<_>>()
+    };
     let first = order(&mut m, "w", 3);
     assert_eq!(first[0], runs[5], "the highest");
     assert!(first.contains(&runs[1]) && first.contains(&runs[4]), "one of each: {first:?} of {runs:?}");
@@ -149,18 +151,18 @@ fn the_most_urgent_goes_first_and_shares_take_turns() {
 }
 
 #[test]
-fn of_two_that_are_as_urgent_the_one_of_higher_priority_goes() {
+fn higher_priority_wins_a_tie_in_urgency() {
     // Five seconds are worth a point.
-    for (secs, goes) in [(5, "high"), (6, "low")] {
+    for (secs, winner) in [(5, "high"), (6, "low")] {
         let mut m = Machine::new();
         for (name, priority) in [("low", 0), ("high", 1)] {
-            m.create(name, TaskSpec { priority, ..for_workers() }, None);
+            m.create(name, TaskSpec { priority, ..queue_task() }, None);
         }
         let low = m.trigger("low");
         m.now = at(secs);
         let high = m.trigger("high");
         let first = m.claim(claim_of("w", None, 1))[0].run;
-        assert_eq!(first, if goes == "high" { high } else { low }, "after {secs} seconds");
+        assert_eq!(first, if winner == "high" { high } else { low }, "after {secs} seconds");
     }
 }
 
@@ -168,10 +170,10 @@ fn of_two_that_are_as_urgent_the_one_of_higher_priority_goes() {
 fn only_workers_with_the_labels_get_a_run() {
     let mut m = Machine::new();
     let labels = |value: &str| Labels::from([("gpu".to_owned(), value.to_owned())]);
-    let wants = |labels| Target::Queue(QueueTarget { labels, ..QueueTarget::new("mail") });
-    m.create("new", TaskSpec { target: wants(labels("new")), ..for_workers() }, None);
-    m.create("any", for_workers(), None);
-    m.create("old", TaskSpec { target: wants(labels("old")), ..for_workers() }, None);
+    let target_with = |labels| Target::Queue(QueueTarget { labels, ..QueueTarget::new("mail") });
+    m.create("new", TaskSpec { target: target_with(labels("new")), ..queue_task() }, None);
+    m.create("any", queue_task(), None);
+    m.create("old", TaskSpec { target: target_with(labels("old")), ..queue_task() }, None);
     let runs = ["new", "any", "old", "new", "any"].map(|task| m.trigger(task));
     let mut claim = |labels: Labels, max| {
         let about = AboutWorker { labels, ..AboutWorker::default() };
@@ -182,26 +184,26 @@ fn only_workers_with_the_labels_get_a_run() {
     assert_eq!(claim(labels("new"), 2), [runs[0], runs[3]], "the oldest first, whatever it wants");
     assert_eq!(claim(labels("new"), 9), [runs[4]]);
     assert_eq!(queue(&m).waiting, 1);
-    let many = (0..limits::QUEUE_LABELS).map(|number| wants(labels(&number.to_string())));
-    let refused = many.enumerate().find_map(|(number, target)| {
-        let spec = TaskSpec { target, ..for_workers() };
+    let many = (0..limits::QUEUE_LABELS).map(|number| target_with(labels(&number.to_string())));
+    let rejected = many.enumerate().find_map(|(number, target)| {
+        let spec = TaskSpec { target, ..queue_task() };
         let put = m.prepared_put(&format!("t{number}-"), spec, PutMode::Create, None);
         code(&m.run(Command::PutTask(Box::new(put)))).map(|code| (number, code))
     });
-    assert_eq!(refused, Some((limits::QUEUE_LABELS - 2, Code::LimitExceeded)));
+    assert_eq!(rejected, Some((limits::QUEUE_LABELS - 2, Code::LimitExceeded)));
     for (name, labels) in [("plain", Labels::new()), ("known", labels("5"))] {
         // It panics if that is refused.
-        m.create(name, TaskSpec { target: wants(labels), ..for_workers() }, None);
+        m.create(name, TaskSpec { target: target_with(labels), ..queue_task() }, None);
     }
 }
 
 #[test]
-fn a_worker_that_was_silent_with_its_runs_gets_little_more() {
-    let (mut m, _) = machine(9);
+fn suspect_worker_with_leases_gets_only_one_run() {
+    let (mut m, _) = machine_with_runs(9);
     let settings = QueueSettings { lost_after: Some(Millis::from_secs(8)), ..Default::default() };
     m.run(Command::PutQueue { namespace: "default".into(), queue: "mail".into(), settings });
     let first = m.claim(claim_of("w", Some("1"), 2));
-    assert_eq!(m.beat("w", held(&first[0]), None), Beating::Leased(Millis::from_secs(8)));
+    assert_eq!(m.heartbeat("w", lease_of(&first[0]), None), HeartbeatReply::Leased(Millis::from_secs(8)));
     m.now = at(6);
     assert_eq!(m.claim(claim_of("w", Some("2"), 3)).len(), 1);
     assert_eq!(m.claim(claim_of("w", Some("3"), 3)).len(), 3, "it is heard again");
@@ -209,13 +211,13 @@ fn a_worker_that_was_silent_with_its_runs_gets_little_more() {
 }
 
 #[test]
-fn it_gets_little_more_as_soon_as_its_queue_says_that_it_is_weak() {
+fn weak_after_of_the_queue_decides_when_claims_are_capped() {
     for ids in [[Some("1"), Some("2"), Some("3")], [None; 3]] {
-        let (mut m, _) = machine(9);
+        let (mut m, _) = machine_with_runs(9);
         let settings = QueueSettings { weak_after: Some(Millis::from_secs(4)), ..Default::default() };
         m.run(Command::PutQueue { namespace: "default".into(), queue: "mail".into(), settings });
         let first = m.claim(claim_of("w", ids[0], 2));
-        m.beat("w", held(&first[0]), None);
+        m.heartbeat("w", lease_of(&first[0]), None);
         m.now = at(3);
         assert_eq!(m.claim(claim_of("w", ids[1], 2)).len(), 2);
         m.now = at(7);
@@ -224,8 +226,8 @@ fn it_gets_little_more_as_soon_as_its_queue_says_that_it_is_weak() {
 }
 
 #[test]
-fn a_queue_gives_out_no_more_than_it_may() {
-    let (mut m, _) = machine(9);
+fn claims_respect_the_pause_concurrency_and_rate_of_a_queue() {
+    let (mut m, _) = machine_with_runs(9);
     let set = |m: &mut Machine, settings| {
         let (namespace, queue) = ("default".into(), "mail".into());
         assert_eq!(m.run(Command::PutQueue { namespace, queue, settings }), Reply::Done);
@@ -235,26 +237,26 @@ fn a_queue_gives_out_no_more_than_it_may() {
     set(&mut m, QueueSettings { concurrency: Some(2), ..Default::default() });
     let two = m.claim(claim_of("w", None, 9));
     assert_eq!(two.len(), 2);
-    m.complete("w", held(&two[0]), SUCCEEDED);
+    m.complete("w", lease_of(&two[0]), SUCCEEDED);
     assert!(m.effects.iter().any(|effect| matches!(effect, Effect::QueueReady { .. })), "another may go");
     assert_eq!(m.claim(claim_of("w", None, 9)).len(), 1);
     set(&mut m, QueueSettings { rate: Some("1/s".parse().unwrap()), ..Default::default() });
     assert_eq!(m.claim(claim_of("w", None, 9)).len(), 1);
     let reply = m.run(Command::Claim(Box::new(claim_of("w", None, 9))));
-    assert_eq!(reply, Reply::Claimed(Claiming { runs: Vec::new(), again_in: Some(Millis(1000)) }));
+    assert_eq!(reply, Reply::Claimed(ClaimReply { runs: Vec::new(), again_in: Some(Millis(1000)) }));
     m.now = at(1);
     assert_eq!(m.claim(claim_of("w", None, 9)).len(), 1);
 }
 
 #[test]
-fn runs_wait_for_their_turn_and_then_for_a_worker() {
+fn buffered_runs_enter_the_queue_one_at_a_time() {
     let mut m = Machine::new();
-    m.create("a", TaskSpec { overlap: Overlap::BufferAll, ..for_workers() }, None);
+    m.create("a", TaskSpec { overlap: Overlap::BufferAll, ..queue_task() }, None);
     let runs = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
     assert_eq!(queue(&m).waiting, 1);
     let first = m.claim(claim_of("w", None, 9));
     assert_eq!(first.len(), 1);
-    m.complete("w", held(&first[0]), SUCCEEDED);
+    m.complete("w", lease_of(&first[0]), SUCCEEDED);
     assert_eq!(queue(&m).waiting, 1);
     m.pause("a");
     assert_eq!(m.get_run(runs[1]).state, RunState::Pending, "it has left the buffer");
@@ -262,9 +264,10 @@ fn runs_wait_for_their_turn_and_then_for_a_worker() {
 }
 
 #[test]
-fn what_failed_for_good_is_kept_apart_until_somebody_wants_it_again() {
-    let (mut m, runs) = machine(2);
-    let query = crate::DeadQuery { namespace: "default".into(), queue: "mail".into(), task: None, after: None, max: 9 };
+fn failed_run_is_a_dead_letter_until_retried_or_purged() {
+    let (mut m, runs) = machine_with_runs(2);
+    let query =
+        crate::DeadLetterQuery { namespace: "default".into(), queue: "mail".into(), task: None, after: None, max: 9 };
     let dead = |m: &Machine| m.view().dead_letters(&query).unwrap().items.iter().map(|run| run.id).collect::<Vec<_>>();
     let retry = |run| {
         let payload = Some(Json::from_value(&"other".into()));
@@ -272,17 +275,17 @@ fn what_failed_for_good_is_kept_apart_until_somebody_wants_it_again() {
     };
     assert_eq!(code(&m.run(retry(runs[0]))), Some(Code::RunLive));
     for claimed in m.claim(claim_of("w", None, 9)) {
-        m.complete("w", held(&claimed), failed(Outcome::Failed));
+        m.complete("w", lease_of(&claimed), failed(Outcome::Failed));
     }
     assert_eq!(dead(&m), runs);
     let is_dead = |m: &Machine, run| m.view().is_dead_letter("default", "mail", run).unwrap();
     assert!(is_dead(&m, runs[0]) && is_dead(&m, runs[1]) && !is_dead(&m, RunId(5)));
     let Reply::Run(RunReply { run, .. }) = m.run(retry(runs[0])) else { panic!("it is started again") };
-    let again = m.get_run(run);
-    assert_eq!((again.retry_of, again.own_payload, again.state), (Some(runs[0]), true, RunState::Pending));
+    let retried = m.get_run(run);
+    assert_eq!((retried.retry_of, retried.own_payload, retried.state), (Some(runs[0]), true, RunState::Pending));
     assert_eq!(dead(&m), runs[1..]);
     assert!(!is_dead(&m, runs[0]) && is_dead(&m, runs[1]));
-    assert_eq!([runs[0], runs[1], run].map(|run| m.view().successor(run).unwrap()), [Some(run), None, None]);
+    assert_eq!([runs[0], runs[1], run].map(|run| m.view().replay_of(run).unwrap()), [Some(run), None, None]);
     m.run(Command::ForgetDead { namespace: "default".into(), runs: runs.clone() });
     assert!(dead(&m).is_empty());
     assert_eq!(m.get_run(runs[1]).state, RunState::Failed, "the run stays");
@@ -290,14 +293,14 @@ fn what_failed_for_good_is_kept_apart_until_somebody_wants_it_again() {
 }
 
 #[test]
-fn a_worker_gets_nothing_more_until_it_is_to_work_again() {
-    let (mut m, runs) = machine(3);
+fn paused_or_draining_worker_gets_no_new_runs() {
+    let (mut m, runs) = machine_with_runs(3);
     let order = |m: &mut Machine, name: &str, order| m.run(Command::OrderWorker { worker: worker(name), order });
     assert_eq!(code(&order(&mut m, "w", WorkerOrder::Pause)), Some(Code::WorkerNotFound));
     let first = m.claim(claim_of("w", Some("1"), 1));
-    for to in [WorkerOrder::Pause, WorkerOrder::Drain] {
-        assert_eq!(order(&mut m, "w", to), Reply::Done);
-        assert!(m.effects.contains(&Effect::WorkerOrdered { worker: worker("w") }));
+    for mode in [WorkerOrder::Pause, WorkerOrder::Drain] {
+        assert_eq!(order(&mut m, "w", mode), Reply::Done);
+        assert!(m.effects.contains(&Effect::WorkerModeChanged { worker: worker("w") }));
         assert!(m.claim(claim_of("w", Some("2"), 1)).is_empty());
         assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first, "what it has is its own");
     }
@@ -307,13 +310,13 @@ fn a_worker_gets_nothing_more_until_it_is_to_work_again() {
 }
 
 #[test]
-fn queues_and_workers_go_with_their_namespace() {
-    let (mut m, _) = machine(1);
-    let there = |name: &str| ("other".to_owned(), name.to_owned());
+fn queues_and_workers_are_deleted_with_their_namespace() {
+    let (mut m, _) = machine_with_runs(1);
+    let in_other = |name: &str| ("other".to_owned(), name.to_owned());
     let put = |(namespace, queue)| Command::PutQueue { namespace, queue, settings: Default::default() };
-    assert_eq!(code(&m.run(put(there("mail")))), Some(Code::NamespaceNotFound));
+    assert_eq!(code(&m.run(put(in_other("mail")))), Some(Code::NamespaceNotFound));
     m.run(Command::CreateNamespace { namespace: "other".into() });
-    m.run(put(there("mail")));
+    m.run(put(in_other("mail")));
     let about = AboutWorker::default();
     let workers = ["x", "y"].map(|name| (WorkerName { namespace: "other".into(), name: name.into() }, about.clone()));
     assert_eq!(m.run(Command::HearWorkers { workers: workers.to_vec() }), Reply::Lines { done: 2 });
@@ -322,15 +325,19 @@ fn queues_and_workers_go_with_their_namespace() {
     assert_eq!(m.run(delete()), Reply::Namespace(NamespaceChange::Closing));
     assert_eq!(m.run(delete()), Reply::Namespace(NamespaceChange::Deleted));
     assert!(m.view().queues("other").unwrap().is_empty());
-    let gone = |(namespace, queue)| Command::DeleteQueue { namespace, queue };
+    let delete_queue = |(namespace, queue)| Command::DeleteQueue { namespace, queue };
     m.run(Command::CreateNamespace { namespace: "other".into() });
-    assert_eq!(code(&m.run(gone(there("mail")))), Some(Code::QueueNotFound), "the next of that name begins anew");
-    let here = |name: &str| ("default".to_owned(), name.to_owned());
-    assert_eq!(code(&m.run(gone(here("mail")))), Some(Code::QueueNotEmpty));
-    assert_eq!(code(&m.run(gone(here("post")))), Some(Code::QueueNotFound));
+    assert_eq!(
+        code(&m.run(delete_queue(in_other("mail")))),
+        Some(Code::QueueNotFound),
+        "the next of that name begins anew"
+    );
+    let in_default = |name: &str| ("default".to_owned(), name.to_owned());
+    assert_eq!(code(&m.run(delete_queue(in_default("mail")))), Some(Code::QueueNotEmpty));
+    assert_eq!(code(&m.run(delete_queue(in_default("post")))), Some(Code::QueueNotFound));
     let claimed = m.claim(claim_of("w", None, 1));
-    m.complete("w", held(&claimed[0]), SUCCEEDED);
-    assert_eq!(m.run(gone(here("mail"))), Reply::Done);
+    m.complete("w", lease_of(&claimed[0]), SUCCEEDED);
+    assert_eq!(m.run(delete_queue(in_default("mail"))), Reply::Done);
     m.trigger("a");
     assert_eq!(queue(&m).waiting, 1, "the task goes on with a new one");
     let workers = vec![worker("w")];
@@ -341,8 +348,8 @@ fn queues_and_workers_go_with_their_namespace() {
 
 /// With two runs in each of two queues.
 fn two_queues() -> (Machine, Vec<RunId>) {
-    let (mut m, mut runs) = machine(2);
-    m.create("b", TaskSpec { target: Target::Queue(QueueTarget::new("post")), ..for_workers() }, None);
+    let (mut m, mut runs) = machine_with_runs(2);
+    m.create("b", TaskSpec { target: Target::Queue(QueueTarget::new("post")), ..queue_task() }, None);
     runs.extend([m.trigger("b"), m.trigger("b")]);
     (m, runs)
 }
@@ -352,17 +359,17 @@ pub(super) fn claim_from(queues: &[&str], max: u32) -> Claim {
 }
 
 #[test]
-fn a_claim_looks_into_its_queues_one_after_the_other() {
+fn claim_takes_from_its_queues_in_order() {
     let (mut m, runs) = two_queues();
     let unknown = Command::Claim(Box::new(claim_from(&["mail", "none"], 9)));
     assert_eq!(code(&m.run(unknown)), Some(Code::QueueNotFound));
-    let claimed: Vec<RunId> = m.claim(claim_from(&["post", "mail"], 3)).iter().map(|it| it.run).collect();
+    let claimed: Vec<RunId> = m.claim(claim_from(&["post", "mail"], 3)).iter().map(|claimed| claimed.run).collect();
     assert_eq!(claimed, [runs[2], runs[3], runs[0]]);
     assert_eq!((queue(&m).waiting, queue(&m).leased), (1, 1));
 }
 
 #[test]
-fn a_worker_looks_again_when_the_first_of_its_queues_allows_more() {
+fn claim_returns_the_shortest_retry_delay_of_its_queues() {
     for queues in [["mail", "post"], ["post", "mail"]] {
         let (mut m, _) = two_queues();
         for (queue, rate) in [("mail", "1/s"), ("post", "1/5s")] {
@@ -376,66 +383,66 @@ fn a_worker_looks_again_when_the_first_of_its_queues_allows_more() {
 }
 
 #[test]
-fn a_worker_of_another_namespace_has_no_say() {
-    let (mut m, _) = machine(1);
+fn worker_of_another_namespace_cannot_touch_a_run() {
+    let (mut m, _) = machine_with_runs(1);
     m.run(Command::CreateNamespace { namespace: "other".into() });
-    let (run, token) = held(&m.claim(claim_of("w", None, 1))[0]);
-    let elsewhere = || WorkerName { namespace: "other".into(), name: "w".into() };
-    let lines = vec![BeatLine { run, token, progress: None, checkpoint: None }];
-    let beaten = m.run(Command::Beat(Box::new(Beat { worker: elsewhere(), lines })));
-    assert_eq!(beaten, Reply::Beaten { lines: vec![Beating::Lost] });
-    let lines = vec![CompleteLine { run, token, result: SUCCEEDED }];
-    let completed = m.run(Command::Complete(Box::new(Complete { worker: elsewhere(), lines })));
-    assert_eq!(completed, Reply::Completed { lines: vec![Completing::Lost] });
+    let (run, token) = lease_of(&m.claim(claim_of("w", None, 1))[0]);
+    let foreign_worker = || WorkerName { namespace: "other".into(), name: "w".into() };
+    let lines = vec![HeartbeatItem { run, token, progress: None, checkpoint: None }];
+    let reply = m.run(Command::Beat(Box::new(Beat { worker: foreign_worker(), lines })));
+    assert_eq!(reply, Reply::Beaten { lines: vec![HeartbeatReply::Lost] });
+    let lines = vec![CompleteItem { run, token, result: SUCCEEDED }];
+    let completed = m.run(Command::Complete(Box::new(Complete { worker: foreign_worker(), lines })));
+    assert_eq!(completed, Reply::Completed { lines: vec![CompleteReply::Lost] });
     m.complete("w", (run, token), failed(Outcome::Failed));
     for (namespace, done) in [("other", 0), ("default", 1)] {
-        let forget = Command::ForgetDead { namespace: namespace.into(), runs: vec![run] };
-        assert_eq!(m.run(forget), Reply::Lines { done });
+        let purge = Command::ForgetDead { namespace: namespace.into(), runs: vec![run] };
+        assert_eq!(m.run(purge), Reply::Lines { done });
     }
 }
 
 #[test]
-fn what_is_given_back_is_as_it_was_before() {
-    let (mut m, runs) = machine(1);
+fn released_run_returns_to_its_state_before_the_claim() {
+    let (mut m, runs) = machine_with_runs(1);
     let first = m.claim(claim_of("w", None, 1));
-    m.complete("w", held(&first[0]), failed(Outcome::Retry { after: Millis::from_secs(3), timed_out: false }));
+    m.complete("w", lease_of(&first[0]), failed(Outcome::Retry { after: Millis::from_secs(3), timed_out: false }));
     m.now = at(3);
     assert!(m.attempt(runs[0], first[0].token, AttemptAction::Retry));
     let before = m.get_run(runs[0]);
     assert_eq!((before.state, before.retry_at), (RunState::Pending, None), "its time has come");
     let stage = before.work.as_ref().map(|work| work.stage.clone());
-    assert_eq!((before.attempt, before.token, stage), (1, first[0].token, Some(Stage::Waiting { since: at(3) })));
+    assert_eq!((before.attempt, before.token, stage), (1, first[0].token, Some(QueueStage::Waiting { since: at(3) })));
     m.now = at(9);
     let second = m.claim(claim_of("w", None, 1));
     m.now = at(10);
-    m.complete("w", held(&second[0]), Completion::Released);
-    let work = before.work.clone().map(|work| Box::new(Work { released: Some(second[0].token), ..*work }));
+    m.complete("w", lease_of(&second[0]), Completion::Released);
+    let work = before.work.clone().map(|work| Box::new(QueuedRun { released: Some(second[0].token), ..*work }));
     assert_eq!(m.get_run(runs[0]), Run { work, ..before }, "only that it was given back is known");
 }
 
 #[test]
-fn the_last_checkpoint_goes_with_its_run_however_many_there_were() {
-    let (mut m, runs) = machine(1);
-    let claimed = held(&m.claim(claim_of("w", None, 1))[0]);
-    let left = [Some("a"), Some("b"), None].map(|checkpoint| {
-        m.beat("w", claimed, checkpoint);
-        m.view().left(runs[0], Left::Checkpoint).unwrap()
+fn last_checkpoint_is_kept_until_the_run_ends() {
+    let (mut m, runs) = machine_with_runs(1);
+    let claimed = lease_of(&m.claim(claim_of("w", None, 1))[0]);
+    let stored = [Some("a"), Some("b"), None].map(|checkpoint| {
+        m.heartbeat("w", claimed, checkpoint);
+        m.view().run_blob(runs[0], RunBlob::Checkpoint).unwrap()
     });
-    assert_eq!(left, ["a", "b", "b"].map(|text| Some(Json::from_value(&text.into()))));
+    assert_eq!(stored, ["a", "b", "b"].map(|text| Some(Json::from_value(&text.into()))));
     m.complete("w", claimed, SUCCEEDED);
-    assert_eq!(m.view().left(runs[0], Left::Checkpoint).unwrap(), None);
+    assert_eq!(m.view().run_blob(runs[0], RunBlob::Checkpoint).unwrap(), None);
 }
 
 #[test]
-fn who_comes_after_a_caller_in_an_entry_is_not_taken_for_him() {
+fn caller_identity_does_not_leak_to_the_next_command() {
     let mut m = Machine::new();
     m.create("handler", TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("h"))), None);
     let run = m.trigger("handler");
     let queues = vec![format!("{HANDLER_QUEUE}h")];
     let token = m.claim(Claim { queues, ..claim_of("node-1", None, 1) })[0].token;
     let command = Command::PauseTask(PauseTask { task: named("none"), if_version: None });
-    let acting = Acting { by: Actor { name: "token:x".into(), ..Actor::default() }, command };
-    let complete = Complete { worker: worker("node-1"), lines: vec![CompleteLine { run, token, result: SUCCEEDED }] };
+    let acting = Authenticated { by: Actor { name: "token:x".into(), ..Actor::default() }, command };
+    let complete = Complete { worker: worker("node-1"), lines: vec![CompleteItem { run, token, result: SUCCEEDED }] };
     let replies = m.run_all(vec![Command::By(Box::new(acting)), Command::Complete(Box::new(complete))]);
-    assert_eq!(replies[1], Reply::Completed { lines: vec![Completing::Taken(RunState::Succeeded)] });
+    assert_eq!(replies[1], Reply::Completed { lines: vec![CompleteReply::Taken(RunState::Succeeded)] });
 }

@@ -11,24 +11,24 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-use super::rocks::{Memory, RocksEngine};
+use super::rocks::{RocksEngine, SharedMemory};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
 /// Ending of a file that is being written and will be renamed.
-const UNFINISHED: &str = ".tmp";
+const TEMP_SUFFIX: &str = ".tmp";
 
 pub struct FsDisk {
     root: PathBuf,
     /// Shared by the databases of this disk, so that their memory has one bound.
-    memory: Memory,
+    memory: SharedMemory,
 }
 
 impl FsDisk {
     /// Uses this directory, and creates it if it is not there.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<FsDisk> {
         let root = root.into();
-        fs::create_dir_all(&root).map_err(|error| about(&root, error))?;
-        Ok(FsDisk { root, memory: Memory::default() })
+        fs::create_dir_all(&root).map_err(|error| with_path(&root, error))?;
+        Ok(FsDisk { root, memory: SharedMemory::default() })
     }
 
     fn path(&self, name: &str) -> io::Result<PathBuf> {
@@ -36,33 +36,33 @@ impl FsDisk {
         Ok(self.root.join(name))
     }
 
-    fn entries(&self, dir: &str, want: fn(&fs::FileType) -> bool) -> io::Result<Vec<(String, fs::DirEntry)>> {
+    fn entries(&self, dir: &str, keep: fn(&fs::FileType) -> bool) -> io::Result<Vec<(String, fs::DirEntry)>> {
         let path = self.path(dir)?;
         let entries = match fs::read_dir(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.map_err(|error| about(&path, error))?,
+            other => other.map_err(|error| with_path(&path, error))?,
         };
-        let mut found = Vec::new();
+        let mut matching = Vec::new();
         for entry in entries {
-            let entry = entry.map_err(|error| about(&path, error))?;
+            let entry = entry.map_err(|error| with_path(&path, error))?;
             // A name that is not text is none of ours.
             if let Ok(name) = entry.file_name().into_string()
-                && want(&entry.file_type()?)
+                && keep(&entry.file_type()?)
             {
-                found.push((name, entry));
+                matching.push((name, entry));
             }
         }
-        found.sort_by(|(left, _), (right, _)| left.cmp(right));
-        Ok(found)
+        matching.sort_by(|(left, _), (right, _)| left.cmp(right));
+        Ok(matching)
     }
 }
 
 impl Disk for FsDisk {
     fn open(&self, name: &str, purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>> {
         let path = self.path(name)?;
-        fs::create_dir_all(&path).map_err(|error| about(&path, error))?;
+        fs::create_dir_all(&path).map_err(|error| with_path(&path, error))?;
         let engine = RocksEngine::open(&self.root, name, purpose, families, &self.memory)?;
-        sync_up(&self.root, &path)?;
+        sync_ancestors(&self.root, &path)?;
         Ok(Arc::new(engine))
     }
 
@@ -71,22 +71,22 @@ impl Disk for FsDisk {
         match fs::read(&path) {
             Ok(content) => Ok(Some(content)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(about(&path, error)),
+            Err(error) => Err(with_path(&path, error)),
         }
     }
 
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let path = self.path(name)?;
-        let unfinished = self.path(&format!("{name}{UNFINISHED}"))?;
+        let temp_path = self.path(&format!("{name}{TEMP_SUFFIX}"))?;
         let write = || -> io::Result<()> {
             create_parent(&path)?;
-            let mut file = File::create(&unfinished)?;
+            let mut file = File::create(&temp_path)?;
             file.write_all(content)?;
             file.sync_all()?;
-            fs::rename(&unfinished, &path)?;
-            sync_up(&self.root, parent(&path))
+            fs::rename(&temp_path, &path)?;
+            sync_ancestors(&self.root, parent(&path))
         };
-        write().map_err(|error| about(&path, error))
+        write().map_err(|error| with_path(&path, error))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
@@ -102,12 +102,12 @@ impl Disk for FsDisk {
         let path = self.path(name)?;
         let read = || -> io::Result<Vec<u8>> {
             let file = File::open(&path)?;
-            let left = file.metadata()?.len().saturating_sub(offset);
-            let mut bytes = vec![0; max.min(usize::try_from(left).unwrap_or(usize::MAX))];
+            let remaining = file.metadata()?.len().saturating_sub(offset);
+            let mut bytes = vec![0; max.min(usize::try_from(remaining).unwrap_or(usize::MAX))];
             file.read_exact_at(&mut bytes, offset)?;
             Ok(bytes)
         };
-        read().map_err(|error| about(&path, error))
+        read().map_err(|error| with_path(&path, error))
     }
 
     fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -116,26 +116,26 @@ impl Disk for FsDisk {
             create_parent(&path)?;
             OpenOptions::new().create(true).append(true).open(&path)?.write_all(bytes)
         };
-        append().map_err(|error| about(&path, error))
+        append().map_err(|error| with_path(&path, error))
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let path = self.path(dir)?;
-        sync_files(&self.root, &path).map_err(|error| about(&path, error))
+        sync_files(&self.root, &path).map_err(|error| with_path(&path, error))
     }
 
     fn remove_dir(&self, dir: &str) -> io::Result<()> {
         let path = self.path(dir)?;
         match fs::remove_dir_all(&path) {
-            Ok(()) => sync(parent(&path)).map_err(|error| about(&path, error)),
+            Ok(()) => sync(parent(&path)).map_err(|error| with_path(&path, error)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(about(&path, error)),
+            Err(error) => Err(with_path(&path, error)),
         }
     }
 
     fn space(&self) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(&self.root).map_err(|error| about(&self.root, error.into()))?;
-        Ok(Space { free_bytes: found.f_bavail * found.f_frsize, total_bytes: found.f_blocks * found.f_frsize })
+        let stats = rustix::fs::statvfs(&self.root).map_err(|error| with_path(&self.root, error.into()))?;
+        Ok(Space { free_bytes: stats.f_bavail * stats.f_frsize, total_bytes: stats.f_blocks * stats.f_frsize })
     }
 }
 
@@ -147,12 +147,12 @@ fn sync_files(root: &Path, dir: &Path) -> io::Result<()> {
             sync(&entry.path())?;
         }
     }
-    sync_up(root, dir)
+    sync_ancestors(root, dir)
 }
 
 /// Fsyncs a directory and those above it up to the root: any of them may just have been created.
-pub(super) fn sync_up(root: &Path, dir: &Path) -> io::Result<()> {
-    dir.ancestors().take_while(|above| above.starts_with(root)).try_for_each(sync)
+pub(super) fn sync_ancestors(root: &Path, dir: &Path) -> io::Result<()> {
+    dir.ancestors().take_while(|ancestor| ancestor.starts_with(root)).try_for_each(sync)
 }
 
 fn sync(path: &Path) -> io::Result<()> {
@@ -169,7 +169,7 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// Says which file an error is about.
-fn about(path: &Path, error: io::Error) -> io::Error {
+fn with_path(path: &Path, error: io::Error) -> io::Error {
     // Too many open files have no kind of their own, and could not be told from a disk that fails.
     let kind = match Errno::from_io_error(&error) {
         Some(Errno::MFILE | Errno::NFILE) => io::ErrorKind::QuotaExceeded,

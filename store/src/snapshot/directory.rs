@@ -18,7 +18,7 @@ impl Directory {
     }
 
     /// One that stays until [`Directory::remove_when_unused`] is called.
-    pub fn kept(disk: Arc<dyn Disk>, name: String) -> Directory {
+    pub fn persistent(disk: Arc<dyn Disk>, name: String) -> Directory {
         Directory { disk, name, remove_on_drop: AtomicBool::new(false) }
     }
 

@@ -22,7 +22,7 @@ pub struct Manifest {
     /// Index of the last entry in the state.
     pub index: u64,
     /// What the log's owner stored with that entry.
-    pub mark: Vec<u8>,
+    pub applied_meta: Vec<u8>,
     /// In order of name.
     pub files: Vec<ManifestFile>,
 }
@@ -39,15 +39,15 @@ impl Versioned for Manifest {
 }
 
 impl Manifest {
-    pub(super) fn new(partition: Partition, index: u64, mark: Vec<u8>, files: Vec<ManifestFile>) -> Manifest {
-        let mut list = crc32fast::Hasher::new();
-        list.update(&mark);
+    pub(super) fn new(partition: Partition, index: u64, applied_meta: Vec<u8>, files: Vec<ManifestFile>) -> Manifest {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&applied_meta);
         for file in &files {
-            list.update(file.name.as_bytes());
-            list.update(&file.bytes.to_be_bytes());
-            list.update(&file.crc32.to_be_bytes());
+            hasher.update(file.name.as_bytes());
+            hasher.update(&file.bytes.to_be_bytes());
+            hasher.update(&file.crc32.to_be_bytes());
         }
-        Manifest { id: format!("{index}-{:08x}", list.finalize()), partition, index, mark, files }
+        Manifest { id: format!("{index}-{:08x}", hasher.finalize()), partition, index, applied_meta, files }
     }
 
     pub fn total_bytes(&self) -> u64 {
@@ -56,22 +56,23 @@ impl Manifest {
 
     /// Checks what a peer sent before anything is done with it.
     pub(super) fn check(&self) -> StoreResult<()> {
-        let refuse = |why: &str| Err(StoreError::Refused(format!("manifest of snapshot {:?}: {why}", self.id)));
+        let reject =
+            |reason: &str| Err(StoreError::SnapshotRejected(format!("manifest of snapshot {:?}: {reason}", self.id)));
         if self.files.len() > MAX_FILES {
-            return refuse("too many files");
+            return reject("too many files");
         }
-        if !self.files.iter().all(|file| is_plain(&file.name)) {
-            return refuse("a file's name is not plain");
+        if !self.files.iter().all(|file| is_valid_file_name(&file.name)) {
+            return reject("a file's name is not plain");
         }
         if !self.files.is_sorted_by(|left, right| left.name < right.name) {
-            return refuse("files are not in order");
+            return reject("files are not in order");
         }
         Ok(())
     }
 }
 
 /// Files of a checkpoint lie flat in their directory and have the names that engines give.
-fn is_plain(name: &str) -> bool {
+fn is_valid_file_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     !name.is_empty() && name.len() <= 255 && name.chars().all(allowed) && name != "." && name != ".."
 }

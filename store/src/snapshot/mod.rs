@@ -26,13 +26,13 @@ use campanile_model::Partition;
 use self::directory::Directory;
 use self::manifest::checksum_files;
 pub use self::manifest::{Manifest, ManifestFile};
-pub use self::receive::{Received, Receiving};
+pub use self::receive::{IncomingSnapshot, ReceivedSnapshot};
 use crate::engine::{Disk, Engine, Family, Purpose, Read};
 use crate::{StoreError, StoreResult};
 
-const STATES: &str = "state";
-const POINTER: &str = "state/CURRENT";
-const SNAPSHOTS: &str = "snapshots";
+const STATE_DIR: &str = "state";
+const POINTER_FILE: &str = "state/CURRENT";
+const SNAPSHOT_DIR: &str = "snapshots";
 
 /// The generation of a new node.
 const FIRST_GENERATION: u64 = 1;
@@ -53,7 +53,7 @@ impl Snapshot {
     /// that is not in the manifest is refused.
     pub fn read(&self, file: usize, offset: u64, max: usize) -> StoreResult<Vec<u8>> {
         let Some(ManifestFile { name, .. }) = self.manifest.files.get(file) else {
-            return Err(StoreError::Refused(format!("snapshot {} has no file {file}", self.manifest.id)));
+            return Err(StoreError::SnapshotRejected(format!("snapshot {} has no file {file}", self.manifest.id)));
         };
         Ok(self.disk.read_at(&format!("{}/{name}", self.directory.name()), offset, max)?)
     }
@@ -94,14 +94,14 @@ impl Snapshots {
         let generation = current_generation(&*disk)?;
         let directory = generation_name(generation);
         let engine = disk.open(&directory, Purpose::State, families)?;
-        for other in disk.list_dirs(STATES)?.iter().map(|name| format!("{STATES}/{name}")) {
+        for other in disk.list_dirs(STATE_DIR)?.iter().map(|name| format!("{STATE_DIR}/{name}")) {
             if other != directory {
                 disk.remove_dir(&other)?;
             }
         }
-        disk.remove_dir(SNAPSHOTS)?;
+        disk.remove_dir(SNAPSHOT_DIR)?;
 
-        let directory = Arc::new(Directory::kept(disk.clone(), directory));
+        let directory = Arc::new(Directory::persistent(disk.clone(), directory));
         let inner = Inner { latest: None, next_number: generation + 1, generation_directory: directory.clone() };
         let snapshots = Snapshots { disk, families: families.to_vec(), inner: Mutex::new(inner) };
         Ok((snapshots, Arc::new(Generation { engine, _directory: directory })))
@@ -127,10 +127,10 @@ impl Snapshots {
         partition: Partition,
         position: impl FnOnce(&dyn Read) -> StoreResult<(u64, Vec<u8>)>,
     ) -> StoreResult<Arc<Snapshot>> {
-        let (_, directory) = self.new_directory(SNAPSHOTS);
-        let (index, mark) = position(&*engine.checkpoint(directory.name())?)?;
+        let (_, directory) = self.new_directory(SNAPSHOT_DIR);
+        let (index, applied_meta) = position(&*engine.checkpoint(directory.name())?)?;
         let files = checksum_files(&*self.disk, directory.name())?;
-        let manifest = Manifest::new(partition, index, mark, files);
+        let manifest = Manifest::new(partition, index, applied_meta, files);
         let snapshot = Arc::new(Snapshot { manifest, disk: self.disk.clone(), directory });
         // Removed when the lock is released.
         let mut _replaced = None;
@@ -143,22 +143,22 @@ impl Snapshots {
     }
 
     /// Begins to receive the snapshot that a peer described so.
-    pub fn receive(&self, manifest: Manifest) -> StoreResult<Receiving> {
-        let (generation, directory) = self.new_directory(STATES);
-        Receiving::begin(self.disk.clone(), generation, directory, manifest)
+    pub fn receive(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
+        let (generation, directory) = self.new_directory(STATE_DIR);
+        IncomingSnapshot::begin(self.disk.clone(), generation, directory, manifest)
     }
 
     /// Makes the received state the one in use. The state before it stays open for those who hold its [`Generation`].
     /// The switch is the pointer file's replacement: before it the old state is what a restart finds, after it the new
     /// one.
-    pub fn install(&self, received: Received) -> StoreResult<Arc<Generation>> {
-        let Received { generation, directory, .. } = received;
+    pub fn install(&self, received: ReceivedSnapshot) -> StoreResult<Arc<Generation>> {
+        let ReceivedSnapshot { generation, directory, .. } = received;
         let engine = self.disk.open(directory.name(), Purpose::State, &self.families)?;
         // Held to the end: pointer and memory change together.
         let mut inner = self.inner();
         // If the pointer's write fails, it may still be on the disk: nothing it could mean may be removed.
         directory.keep();
-        self.disk.write_file(POINTER, pointer_content(generation).as_bytes())?;
+        self.disk.write_file(POINTER_FILE, pointer_content(generation).as_bytes())?;
 
         let directory = Arc::new(directory);
         std::mem::replace(&mut inner.generation_directory, directory.clone()).remove_when_unused();
@@ -180,7 +180,7 @@ impl Snapshots {
 }
 
 fn generation_name(generation: u64) -> String {
-    format!("{STATES}/{generation}")
+    format!("{STATE_DIR}/{generation}")
 }
 
 fn pointer_content(generation: u64) -> String {
@@ -189,21 +189,21 @@ fn pointer_content(generation: u64) -> String {
 
 /// Reads the pointer file. An empty disk gets one before its first state, so a state without a pointer has lost it.
 fn current_generation(disk: &dyn Disk) -> StoreResult<u64> {
-    let Some(content) = disk.read_file(POINTER)? else {
-        if let Some(state) = disk.list_dirs(STATES)?.first() {
-            return Err(StoreError::Corrupt(format!("there is {STATES}/{state}, but {POINTER} is missing")));
+    let Some(content) = disk.read_file(POINTER_FILE)? else {
+        if let Some(state) = disk.list_dirs(STATE_DIR)?.first() {
+            return Err(StoreError::Corrupt(format!("there is {STATE_DIR}/{state}, but {POINTER_FILE} is missing")));
         }
-        disk.write_file(POINTER, pointer_content(FIRST_GENERATION).as_bytes())?;
+        disk.write_file(POINTER_FILE, pointer_content(FIRST_GENERATION).as_bytes())?;
         return Ok(FIRST_GENERATION);
     };
     let number: Option<u64> = std::str::from_utf8(&content).ok().and_then(|text| text.trim_end().parse().ok());
     let Some(generation) = number else {
-        return Err(StoreError::Corrupt(format!("{POINTER} holds no number")));
+        return Err(StoreError::Corrupt(format!("{POINTER_FILE} holds no number")));
     };
     // Opening creates what is missing, and a lost state must not become an empty one. Only the first may be missing:
     // its pointer is written before it.
-    if generation != FIRST_GENERATION && !disk.list_dirs(STATES)?.contains(&generation.to_string()) {
-        return Err(StoreError::Corrupt(format!("{POINTER} names generation {generation}, which is not there")));
+    if generation != FIRST_GENERATION && !disk.list_dirs(STATE_DIR)?.contains(&generation.to_string()) {
+        return Err(StoreError::Corrupt(format!("{POINTER_FILE} names generation {generation}, which is not there")));
     }
     Ok(generation)
 }

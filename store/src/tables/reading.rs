@@ -4,160 +4,168 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    AccessToken, ClaimRow, DEFAULT_NAMESPACE, IdempotencyRow, Json, LedgerRow, Level, Line, Namespace, NodeState,
-    Partition, Queue, Role, Run, RunId, Secret, ShardId, ShardOwner, ShardTable, TaskId, TaskName, TaskSpec, TaskState,
-    TaskStatus, Timer, Timestamp, WorkerState,
+    AccessToken, ClaimRow, DEFAULT_NAMESPACE, IdempotencyRow, Json, LedgerRow, Level, Namespace, NodeState, Partition,
+    Queue, Role, Run, RunId, Secret, ShardId, ShardOwner, ShardTable, TaskId, TaskName, TaskSpec, TaskState,
+    TaskStatus, Timer, Timestamp, WaitQueue, WorkerState,
 };
 
 use super::{
-    AccessCounts, AuditCount, Globals, LeaseTimer, LeftRow, NameRow, Position, RetryTimer, TimerRow, VersionRow,
-    WaitingRow, bad_key, decode, get, get_many, over,
+    AccessCounts, AppliedPosition, AuditCount, Globals, LeaseTimer, NameRow, QueueEntryRow, RetryTimer, RunBlobRow,
+    TimerRow, VersionRow, bad_key, decode, get, get_many, overlaid,
 };
 use crate::engine::{KeyValue, Read, Rows};
 use crate::error::{StoreError, StoreResult};
-use crate::keys::{self, Beside, Left, LineKey, Place, TimerKey};
+use crate::keys::{self, LedgerKey, QueuePosition, RunBlob, Subspace, TimerKey};
 use crate::overlay::Overlay;
 
-pub(crate) fn position(read: &dyn Read, partition: Partition) -> StoreResult<Option<Position>> {
-    get(read, keys::META, &keys::meta(partition, keys::POSITION))
+pub(crate) fn applied_position(read: &dyn Read, partition: Partition) -> StoreResult<Option<AppliedPosition>> {
+    get(read, keys::META, &keys::meta_key(partition, keys::POSITION))
 }
 
 pub(crate) fn globals(read: &dyn Read, partition: Partition) -> StoreResult<Globals> {
-    Ok(get(read, keys::META, &keys::meta(partition, keys::GLOBALS))?.unwrap_or_default())
+    Ok(get(read, keys::META, &keys::meta_key(partition, keys::GLOBALS))?.unwrap_or_default())
 }
 
 /// The shard table; before the first node is up, nobody owns a shard.
 pub(crate) fn shards(read: &dyn Read, partition: Partition) -> StoreResult<ShardTable> {
-    let table = get(read, keys::META, &keys::meta(partition, keys::SHARDS))?;
+    let table = get(read, keys::META, &keys::meta_key(partition, keys::SHARDS))?;
     Ok(table.unwrap_or_else(|| ShardTable { shards: vec![ShardOwner::default(); usize::from(ShardId::COUNT)] }))
 }
 
-fn name(read: &dyn Read, partition: Partition, task: &TaskName) -> StoreResult<Option<TaskId>> {
-    let row: Option<NameRow> = get(read, keys::NAMES, &keys::named(partition, &task.namespace, &task.name))?;
+fn task_id_by_name(read: &dyn Read, partition: Partition, task: &TaskName) -> StoreResult<Option<TaskId>> {
+    let row: Option<NameRow> = get(read, keys::NAMES, &keys::namespaced_key(partition, &task.namespace, &task.name))?;
     Ok(row.map(|row| row.task))
 }
 
-pub(crate) fn read_name(value: &[u8]) -> StoreResult<TaskId> {
+pub(crate) fn decode_name_row(value: &[u8]) -> StoreResult<TaskId> {
     decode::<NameRow>(value).map(|row| row.task)
 }
 
 pub(crate) fn task(read: &dyn Read, id: TaskId) -> StoreResult<Option<TaskState>> {
-    get(read, keys::TASKS, &keys::task(id))
+    get(read, keys::TASKS, &keys::task_key(id))
 }
 
 /// The tasks of these ids, in their order.
 pub(crate) fn tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<Option<TaskState>>> {
-    let keys: Vec<_> = ids.iter().map(|id| keys::task(*id)).collect();
+    let keys: Vec<_> = ids.iter().map(|id| keys::task_key(*id)).collect();
     get_many(read, keys::TASKS, &keys)
 }
 
 /// The task, where `below` is what the engine has of it.
-pub(crate) fn task_over(overlay: &Overlay, below: Option<TaskState>, id: TaskId) -> StoreResult<Option<TaskState>> {
-    over(overlay, below, keys::TASKS, &keys::task(id))
+pub(crate) fn overlaid_task(
+    overlay: &Overlay,
+    stored: Option<TaskState>,
+    id: TaskId,
+) -> StoreResult<Option<TaskState>> {
+    overlaid(overlay, stored, keys::TASKS, &keys::task_key(id))
 }
 
 /// A task that another row speaks of, so it must be there.
-pub(crate) fn known_task(read: &dyn Read, id: TaskId) -> StoreResult<TaskState> {
+pub(crate) fn required_task(read: &dyn Read, id: TaskId) -> StoreResult<TaskState> {
     task(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))
 }
 
 /// The same for tasks of which other rows speak.
-pub(crate) fn known_tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<TaskState>> {
-    let found = tasks(read, ids)?.into_iter().zip(ids);
-    found.map(|(task, id)| task.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))).collect()
+pub(crate) fn required_tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<TaskState>> {
+    let rows = tasks(read, ids)?.into_iter().zip(ids);
+    rows.map(|(task, id)| task.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))).collect()
 }
 
 /// The task that clients mean by this name, which may be an id's text. Deleted tasks are invisible.
-pub(crate) fn find_task(read: &dyn Read, partition: Partition, wanted: &TaskName) -> StoreResult<Option<TaskState>> {
-    let found = match wanted.name.parse::<TaskId>() {
+pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
+    let found = match task_name.name.parse::<TaskId>() {
         Ok(id) => task(read, id)?,
-        Err(_) => match name(read, partition, wanted)? {
-            Some(id) => Some(known_task(read, id)?),
+        Err(_) => match task_id_by_name(read, partition, task_name)? {
+            Some(id) => Some(required_task(read, id)?),
             None => None,
         },
     };
-    Ok(found.filter(|task| task.namespace == wanted.namespace && task.status != TaskStatus::Deleted))
+    Ok(found.filter(|task| task.namespace == task_name.namespace && task.status != TaskStatus::Deleted))
 }
 
 pub(crate) fn spec(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<Option<TaskSpec>> {
-    get(read, keys::SPECS, &keys::version(id, version))
+    get(read, keys::SPECS, &keys::version_key(id, version))
 }
 
 /// These versions of tasks, in their order.
 pub(crate) fn specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> StoreResult<Vec<Option<TaskSpec>>> {
-    let keys: Vec<_> = versions.iter().map(|(id, version)| keys::version(*id, *version)).collect();
+    let keys: Vec<_> = versions.iter().map(|(id, version)| keys::version_key(*id, *version)).collect();
     get_many(read, keys::SPECS, &keys)
 }
 
 /// The current definition of a task that is there.
-pub(crate) fn known_spec(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<TaskSpec> {
+pub(crate) fn required_spec(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<TaskSpec> {
     spec(read, id, version)?.ok_or_else(|| StoreError::Corrupt(format!("version {version} of task {id} has no row")))
 }
 
 /// The current definitions of tasks that are there.
-pub(crate) fn known_specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> StoreResult<Vec<TaskSpec>> {
+pub(crate) fn required_specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> StoreResult<Vec<TaskSpec>> {
     let missing = |(id, version)| StoreError::Corrupt(format!("version {version} of task {id} has no row"));
-    let found = specs(read, versions)?.into_iter().zip(versions);
-    found.map(|(spec, of)| spec.ok_or_else(|| missing(*of))).collect()
+    let rows = specs(read, versions)?.into_iter().zip(versions);
+    rows.map(|(spec, version)| spec.ok_or_else(|| missing(*version))).collect()
 }
 
 /// Ledger lines of a superseded version that still has some.
-pub(crate) fn known_version_lines(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<u32> {
-    let row: Option<VersionRow> = get(read, keys::VERSIONS, &keys::version(id, version))?;
-    row.map(|row| row.lines)
+pub(crate) fn required_version_refs(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<u32> {
+    let row: Option<VersionRow> = get(read, keys::VERSIONS, &keys::version_key(id, version))?;
+    row.map(|row| row.entries)
         .ok_or_else(|| StoreError::Corrupt(format!("version {version} of task {id} has lines and no count of them")))
 }
 
 /// How many ledger lines a row of `versions` counts.
 #[cfg(any(test, madsim))]
-pub(crate) fn read_version_lines(value: &[u8]) -> StoreResult<u32> {
-    decode::<VersionRow>(value).map(|row| row.lines)
+pub(crate) fn decode_version_refs(value: &[u8]) -> StoreResult<u32> {
+    decode::<VersionRow>(value).map(|row| row.entries)
 }
 
 pub(crate) fn live_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
-    get(read, keys::LIVE, &keys::run(id))
+    get(read, keys::LIVE, &keys::run_key(id))
 }
 
 /// The live runs among these, in their order.
 pub(crate) fn live_runs(read: &dyn Read, ids: &[RunId]) -> StoreResult<Vec<Option<Run>>> {
-    let keys: Vec<_> = ids.iter().map(|id| keys::run(*id)).collect();
+    let keys: Vec<_> = ids.iter().map(|id| keys::run_key(*id)).collect();
     get_many(read, keys::LIVE, &keys)
 }
 
 /// The live run, where `below` is what the engine has of it.
-pub(crate) fn live_run_over(overlay: &Overlay, below: Option<Run>, id: RunId) -> StoreResult<Option<Run>> {
-    over(overlay, below, keys::LIVE, &keys::run(id))
+pub(crate) fn overlaid_live_run(overlay: &Overlay, stored: Option<Run>, id: RunId) -> StoreResult<Option<Run>> {
+    overlaid(overlay, stored, keys::LIVE, &keys::run_key(id))
 }
 
 /// A run that its task lists as live.
-pub(crate) fn known_live_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
+pub(crate) fn required_live_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
     live_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live and has no row")))
 }
 
 pub(crate) fn is_live(read: &dyn Read, id: RunId) -> StoreResult<bool> {
-    Ok(read.get(keys::LIVE, &keys::run(id))?.is_some())
+    Ok(read.get(keys::LIVE, &keys::run_key(id))?.is_some())
 }
 
 pub(crate) fn finished_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
-    get(read, keys::RUNS, &keys::run(id))
+    get(read, keys::RUNS, &keys::run_key(id))
 }
 
 /// A run that is not live and that its task's ledger names.
-pub(crate) fn known_finished_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
+pub(crate) fn required_finished_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
     finished_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is in the ledger and has no row")))
 }
 
-pub(crate) fn ledger_row(read: &dyn Read, line: LineKey) -> StoreResult<Option<LedgerRow>> {
-    get(read, keys::LEDGER, &keys::ledger(line))
+pub(crate) fn ledger_row(read: &dyn Read, entry: LedgerKey) -> StoreResult<Option<LedgerRow>> {
+    get(read, keys::LEDGER, &keys::ledger_key(entry))
 }
 
-pub(crate) fn read_ledger_row((key, value): KeyValue) -> StoreResult<(LineKey, LedgerRow)> {
-    let line = keys::read_ledger(&key).ok_or_else(|| bad_key(keys::LEDGER, &key))?;
-    Ok((line, decode(&value)?))
+pub(crate) fn decode_ledger_row((key, value): KeyValue) -> StoreResult<(LedgerKey, LedgerRow)> {
+    let entry = keys::parse_ledger_key(&key).ok_or_else(|| bad_key(keys::LEDGER, &key))?;
+    Ok((entry, decode(&value)?))
 }
 
 /// The oldest ledger rows of a task, at most `max`.
-pub(crate) fn oldest_ledger_rows(read: &dyn Read, task: TaskId, max: usize) -> StoreResult<Vec<(LineKey, LedgerRow)>> {
+pub(crate) fn oldest_ledger_rows(
+    read: &dyn Read,
+    task: TaskId,
+    max: usize,
+) -> StoreResult<Vec<(LedgerKey, LedgerRow)>> {
     ledger_rows(read, task, false).take(max).collect()
 }
 
@@ -165,7 +173,7 @@ pub(crate) fn oldest_ledger_rows(read: &dyn Read, task: TaskId, max: usize) -> S
 pub(crate) fn newest_ledger_rows(
     read: &dyn Read,
     task: TaskId,
-) -> impl Iterator<Item = StoreResult<(LineKey, LedgerRow)>> {
+) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
     ledger_rows(read, task, true)
 }
 
@@ -173,16 +181,16 @@ fn ledger_rows(
     read: &dyn Read,
     task: TaskId,
     newest_first: bool,
-) -> impl Iterator<Item = StoreResult<(LineKey, LedgerRow)>> {
-    let lower = keys::task(task);
-    let end = keys::after_prefix(&lower);
+) -> impl Iterator<Item = StoreResult<(LedgerKey, LedgerRow)>> {
+    let lower = keys::task_key(task);
+    let end = keys::prefix_end(&lower);
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let rows = read.scan(keys::LEDGER, Bound::Included(&lower), upper, newest_first);
-    rows.map(|row| read_ledger_row(row?))
+    rows.map(|row| decode_ledger_row(row?))
 }
 
-pub(crate) fn idempotency(read: &dyn Read, named: &[u8]) -> StoreResult<Option<IdempotencyRow>> {
-    get(read, keys::IDEM, named)
+pub(crate) fn idempotency(read: &dyn Read, key: &[u8]) -> StoreResult<Option<IdempotencyRow>> {
+    get(read, keys::IDEM, key)
 }
 
 pub(crate) fn nodes(read: &dyn Read) -> StoreResult<Vec<NodeState>> {
@@ -194,7 +202,7 @@ pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTre
     let mut namespaces = BTreeMap::new();
     for row in read.scan(keys::NAMESPACES, Bound::Unbounded, Bound::Unbounded, false) {
         let (key, row) = row?;
-        let name = keys::read_namespace(&key).ok_or_else(|| bad_key(keys::NAMESPACES, &key))?;
+        let name = keys::parse_namespace_key(&key).ok_or_else(|| bad_key(keys::NAMESPACES, &key))?;
         namespaces.insert(name.to_owned(), decode(&row)?);
     }
     if globals.level < Level::NAMESPACES {
@@ -217,11 +225,11 @@ pub(crate) fn namespace(
     if globals.level < Level::NAMESPACES {
         return Ok((name == DEFAULT_NAMESPACE).then(|| default_namespace(globals)));
     }
-    get(read, keys::NAMESPACES, &keys::namespace(partition, name))
+    get(read, keys::NAMESPACES, &keys::namespace_key(partition, name))
 }
 
-pub(crate) fn read_timer((key, value): KeyValue) -> StoreResult<TimerRow> {
-    let key = keys::read_timer(&key).ok_or_else(|| bad_key(keys::TIME, &key))?;
+pub(crate) fn decode_timer_row((key, value): KeyValue) -> StoreResult<TimerRow> {
+    let key = keys::parse_timer_key(&key).ok_or_else(|| bad_key(keys::TIME, &key))?;
     Ok(match key.timer {
         Timer::Task(_) => TimerRow { key, task: Some(decode(&value)?), token: None },
         Timer::Retry(_) => TimerRow { key, task: None, token: Some(decode::<RetryTimer>(&value)?.token) },
@@ -230,21 +238,21 @@ pub(crate) fn read_timer((key, value): KeyValue) -> StoreResult<TimerRow> {
 }
 
 /// The runs whose leases a row of the time index speaks of; none if it is gone.
-pub(crate) fn leases_ending(read: &dyn Read, key: TimerKey) -> StoreResult<Vec<RunId>> {
-    let row: Option<LeaseTimer> = get(read, keys::TIME, &keys::timer(key))?;
+pub(crate) fn lease_timer_runs(read: &dyn Read, key: TimerKey) -> StoreResult<Vec<RunId>> {
+    let row: Option<LeaseTimer> = get(read, keys::TIME, &keys::timer_key(key))?;
     Ok(row.map_or_else(Vec::new, |row| row.runs))
 }
 
 /// Rows of `names` whose keys begin with this.
-pub(crate) fn beside<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
-    let end = keys::after_prefix(prefix);
+pub(crate) fn scan_names<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
+    let end = keys::prefix_end(prefix);
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     read.scan(keys::NAMES, Bound::Included(prefix), upper, false)
 }
 
 /// All queues whose keys begin with this, by their keys.
 pub(crate) fn queues(read: &dyn Read, prefix: &[u8]) -> StoreResult<BTreeMap<Vec<u8>, Queue>> {
-    let rows = beside(read, prefix);
+    let rows = scan_names(read, prefix);
     rows.map(|row| row.map_err(StoreError::from).and_then(|(key, row)| Ok((key, decode(&row)?)))).collect()
 }
 
@@ -253,19 +261,19 @@ pub(crate) fn queue(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Queue>> {
 }
 
 /// A run that waits in a queue: the queue's key, its place, and since when.
-pub(crate) fn read_waiting((key, value): KeyValue) -> StoreResult<(Vec<u8>, Place, Timestamp)> {
-    let (queue, place) = keys::read_waiting(&key).ok_or_else(|| bad_key(keys::NAMES, &key))?;
-    Ok((queue, place, decode::<WaitingRow>(&value)?.since))
+pub(crate) fn decode_queue_entry((key, value): KeyValue) -> StoreResult<(Vec<u8>, QueuePosition, Timestamp)> {
+    let (queue, position) = keys::parse_queue_entry_key(&key).ok_or_else(|| bad_key(keys::NAMES, &key))?;
+    Ok((queue, position, decode::<QueueEntryRow>(&value)?.since))
 }
 
 /// The line of a key; an empty one has no row.
-pub(crate) fn line(read: &dyn Read, key: &[u8]) -> StoreResult<Line> {
+pub(crate) fn wait_queue(read: &dyn Read, key: &[u8]) -> StoreResult<WaitQueue> {
     Ok(get(read, keys::NAMES, key)?.unwrap_or_default())
 }
 
 /// A claim that a worker's row names.
-pub(crate) fn claim(read: &dyn Read, worker: &[u8], number: u8) -> StoreResult<Option<ClaimRow>> {
-    get(read, keys::NAMES, &keys::claim(worker, number))
+pub(crate) fn claim(read: &dyn Read, worker_key: &[u8], number: u8) -> StoreResult<Option<ClaimRow>> {
+    get(read, keys::NAMES, &keys::claim_key(worker_key, number))
 }
 
 pub(crate) fn worker(read: &dyn Read, key: &[u8]) -> StoreResult<Option<WorkerState>> {
@@ -278,12 +286,12 @@ pub(crate) fn workers(read: &dyn Read, keys: &[Vec<u8>]) -> StoreResult<Vec<Opti
 }
 
 /// The worker, where `below` is what the engine has of it.
-pub(crate) fn worker_over(
+pub(crate) fn overlaid_worker(
     overlay: &Overlay,
-    below: Option<WorkerState>,
+    stored: Option<WorkerState>,
     key: &[u8],
 ) -> StoreResult<Option<WorkerState>> {
-    over(overlay, below, keys::NAMES, key)
+    overlaid(overlay, stored, keys::NAMES, key)
 }
 
 pub(crate) fn token(read: &dyn Read, key: &[u8]) -> StoreResult<Option<AccessToken>> {
@@ -294,7 +302,7 @@ pub(crate) fn secret(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Secret>>
     get(read, keys::NAMES, key)
 }
 
-pub(crate) fn replacement(read: &dyn Read, key: &[u8]) -> StoreResult<Option<campanile_model::Replacement>> {
+pub(crate) fn token_replacement(read: &dyn Read, key: &[u8]) -> StoreResult<Option<campanile_model::Replacement>> {
     get(read, keys::NAMES, key)
 }
 
@@ -303,21 +311,21 @@ pub(crate) fn role(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Role>> {
 }
 
 pub(crate) fn access_counts(read: &dyn Read, partition: Partition) -> StoreResult<AccessCounts> {
-    Ok(get(read, keys::META, &keys::meta(partition, keys::ACCESS))?.unwrap_or_default())
+    Ok(get(read, keys::META, &keys::meta_key(partition, keys::ACCESS))?.unwrap_or_default())
 }
 
 /// How many rows of the audit are whose.
 pub(crate) fn audit_counts(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<u64, u64>> {
-    let rows = beside(read, &keys::beside(partition, Beside::AuditCount));
+    let rows = scan_names(read, &keys::subspace_prefix(partition, Subspace::AuditCount));
     rows.map(|row| {
         let (key, value) = row?;
-        let share = keys::read_audit_share(&key).ok_or_else(|| bad_key(keys::NAMES, &key))?;
-        Ok((share, decode::<AuditCount>(&value)?.rows))
+        let bucket = keys::parse_audit_bucket(&key).ok_or_else(|| bad_key(keys::NAMES, &key))?;
+        Ok((bucket, decode::<AuditCount>(&value)?.rows))
     })
     .collect()
 }
 
-pub(crate) fn left(read: &dyn Read, run: RunId, what: Left) -> StoreResult<Option<Json>> {
-    let row: Option<LeftRow> = get(read, keys::RUNS, &keys::left(run, what))?;
+pub(crate) fn run_blob(read: &dyn Read, run: RunId, kind: RunBlob) -> StoreResult<Option<Json>> {
+    let row: Option<RunBlobRow> = get(read, keys::RUNS, &keys::run_blob_key(run, kind))?;
     Ok(row.map(|row| row.json))
 }

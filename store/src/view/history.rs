@@ -3,14 +3,14 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    Kind, LedgerRow, LogPlace, Origin, Reason, Run, RunId, RunState, TaskId, TaskState, Timestamp, limits,
+    Kind, LedgerRow, LogPosition, Origin, Reason, Run, RunId, RunState, TaskId, TaskState, Timestamp, limits,
 };
-use campanile_seam::bound;
+use campanile_seam::knob;
 
 use super::View;
-use super::lists::{DeadQuery, Page, Paging, part_of};
+use super::lists::{DeadLetterQuery, Page, PageBuilder, part_of};
 use crate::error::StoreResult;
-use crate::keys::{self, LineKey, is_empty_range};
+use crate::keys::{self, LedgerKey, is_empty_range};
 use crate::tables;
 
 /// Which runs of a task.
@@ -23,7 +23,7 @@ pub struct RunQuery {
 
 impl Default for RunQuery {
     fn default() -> Self {
-        Self { state: None, after: None, max: bound!(PageItems, limits::PAGE_ITEMS_DEFAULT) }
+        Self { state: None, after: None, max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT) }
     }
 }
 
@@ -40,13 +40,13 @@ pub struct LedgerQuery {
 
 impl Default for LedgerQuery {
     fn default() -> Self {
-        Self { from: None, until: None, after: None, max: bound!(PageItems, limits::PAGE_ITEMS_DEFAULT) }
+        Self { from: None, until: None, after: None, max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT) }
     }
 }
 
 /// What became of `count` neighbouring occurrences.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LedgerLine {
+pub struct LedgerRecord {
     pub scheduled_at: Timestamp,
     /// `scheduled_at` of the last of them.
     pub last: Timestamp,
@@ -60,9 +60,9 @@ pub struct LedgerLine {
     pub run: Option<RunId>,
 }
 
-impl LedgerLine {
-    fn new(line: LineKey, row: LedgerRow) -> Self {
-        let LineKey { scheduled_at, origin, .. } = line;
+impl LedgerRecord {
+    fn new(entry: LedgerKey, row: LedgerRow) -> Self {
+        let LedgerKey { scheduled_at, origin, .. } = entry;
         match row {
             LedgerRow::Fired { run } => Self {
                 scheduled_at,
@@ -91,46 +91,53 @@ impl LedgerLine {
 impl View {
     /// The task's runs that retention has kept, newest first, live ones included.
     pub fn runs_of(&self, id: TaskId, query: &RunQuery) -> StoreResult<Page<Run>> {
-        let mut paging = Paging::new(query.max);
-        let (start, end) = (keys::task(id), keys::after_prefix(&keys::task(id)));
+        let mut paging = PageBuilder::new(query.max);
+        let (start, end) = (keys::task_key(id), keys::prefix_end(&keys::task_key(id)));
         let after = query.after.as_deref();
         if after.is_some_and(|after| !after.starts_with(&start)) {
             return Ok(paging.page);
         }
         let upper = after.or(end.as_deref()).map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (Bound::Included(&start), upper), true, |line, row| {
+        self.walk_ledger(id, (Bound::Included(&start), upper), true, |entry, row| {
             let run = match row {
-                LedgerRow::Fired { run } => Some(self.known_run(run)?),
+                LedgerRow::Fired { run } => Some(self.required_run(run)?),
                 LedgerRow::Range { .. } => None,
             };
-            let wanted = |run: &Run| query.state.is_none_or(|state| run.state == state);
-            let run = run.filter(wanted);
-            Ok(paging.take(run, || keys::ledger(line)))
+            let matches_state = |run: &Run| query.state.is_none_or(|state| run.state == state);
+            let run = run.filter(matches_state);
+            Ok(paging.push(run, || keys::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
 
     /// The dead letters of a queue that are the task's, oldest first: found by its ledger, because those of others may
     /// be very many.
-    pub(super) fn dead_letters_of(&self, id: TaskId, queue: &[u8], query: &DeadQuery) -> StoreResult<Page<Run>> {
-        let mut paging = Paging::new(query.max);
-        if !self.is_there(id)? {
+    pub(super) fn dead_letters_of(
+        &self,
+        id: TaskId,
+        queue_key: &[u8],
+        query: &DeadLetterQuery,
+    ) -> StoreResult<Page<Run>> {
+        let mut paging = PageBuilder::new(query.max);
+        if !self.task_exists(id)? {
             return Ok(paging.page);
         }
-        let (start, end) = (keys::task(id), keys::after_prefix(&keys::task(id)));
+        let (start, end) = (keys::task_key(id), keys::prefix_end(&keys::task_key(id)));
         let lower = match query.after.as_deref() {
             Some(after) if after.starts_with(&start) => Bound::Excluded(after),
             _ => Bound::Included(start.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (lower, upper), false, |line, row| {
+        self.walk_ledger(id, (lower, upper), false, |entry, row| {
             let run = match row {
-                LedgerRow::Fired { run } if self.read().get(keys::NAMES, &keys::dead(queue, run))?.is_some() => {
-                    Some(self.known_run(run)?)
+                LedgerRow::Fired { run }
+                    if self.read().get(keys::NAMES, &keys::dead_letter_key(queue_key, run))?.is_some() =>
+                {
+                    Some(self.required_run(run)?)
                 }
                 _ => None,
             };
-            Ok(paging.take(run, || keys::ledger(line)))
+            Ok(paging.push(run, || keys::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
@@ -139,29 +146,29 @@ impl View {
     ///
     /// A part is a task, and goes by its own retention. All were made after their run had begun, most of them at once: they lie
     /// close together among the tasks.
-    pub fn parts_of(&self, whole: &Run, after: Option<&[u8]>, max: usize) -> StoreResult<Page<Run>> {
-        let mut paging = Paging::new(max);
-        if whole.shards().is_none() || whole.attempt == 0 {
+    pub fn parts_of(&self, parent: &Run, after: Option<&[u8]>, max: usize) -> StoreResult<Page<Run>> {
+        let mut paging = PageBuilder::new(max);
+        if parent.shards().is_none() || parent.attempt == 0 {
             return Ok(paging.page);
         }
-        let begun = keys::task(TaskId::at(LogPlace::new(self.partition(), whole.token.index(), 0)));
+        let first_key = keys::task_key(TaskId::at(LogPosition::new(self.partition(), parent.token.index(), 0)));
         let lower = match after {
-            Some(after) if after >= begun.as_slice() => Bound::Excluded(after),
-            _ => Bound::Included(begun.as_slice()),
+            Some(after) if after >= first_key.as_slice() => Bound::Excluded(after),
+            _ => Bound::Included(first_key.as_slice()),
         };
         for row in self.read().scan(keys::TASKS, lower, Bound::Unbounded, false) {
             let (key, row) = row?;
             let task: TaskState = tables::decode(&row)?;
-            if whole.finished_at.is_some_and(|ended| task.created_at > ended) {
+            if parent.finished_at.is_some_and(|ended| task.created_at > ended) {
                 break;
             }
-            let part = part_of(&task).filter(|part| part.of == whole.id);
-            let run = part.and(task.one_shot_run).map(|(_, run)| self.known_run(run)).transpose()?;
+            let part = part_of(&task).filter(|part| part.of == parent.id);
+            let run = part.and(task.one_shot_run).map(|(_, run)| self.required_run(run)).transpose()?;
             if part.is_some_and(|part| part.index + 1 == part.total) {
                 paging.page.items.extend(run);
                 break;
             }
-            if !paging.take(run, || key) {
+            if !paging.push(run, || key) {
                 break;
             }
         }
@@ -169,45 +176,45 @@ impl View {
     }
 
     /// The task's ledger lines that retention has kept, oldest first.
-    pub fn ledger(&self, id: TaskId, query: &LedgerQuery) -> StoreResult<Page<LedgerLine>> {
-        let mut paging = Paging::new(query.max);
+    pub fn ledger(&self, id: TaskId, query: &LedgerQuery) -> StoreResult<Page<LedgerRecord>> {
+        let mut paging = PageBuilder::new(query.max);
         let first = match query.from {
-            Some(from) => self.line_reaching(id, from)?,
-            None => keys::task(id).to_vec(),
+            Some(from) => self.ledger_scan_start(id, from)?,
+            None => keys::task_key(id).to_vec(),
         };
         let end = match query.until {
-            Some(until) => Some(keys::ledger_from(id, until)),
-            None => keys::after_prefix(&keys::task(id)),
+            Some(until) => Some(keys::ledger_prefix(id, until)),
+            None => keys::prefix_end(&keys::task_key(id)),
         };
         let lower = match &query.after {
             Some(after) if *after >= first => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(first.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.walk_ledger(id, (lower, upper), false, |line, row| {
-            let item = LedgerLine::new(line, row);
+        self.walk_ledger(id, (lower, upper), false, |entry, row| {
+            let item = LedgerRecord::new(entry, row);
             let item = Some(item).filter(|item| query.from.is_none_or(|from| item.last >= from));
-            Ok(paging.take(item, || keys::ledger(line)))
+            Ok(paging.push(item, || keys::ledger_key(entry)))
         })?;
         Ok(paging.page)
     }
 
     /// The oldest ledger rows, of which retention may fold some. A one-shot's own line is not among them.
-    pub fn oldest_ledger_rows(&self, task: TaskId, max: usize) -> StoreResult<Vec<LedgerLine>> {
+    pub fn oldest_ledger_rows(&self, task: TaskId, max: usize) -> StoreResult<Vec<LedgerRecord>> {
         let rows = tables::oldest_ledger_rows(self.read(), task, max)?;
-        Ok(rows.into_iter().map(|(line, row)| LedgerLine::new(line, row)).collect())
+        Ok(rows.into_iter().map(|(entry, row)| LedgerRecord::new(entry, row)).collect())
     }
 
     /// Where lines begin that may reach to `from`: at the latest range that starts before it, else at `from`. Ranges
     /// do not overlap, so no earlier one can; manual triggers between them are points.
-    fn line_reaching(&self, id: TaskId, from: Timestamp) -> StoreResult<Vec<u8>> {
-        let (start, end) = (keys::task(id), keys::ledger_from(id, from));
+    fn ledger_scan_start(&self, id: TaskId, from: Timestamp) -> StoreResult<Vec<u8>> {
+        let (start, end) = (keys::task_key(id), keys::ledger_prefix(id, from));
         let rows = self.read().scan(keys::LEDGER, Bound::Included(&start), Bound::Excluded(&end), true);
-        for row in rows.take(bound!(ScanRows, limits::SCAN_ROWS)) {
-            let (line, row) = tables::read_ledger_row(row?)?;
-            if line.origin == Origin::Schedule {
+        for row in rows.take(knob!(ScanRows, limits::SCAN_ROWS)) {
+            let (entry, row) = tables::decode_ledger_row(row?)?;
+            if entry.origin == Origin::Schedule {
                 return Ok(match row {
-                    LedgerRow::Range { .. } => keys::ledger(line),
+                    LedgerRow::Range { .. } => keys::ledger_key(entry),
                     LedgerRow::Fired { .. } => end,
                 });
             }
@@ -221,7 +228,7 @@ impl View {
         id: TaskId,
         (lower, upper): (Bound<&[u8]>, Bound<&[u8]>),
         reverse: bool,
-        mut each: impl FnMut(LineKey, LedgerRow) -> StoreResult<bool>,
+        mut visit: impl FnMut(LedgerKey, LedgerRow) -> StoreResult<bool>,
     ) -> StoreResult<()> {
         let Some(task) = self.task(id)? else { return Ok(()) };
         if is_empty_range(lower, upper) {
@@ -240,28 +247,29 @@ impl View {
             };
             above && below
         };
-        let mut own = task.one_shot_run.map(|(scheduled_at, run)| {
-            (LineKey { task: id, scheduled_at, origin: Origin::Schedule }, LedgerRow::Fired { run })
+        let mut one_shot = task.one_shot_run.map(|(scheduled_at, run)| {
+            (LedgerKey { task: id, scheduled_at, origin: Origin::Schedule }, LedgerRow::Fired { run })
         });
-        own = own.filter(|(line, _)| within(&keys::ledger(*line)));
+        one_shot = one_shot.filter(|(entry, _)| within(&keys::ledger_key(*entry)));
         for row in self.read().scan(keys::LEDGER, lower, upper, reverse) {
-            let (line, row) = tables::read_ledger_row(row?)?;
-            if let Some((own_line, own_row)) = own.take_if(|(own, _)| (*own < line) != reverse)
-                && !each(own_line, own_row)?
+            let (entry, row) = tables::decode_ledger_row(row?)?;
+            if let Some((one_shot_entry, one_shot_row)) =
+                one_shot.take_if(|(one_shot, _)| (*one_shot < entry) != reverse)
+                && !visit(one_shot_entry, one_shot_row)?
             {
                 return Ok(());
             }
-            if !each(line, row)? {
+            if !visit(entry, row)? {
                 return Ok(());
             }
         }
-        if let Some((line, row)) = own {
-            each(line, row)?;
+        if let Some((entry, row)) = one_shot {
+            visit(entry, row)?;
         }
         Ok(())
     }
 
-    pub(super) fn known_run(&self, id: RunId) -> StoreResult<Run> {
+    pub(super) fn required_run(&self, id: RunId) -> StoreResult<Run> {
         self.run(id)?.ok_or_else(|| crate::StoreError::Corrupt(format!("run {id} is in the ledger and has no row")))
     }
 }

@@ -7,18 +7,18 @@ use std::ops::Bound;
 
 use campanile_model::codec::Versioned;
 use campanile_model::{
-    AccessToken, AuditRow, Fan, Part, Role, Run, RunId, Secret, TaskId, TaskState, TaskStatus, Timestamp, WorkerState,
-    limits,
+    AccessToken, AuditRow, FanOut, Part, Role, Run, RunId, Secret, TaskId, TaskState, TaskStatus, Timestamp,
+    WorkerState, limits,
 };
-use campanile_seam::{bound, sometimes};
+use campanile_seam::{knob, sometimes};
 
 use super::View;
 use crate::error::StoreResult;
-use crate::keys::{self, Beside, Left, is_empty_range};
-use crate::{letters, tables};
+use crate::keys::{self, RunBlob, Subspace, is_empty_range};
+use crate::{dead_letters, tables};
 
 /// Definitions that are looked into together: they may be large.
-const DEFINITIONS_TOGETHER: usize = 64;
+const SPEC_BATCH_SIZE: usize = 64;
 
 /// Some of the items of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct TaskQuery {
     /// The current version bears this label, key and value.
     pub label: Option<(String, String)>,
     /// Leaves out those that are parts of a run: there may be a thousand for each.
-    pub no_parts: bool,
+    pub exclude_parts: bool,
     pub after: Option<Vec<u8>>,
     pub max: usize,
 }
@@ -56,9 +56,9 @@ impl Default for TaskQuery {
             due_from: None,
             due_until: None,
             label: None,
-            no_parts: false,
+            exclude_parts: false,
             after: None,
-            max: bound!(PageItems, limits::PAGE_ITEMS_DEFAULT),
+            max: knob!(PageItems, limits::PAGE_ITEMS_DEFAULT),
         }
     }
 }
@@ -74,43 +74,44 @@ pub struct WorkerQuery {
 /// Which rows of the audit. Each thing that is said must be so.
 #[derive(Clone, Debug, Default)]
 pub struct AuditQuery {
-    pub by: Option<String>,
+    pub actor: Option<String>,
     pub namespace: Option<String>,
-    pub to: Option<String>,
+    pub resource: Option<String>,
     /// Written at or after the first instant, and before the second.
     pub from: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    pub refused_only: bool,
+    pub denied_only: bool,
     pub after: Option<Vec<u8>>,
     pub max: usize,
 }
 
 impl AuditQuery {
-    fn wants(&self, row: &AuditRow) -> bool {
-        let is = |wanted: &Option<String>, value: &str| wanted.as_deref().is_none_or(|wanted| wanted == value);
-        is(&self.by, &row.by.name)
-            && is(&self.namespace, row.namespace.as_deref().unwrap_or_default())
-            && self.to.as_deref().is_none_or(|wanted| is_to(row, wanted))
-            && (row.refused.is_some() || !self.refused_only)
+    fn matches(&self, row: &AuditRow) -> bool {
+        let equals = |filter: &Option<String>, value: &str| filter.as_deref().is_none_or(|filter| filter == value);
+        equals(&self.actor, &row.by.name)
+            && equals(&self.namespace, row.namespace.as_deref().unwrap_or_default())
+            && self.resource.as_deref().is_none_or(|filter| matches_resource(row, filter))
+            && (row.refused.is_some() || !self.denied_only)
     }
 }
 
 /// Whether something was done to what is called so: by its name, or as people read it, with the namespace before it. A task that was
 /// called by its id has that behind its name, in brackets.
-fn is_to(row: &AuditRow, wanted: &str) -> bool {
-    let both = row.to.strip_suffix(')').and_then(|to| to.split_once(" ("));
-    let is_name = |wanted: &str| wanted == row.to || both.is_some_and(|(name, id)| [name, id].contains(&wanted));
-    let within = row.namespace.as_deref().and_then(|namespace| wanted.strip_prefix(namespace));
-    let is_it = |rest: &str| match rest.strip_prefix('/') {
+fn matches_resource(row: &AuditRow, filter: &str) -> bool {
+    let name_and_id = row.to.strip_suffix(')').and_then(|to| to.split_once(" ("));
+    let is_name =
+        |candidate: &str| candidate == row.to || name_and_id.is_some_and(|(name, id)| [name, id].contains(&candidate));
+    let after_namespace = row.namespace.as_deref().and_then(|namespace| filter.strip_prefix(namespace));
+    let matches_rest = |rest: &str| match rest.strip_prefix('/') {
         Some(name) => is_name(name),
         None => rest.is_empty() && row.to.is_empty(),
     };
-    is_name(wanted) || within.is_some_and(is_it)
+    is_name(filter) || after_namespace.is_some_and(matches_rest)
 }
 
 /// Which dead letters of a queue.
 #[derive(Clone, Debug)]
-pub struct DeadQuery {
+pub struct DeadLetterQuery {
     pub namespace: String,
     pub queue: String,
     pub task: Option<TaskId>,
@@ -119,30 +120,30 @@ pub struct DeadQuery {
 }
 
 /// Collects a page and counts what is looked at.
-pub(super) struct Paging<T> {
+pub(super) struct PageBuilder<T> {
     pub page: Page<T>,
     max: usize,
     scanned: usize,
 }
 
-impl<T> Paging<T> {
+impl<T> PageBuilder<T> {
     pub fn new(max: usize) -> Self {
         Self { page: Page { items: Vec::new(), next: None }, max, scanned: 0 }
     }
 
     /// How many rows may be looked at before the page can be full.
-    fn room(&self) -> usize {
-        (self.max - self.page.items.len()).min(bound!(ScanRows, limits::SCAN_ROWS) - self.scanned).max(1)
+    fn remaining(&self) -> usize {
+        (self.max - self.page.items.len()).min(knob!(ScanRows, limits::SCAN_ROWS) - self.scanned).max(1)
     }
 
     /// Takes one row of the list, at `place`. Whether there is room for another.
-    pub fn take(&mut self, item: Option<T>, place: impl FnOnce() -> Vec<u8>) -> bool {
+    pub fn push(&mut self, item: Option<T>, cursor: impl FnOnce() -> Vec<u8>) -> bool {
         self.scanned += 1;
         self.page.items.extend(item);
-        let full = self.page.items.len() >= self.max || self.scanned >= bound!(ScanRows, limits::SCAN_ROWS);
+        let full = self.page.items.len() >= self.max || self.scanned >= knob!(ScanRows, limits::SCAN_ROWS);
         if full {
             sometimes!(PageFull);
-            self.page.next = Some(place());
+            self.page.next = Some(cursor());
         }
         !full
     }
@@ -151,17 +152,17 @@ impl<T> Paging<T> {
 /// Which part of a run the task is, if it is one.
 pub(super) fn part_of(task: &TaskState) -> Option<Part> {
     match task.flow.as_ref()?.fan? {
-        Fan::Part(part) => Some(part),
-        Fan::Whole { .. } | Fan::Each(_) => None,
+        FanOut::Part(part) => Some(part),
+        FanOut::Whole { .. } | FanOut::Each(_) => None,
     }
 }
 
 /// Whether the task itself, without its definition, is what the query wants.
-fn is_wanted(query: &TaskQuery, task: &TaskState) -> bool {
+fn matches_task_row(query: &TaskQuery, task: &TaskState) -> bool {
     let due = task.next.map(|next| next.due_at);
     task.namespace == query.namespace
         && task.status != TaskStatus::Deleted
-        && !(query.no_parts && part_of(task).is_some())
+        && !(query.exclude_parts && part_of(task).is_some())
         && query.status.is_none_or(|status| task.status == status)
         && query.due_from.is_none_or(|from| due.is_some_and(|due| due >= from))
         && query.due_until.is_none_or(|until| due.is_some_and(|due| due < until))
@@ -171,14 +172,14 @@ fn is_wanted(query: &TaskQuery, task: &TaskState) -> bool {
 impl View {
     /// Tasks with a name in the order of their names, then those without in the order of their ids.
     pub fn list_tasks(&self, query: &TaskQuery) -> StoreResult<Page<TaskState>> {
-        let mut paging = Paging::new(query.max);
-        let mut parts = vec![keys::named(self.partition(), &query.namespace, &query.name_prefix)];
+        let mut builder = PageBuilder::new(query.max);
+        let mut prefixes = vec![keys::namespaced_key(self.partition(), &query.namespace, &query.name_prefix)];
         // Without a name of its own, a task is called by its id.
         if query.name_prefix.is_empty() || query.name_prefix.starts_with('t') {
-            parts.push(keys::unnamed_prefix(self.partition(), &query.namespace));
+            prefixes.push(keys::unnamed_task_prefix(self.partition(), &query.namespace));
         }
-        for prefix in parts {
-            let end = keys::after_prefix(&prefix);
+        for prefix in prefixes {
+            let end = keys::prefix_end(&prefix);
             let lower = match query.after.as_deref() {
                 Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
                 _ => Bound::Included(prefix.as_slice()),
@@ -189,152 +190,156 @@ impl View {
             }
             let mut names = self.read().scan(keys::NAMES, lower, upper, false);
             loop {
-                let rows = names.by_ref().take(paging.room()).collect::<Result<Vec<_>, _>>()?;
+                let rows = names.by_ref().take(builder.remaining()).collect::<Result<Vec<_>, _>>()?;
                 if rows.is_empty() {
                     break;
                 }
-                let ids = rows.iter().map(|(_, value)| tables::read_name(value)).collect::<StoreResult<Vec<_>>>()?;
-                let found = self.matching(query, tables::known_tasks(self.read(), &ids)?)?;
-                for ((key, _), task) in rows.into_iter().zip(found) {
-                    if !paging.take(task, || key) {
-                        return Ok(paging.page);
+                let ids =
+                    rows.iter().map(|(_, value)| tables::decode_name_row(value)).collect::<StoreResult<Vec<_>>>()?;
+                let matched = self.matching(query, tables::required_tasks(self.read(), &ids)?)?;
+                for ((key, _), task) in rows.into_iter().zip(matched) {
+                    if !builder.push(task, || key) {
+                        return Ok(builder.page);
                     }
                 }
             }
         }
-        Ok(paging.page)
+        Ok(builder.page)
     }
 
     /// Those of the tasks that the query wants, each in its place.
     fn matching(&self, query: &TaskQuery, tasks: Vec<TaskState>) -> StoreResult<Vec<Option<TaskState>>> {
-        let mut wanted: Vec<Option<TaskState>> =
-            tasks.into_iter().map(|task| is_wanted(query, &task).then_some(task)).collect();
+        let mut matched: Vec<Option<TaskState>> =
+            tasks.into_iter().map(|task| matches_task_row(query, &task).then_some(task)).collect();
         if let Some((key, value)) = &query.label {
-            for some in wanted.chunks_mut(DEFINITIONS_TOGETHER) {
-                let versions: Vec<_> = some.iter().flatten().map(|task| (task.id, task.version)).collect();
-                let mut specs = tables::known_specs(self.read(), &versions)?.into_iter();
-                for task in some {
-                    let bears = task.is_some() && specs.next().is_some_and(|spec| spec.labels.get(key) == Some(value));
-                    *task = task.take().filter(|_| bears);
+            for chunk in matched.chunks_mut(SPEC_BATCH_SIZE) {
+                let versions: Vec<_> = chunk.iter().flatten().map(|task| (task.id, task.version)).collect();
+                let mut specs = tables::required_specs(self.read(), &versions)?.into_iter();
+                for task in chunk {
+                    let has_label =
+                        task.is_some() && specs.next().is_some_and(|spec| spec.labels.get(key) == Some(value));
+                    *task = task.take().filter(|_| has_label);
                 }
             }
         }
-        Ok(wanted)
+        Ok(matched)
     }
 
     /// Workers by name.
     pub fn list_workers(&self, query: &WorkerQuery) -> StoreResult<Page<(String, WorkerState)>> {
-        let mut paging = Paging::new(query.max);
-        let prefix = keys::beside_named(self.partition(), Beside::Worker, &query.namespace, "");
-        let end = keys::after_prefix(&prefix);
+        let mut builder = PageBuilder::new(query.max);
+        let prefix = keys::subspace_key(self.partition(), Subspace::Worker, &query.namespace, "");
+        let end = keys::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(prefix.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         if is_empty_range(lower, upper) {
-            return Ok(paging.page);
+            return Ok(builder.page);
         }
         for row in self.read().scan(keys::NAMES, lower, upper, false) {
             let (key, row) = row?;
-            let name = keys::read_beside(&key).map(|(_, name)| name.to_owned()).unwrap_or_default();
-            if !paging.take(Some((name, tables::decode(&row)?)), || key) {
+            let name = keys::parse_subspace_key(&key).map(|(_, name)| name.to_owned()).unwrap_or_default();
+            if !builder.push(Some((name, tables::decode(&row)?)), || key) {
                 break;
             }
         }
-        Ok(paging.page)
+        Ok(builder.page)
     }
 
     /// The audit, the newest first.
     pub fn list_audit(&self, query: &AuditQuery) -> StoreResult<Page<(Timestamp, AuditRow)>> {
-        let mut paging = Paging::new(query.max);
-        let from = keys::audit_from(self.partition(), query.from.unwrap_or(Timestamp::MIN));
-        let of_all = keys::after_prefix(&keys::beside(self.partition(), Beside::Audit)).unwrap_or_default();
-        let until = query.until.map_or(of_all, |until| keys::audit_from(self.partition(), until));
+        let mut builder = PageBuilder::new(query.max);
+        let from = keys::audit_prefix(self.partition(), query.from.unwrap_or(Timestamp::MIN));
+        let audit_end = keys::prefix_end(&keys::subspace_prefix(self.partition(), Subspace::Audit)).unwrap_or_default();
+        let until = query.until.map_or(audit_end, |until| keys::audit_prefix(self.partition(), until));
         let until = query.after.clone().map_or(until.clone(), |after| after.min(until));
         if until <= from {
-            return Ok(paging.page);
+            return Ok(builder.page);
         }
         for row in self.read().scan(keys::NAMES, Bound::Included(&from), Bound::Excluded(&until), true) {
             let (key, row) = row?;
-            let at = keys::read_audit(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
+            let at = keys::parse_audit_time(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
             let row: AuditRow = tables::decode(&row)?;
-            if !paging.take(query.wants(&row).then_some((at, row)), || key) {
+            if !builder.push(query.matches(&row).then_some((at, row)), || key) {
                 break;
             }
         }
-        Ok(paging.page)
+        Ok(builder.page)
     }
 
     /// Whether there are rows from before this instant, or more than so many.
-    pub fn has_old_audit(&self, before: Timestamp, kept: u64) -> StoreResult<bool> {
-        if tables::access_counts(self.read(), self.partition())?.rows > kept {
+    pub fn has_old_audit(&self, before: Timestamp, max_rows: u64) -> StoreResult<bool> {
+        if tables::access_counts(self.read(), self.partition())?.rows > max_rows {
             return Ok(true);
         }
-        let first = tables::beside(self.read(), &keys::beside(self.partition(), Beside::Audit)).next().transpose()?;
-        Ok(first.and_then(|(key, _)| keys::read_audit(&key)).is_some_and(|at| at < before))
+        let first = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Audit))
+            .next()
+            .transpose()?;
+        Ok(first.and_then(|(key, _)| keys::parse_audit_time(&key)).is_some_and(|at| at < before))
     }
 
     /// All tokens, by name: see [`limits::TOKENS`].
     pub fn tokens(&self) -> StoreResult<Vec<(String, AccessToken)>> {
-        self.named_rows(&keys::beside(self.partition(), Beside::Token))
+        self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Token))
     }
 
     /// The roles that somebody has made, by name: see [`limits::ROLES`].
     pub fn roles(&self) -> StoreResult<Vec<(String, Role)>> {
-        self.named_rows(&keys::beside(self.partition(), Beside::Role))
+        self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Role))
     }
 
     /// The secrets of a namespace, by name: see [`limits::SECRETS`].
     pub fn secrets(&self, namespace: &str) -> StoreResult<Vec<(String, Secret)>> {
-        self.named_rows(&keys::beside_named(self.partition(), Beside::Secret, namespace, ""))
+        self.named_rows(&keys::subspace_key(self.partition(), Subspace::Secret, namespace, ""))
     }
 
     fn named_rows<T: Versioned>(&self, prefix: &[u8]) -> StoreResult<Vec<(String, T)>> {
-        let rows = tables::beside(self.read(), prefix);
+        let rows = tables::scan_names(self.read(), prefix);
         rows.map(|row| {
             let (key, row) = row?;
-            let (_, name) = keys::read_beside(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
+            let (_, name) = keys::parse_subspace_key(&key).ok_or_else(|| tables::bad_key(keys::NAMES, &key))?;
             Ok((name.to_owned(), tables::decode(&row)?))
         })
         .collect()
     }
 
     /// Runs of a queue that failed for good and can be started again, the oldest first; of one task, if that is asked for.
-    pub fn dead_letters(&self, query: &DeadQuery) -> StoreResult<Page<Run>> {
-        let queue = keys::beside_named(self.partition(), Beside::Queue, &query.namespace, &query.queue);
+    pub fn dead_letters(&self, query: &DeadLetterQuery) -> StoreResult<Page<Run>> {
+        let queue = keys::subspace_key(self.partition(), Subspace::Queue, &query.namespace, &query.queue);
         if let Some(task) = query.task {
             return self.dead_letters_of(task, &queue, query);
         }
-        let (mut paging, prefix) = (Paging::new(query.max), keys::dead_of(&queue));
-        let end = keys::after_prefix(&prefix);
+        let (mut builder, prefix) = (PageBuilder::new(query.max), keys::dead_letter_prefix(&queue));
+        let end = keys::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(prefix.as_slice()),
         };
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         if is_empty_range(lower, upper) {
-            return Ok(paging.page);
+            return Ok(builder.page);
         }
         for row in self.read().scan(keys::NAMES, lower, upper, false) {
             let (key, _) = row?;
-            let run = keys::read_dead(&key).map(|id| self.known_run(id)).transpose()?;
-            let is_there = run.as_ref().map(|run| self.is_there(run.task)).transpose()?;
-            if !paging.take(run.filter(|_| is_there == Some(true)), || key) {
+            let run = keys::parse_dead_letter_key(&key).map(|id| self.required_run(id)).transpose()?;
+            let has_task = run.as_ref().map(|run| self.task_exists(run.task)).transpose()?;
+            if !builder.push(run.filter(|_| has_task == Some(true)), || key) {
                 break;
             }
         }
-        Ok(paging.page)
+        Ok(builder.page)
     }
 
     /// Whether there is a task, and not only what is left of one that was deleted.
-    pub(super) fn is_there(&self, task: TaskId) -> StoreResult<bool> {
+    pub(super) fn task_exists(&self, task: TaskId) -> StoreResult<bool> {
         Ok(self.task(task)?.is_some_and(|task| task.status != TaskStatus::Deleted))
     }
 
     /// Runs of a queue that have not ended, the oldest first: those that wait there, and those that workers have.
-    pub fn runs_in(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
-        let (mut paging, first) = (Paging::new(max), keys::run(self.inner.live_floor));
+    pub fn runs_in_queue(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
+        let (mut builder, first) = (PageBuilder::new(max), keys::run_key(self.inner.live_floor));
         let lower = match after.as_deref() {
             Some(after) if after >= first.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(first.as_slice()),
@@ -342,37 +347,37 @@ impl View {
         for row in self.read().scan(keys::LIVE, lower, Bound::Unbounded, false) {
             let (key, value) = row?;
             let run: Run = tables::decode(&value)?;
-            let is_there = run.work.as_ref().is_some_and(|work| {
+            let in_queue = run.work.as_ref().is_some_and(|work| {
                 let route = &work.route;
                 (route.namespace.as_str(), route.queue.as_str()) == queue
             });
-            if !paging.take(is_there.then_some(run), || key) {
+            if !builder.push(in_queue.then_some(run), || key) {
                 break;
             }
         }
-        Ok(paging.page)
+        Ok(builder.page)
     }
 
     /// Whether a run is among a queue's dead letters.
     pub fn is_dead_letter(&self, namespace: &str, queue: &str, run: RunId) -> StoreResult<bool> {
-        let queue = keys::beside_named(self.partition(), Beside::Queue, namespace, queue);
-        let is_one = self.read().get(keys::NAMES, &keys::dead(&queue, run))?.is_some();
-        Ok(is_one && self.is_there(self.known_run(run)?.task)?)
+        let queue = keys::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let has_row = self.read().get(keys::NAMES, &keys::dead_letter_key(&queue, run))?.is_some();
+        Ok(has_row && self.task_exists(self.required_run(run)?.task)?)
     }
 
     /// The run that took the place of one that had failed for good.
-    pub fn successor(&self, run: RunId) -> StoreResult<Option<RunId>> {
-        let name = self.left(run, Left::Successor)?;
+    pub fn replay_of(&self, run: RunId) -> StoreResult<Option<RunId>> {
+        let name = self.run_blob(run, RunBlob::Replay)?;
         Ok(name.and_then(|name| name.as_str().trim_matches('"').parse().ok()))
     }
 
     /// Whether a run of a task is a dead letter that its queue keeps at this time, although the task may not.
-    pub fn is_kept_letter(&self, task: &TaskState, run: RunId, now: Timestamp) -> StoreResult<bool> {
+    pub fn is_retained_dead_letter(&self, task: &TaskState, run: RunId, now: Timestamp) -> StoreResult<bool> {
         let Some(run) = tables::finished_run(self.read(), run)? else { return Ok(false) };
-        let Some(queue) = letters::queue_of(&run, self.level()) else { return Ok(false) };
-        let key = keys::beside_named(self.partition(), Beside::Queue, &task.namespace, queue);
+        let Some(queue) = dead_letters::queue_of(&run, self.level()) else { return Ok(false) };
+        let key = keys::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
         let Some(row) = tables::queue(self.read(), &key)? else { return Ok(false) };
-        letters::is_kept(self.read(), (&key, &row.settings), &run, now)
+        dead_letters::is_retained(self.read(), (&key, &row.settings), &run, now)
     }
 }
 

@@ -31,7 +31,7 @@ fn tasks_are_listed_by_name_then_by_id_in_pages_of_any_size() {
     for name in ["pear", "apple/2", "apple/1", "fig"] {
         m.create(name, recurring(), next(60));
     }
-    let (x, y) = (m.create("", by_hand(), None), m.create("", one_shot(90), next(90)));
+    let (x, y) = (m.create("", manual_task(), None), m.create("", one_shot(90), next(90)));
     m.delete("fig", false);
     let all = ["apple/1", "apple/2", "pear", &x.to_string(), &y.to_string()];
     for max in 1..7 {
@@ -50,7 +50,7 @@ fn tasks_are_filtered() {
     let labels = |value: &str| [("team".to_string(), value.to_string())].into();
     m.create("a", TaskSpec { labels: labels("x"), ..recurring() }, next(60));
     m.create("b", TaskSpec { labels: labels("y"), ..recurring() }, next(70));
-    m.create("c", by_hand(), None);
+    m.create("c", manual_task(), None);
     m.pause("b");
     let all = TaskQuery::default;
     let status = Some(TaskStatus::Paused);
@@ -62,11 +62,11 @@ fn tasks_are_filtered() {
 }
 
 #[test]
-fn a_filter_that_matches_little_gives_up_and_can_go_on() {
+fn a_page_ends_at_the_scan_limit_and_can_be_continued() {
     let mut m = Machine::new();
     for n in 0..12 {
         let puts = (0..1000)
-            .map(|i| m.prepared_put(&format!("{:05}", n * 1000 + i), by_hand(), PutMode::Create, None))
+            .map(|i| m.prepared_put(&format!("{:05}", n * 1000 + i), manual_task(), PutMode::Create, None))
             .map(|put| Command::PutTask(Box::new(put)));
         m.run_all(puts.collect());
     }
@@ -79,7 +79,7 @@ fn a_filter_that_matches_little_gives_up_and_can_go_on() {
 }
 
 #[test]
-fn a_continuation_that_was_made_up_does_no_harm() {
+fn a_forged_cursor_returns_no_rows_of_other_tasks() {
     let mut m = Machine::new();
     let id = m.create("a", recurring(), next(60));
     let other = m.create("b", recurring(), next(60));
@@ -89,21 +89,21 @@ fn a_continuation_that_was_made_up_does_no_harm() {
         m.view().list_tasks(&TaskQuery { after: after.clone(), ..TaskQuery::default() }).unwrap();
         let runs = m.view().runs_of(id, &RunQuery { after: after.clone(), ..RunQuery::default() }).unwrap();
         assert!(runs.items.is_empty(), "runs of another task");
-        let lines = m.view().ledger(id, &LedgerQuery { after, ..LedgerQuery::default() }).unwrap();
-        assert!(lines.items.is_empty(), "lines of another task");
+        let entries = m.view().ledger(id, &LedgerQuery { after, ..LedgerQuery::default() }).unwrap();
+        assert!(entries.items.is_empty(), "lines of another task");
     }
 }
 
 #[test]
-fn runs_and_lines_come_in_pages_of_any_size() {
+fn runs_and_ledger_entries_are_listed_in_pages_of_any_size() {
     let mut m = Machine::new();
     let id = m.create("a", recurring(), next(60));
     let mut runs = Vec::new();
     for n in 1..4 {
         runs.push(m.fire(id, next(60 * (2 * n))).unwrap());
         runs.push(m.trigger("a"));
-        let lapse = Decision::Lapse { last: at(120 * n), count: 1, reason: Reason::PolicySkip };
-        m.decide(id, lapse, next(60 * (2 * n + 1)));
+        let skip = Decision::Lapse { last: at(120 * n), count: 1, reason: Reason::PolicySkip };
+        m.decide(id, skip, next(60 * (2 * n + 1)));
     }
     m.outcome(runs[2], Outcome::Succeeded);
     m.put("a", one_shot(600), next(600));
@@ -120,9 +120,9 @@ fn runs_and_lines_come_in_pages_of_any_size() {
         let ids: Vec<_> = pages(max, list).iter().map(|run| run.id).collect();
         assert_eq!(ids, [runs[2]], "in pages of {max}");
         let list = |after, max| view.ledger(id, &LedgerQuery { after, max, ..LedgerQuery::default() }).unwrap();
-        let lines = pages(max, list);
-        assert_eq!(lines.len(), 11, "in pages of {max}");
-        assert!(lines.is_sorted_by_key(|line| (line.scheduled_at, line.origin)));
+        let entries = pages(max, list);
+        assert_eq!(entries.len(), 11, "in pages of {max}");
+        assert!(entries.is_sorted_by_key(|entry| (entry.scheduled_at, entry.origin)));
     }
     assert_eq!(m.view().oldest_ledger_rows(id, 99).unwrap().len(), 10, "a one-shot's line is no row");
 }
@@ -130,26 +130,26 @@ fn runs_and_lines_come_in_pages_of_any_size() {
 #[test]
 fn the_parts_of_a_run_are_found_among_other_tasks() {
     let mut m = Machine::new();
-    m.create("a", TaskSpec { shards: Some(PARTS_AT_ONCE + 3), ..by_hand() }, None);
+    m.create("a", TaskSpec { shards: Some(PARTS_AT_ONCE + 3), ..manual_task() }, None);
     let before = m.trigger("a");
-    let wholes = [m.trigger("a"), m.trigger("a")];
-    let go_on = |m: &mut Machine, run| {
+    let parents = [m.trigger("a"), m.trigger("a")];
+    let create_parts = |m: &mut Machine, run| {
         let token = m.get_run(run).token;
         assert!(m.attempt(run, token, AttemptAction::Parts));
     };
-    for whole in [wholes[0], wholes[1], wholes[0], wholes[1], before] {
-        go_on(&mut m, whole);
-        m.create("", by_hand(), None);
+    for parent in [parents[0], parents[1], parents[0], parents[1], before] {
+        create_parts(&mut m, parent);
+        m.create("", manual_task(), None);
     }
     let tasks = m.view().list_tasks(&TaskQuery { max: 999, ..TaskQuery::default() }).unwrap().items;
     let due = tasks.iter().filter(|task| task.next.is_some());
     let runs: Vec<RunId> = due.map(|task| m.fire(task.id, None).unwrap()).collect();
-    for whole in wholes.map(|whole| m.get_run(whole)) {
-        let is_its = |run: &&RunId| m.get_run(**run).part().is_some_and(|part| part.of == whole.id);
-        let expected: Vec<RunId> = runs.iter().filter(is_its).copied().collect();
+    for parent in parents.map(|parent| m.get_run(parent)) {
+        let is_child = |run: &&RunId| m.get_run(**run).part().is_some_and(|part| part.of == parent.id);
+        let expected: Vec<RunId> = runs.iter().filter(is_child).copied().collect();
         assert_eq!(expected.len() as u32, PARTS_AT_ONCE + 3);
         for max in [1, 7, 35, 99] {
-            let list = |after: Option<Vec<u8>>, max| m.view().parts_of(&whole, after.as_deref(), max).unwrap();
+            let list = |after: Option<Vec<u8>>, max| m.view().parts_of(&parent, after.as_deref(), max).unwrap();
             let found: Vec<RunId> = pages(max, list).iter().map(|run| run.id).collect();
             assert_eq!(found, expected, "in pages of {max}");
         }
@@ -158,27 +158,27 @@ fn the_parts_of_a_run_are_found_among_other_tasks() {
 }
 
 #[test]
-fn the_dead_letters_of_a_task_are_found_behind_any_number_of_others() {
+fn a_tasks_dead_letters_are_found_among_many_others() {
     let mut m = Machine::new();
-    m.create("many", by_hand(), None);
+    m.create("many", manual_task(), None);
     let trigger = || Command::TriggerTask(TriggerTask { task: named("many"), idempotency: None });
     let started = m.run_all((0..limits::SCAN_ROWS).map(|_| trigger()).collect());
     let view = m.view();
     let failed = started.into_iter().map(|reply| {
         let Reply::Run(RunReply { run, .. }) = reply else { panic!("{reply:?}") };
         let token = view.run(run).unwrap().expect("it is there").token;
-        OutcomeLine { run, token, result: Outcome::Failed, status: None, error: String::new() }
+        OutcomeItem { run, token, result: Outcome::Failed, status: None, error: String::new() }
     });
     m.run(Command::Outcomes { lines: failed.collect() });
-    let (few, once) = (m.create("few", by_hand(), None), m.create("once", one_shot(60), next(60)));
+    let (few, once) = (m.create("few", manual_task(), None), m.create("once", one_shot(60), next(60)));
     let runs = [m.trigger("few"), m.trigger("few"), m.trigger("few"), m.fire(once, None).unwrap()];
     for (nth, run) in runs.into_iter().enumerate() {
         m.outcome(run, if nth == 1 { Outcome::Succeeded } else { Outcome::Failed });
     }
     let found = |task, max| -> Vec<RunId> {
         let (namespace, queue) = ("default".to_owned(), HTTP_QUEUE.to_owned());
-        let query = DeadQuery { namespace, queue, task: Some(task), after: None, max };
-        let list = |after, max| m.view().dead_letters(&DeadQuery { after, max, ..query.clone() }).unwrap();
+        let query = DeadLetterQuery { namespace, queue, task: Some(task), after: None, max };
+        let list = |after, max| m.view().dead_letters(&DeadLetterQuery { after, max, ..query.clone() }).unwrap();
         pages(max, list).iter().map(|run| run.id).collect()
     };
     for max in 1..4 {
@@ -189,38 +189,38 @@ fn the_dead_letters_of_a_task_are_found_behind_any_number_of_others() {
 }
 
 #[test]
-fn a_time_range_takes_in_the_line_that_reaches_into_it() {
+fn a_time_range_includes_an_entry_that_overlaps_its_start() {
     let mut m = Machine::new();
     let id = m.create("a", recurring(), next(60));
     m.decide(id, Decision::Lapse { last: at(300), count: 5, reason: Reason::PolicySkip }, next(360));
     m.fire(id, next(420));
     m.fire(id, next(480));
-    let firsts = |from, until| {
+    let starts = |from, until| {
         let query = LedgerQuery { from: Some(at(from)), until: Some(at(until)), ..LedgerQuery::default() };
-        let lines = m.view().ledger(id, &query).unwrap().items;
-        lines.iter().map(|line| line.scheduled_at).collect::<Vec<_>>()
+        let entries = m.view().ledger(id, &query).unwrap().items;
+        entries.iter().map(|entry| entry.scheduled_at).collect::<Vec<_>>()
     };
-    assert_eq!(firsts(0, 60), []);
-    assert_eq!(firsts(200, 300), [at(60)]);
-    assert_eq!(firsts(300, 361), [at(60), at(360)]);
-    assert_eq!(firsts(301, 420), [at(360)]);
-    assert_eq!(firsts(400, 300), []);
+    assert_eq!(starts(0, 60), []);
+    assert_eq!(starts(200, 300), [at(60)]);
+    assert_eq!(starts(300, 361), [at(60), at(360)]);
+    assert_eq!(starts(301, 420), [at(360)]);
+    assert_eq!(starts(400, 300), []);
 }
 
 #[test]
-fn what_something_was_done_to_may_be_called_as_it_is_shown() {
-    let finds = |wanted: &str, (namespace, to): (&str, &str)| {
+fn the_audit_resource_filter_accepts_displayed_names() {
+    let finds = |filter: &str, (namespace, to): (&str, &str)| {
         let row = AuditRow { namespace: Some(namespace.into()), to: to.into(), ..AuditRow::default() };
-        AuditQuery { to: Some(wanted.into()), ..AuditQuery::default() }.wants(&row)
+        AuditQuery { resource: Some(filter.into()), ..AuditQuery::default() }.matches(&row)
     };
-    for wanted in ["invoice", "bill/invoice"] {
-        assert!(finds(wanted, ("bill", "invoice")), "{wanted}");
+    for filter in ["invoice", "bill/invoice"] {
+        assert!(finds(filter, ("bill", "invoice")), "{filter}");
     }
-    for wanted in ["invoice", "t7", "bill/invoice", "bill/invoice (t7)"] {
-        assert!(finds(wanted, ("bill", "invoice (t7)")), "{wanted}");
+    for filter in ["invoice", "t7", "bill/invoice", "bill/invoice (t7)"] {
+        assert!(finds(filter, ("bill", "invoice (t7)")), "{filter}");
     }
     assert!(finds("bill", ("bill", "")) && finds("bill/a/b", ("bill", "a/b")));
-    for (wanted, row) in [("billing", ("bill", "ing")), ("billing", ("bill", "")), ("bill", ("bill", "invoice"))] {
-        assert!(!finds(wanted, row), "{wanted}: {row:?}");
+    for (filter, row) in [("billing", ("bill", "ing")), ("billing", ("bill", "")), ("bill", ("bill", "invoice"))] {
+        assert!(!finds(filter, row), "{filter}: {row:?}");
     }
 }

@@ -19,7 +19,7 @@ fn pair(number: usize) -> Batch {
 }
 
 /// What happens before the crash; the databases stay open for it.
-fn write_synced_and_not(disk: &Arc<dyn Disk>) -> [Arc<dyn Engine>; 2] {
+fn write_synced_and_unsynced(disk: &Arc<dyn Disk>) -> [Arc<dyn Engine>; 2] {
     let log = open(disk, "log", Purpose::Log);
     let state = open(disk, "state", Purpose::State);
     log.write(put(A, "1", "before a sync")).unwrap();
@@ -30,7 +30,7 @@ fn write_synced_and_not(disk: &Arc<dyn Disk>) -> [Arc<dyn Engine>; 2] {
     [log, state]
 }
 
-fn assert_only_the_unsynced_is_lost(disk: &Arc<dyn Disk>) {
+fn assert_only_unsynced_writes_are_lost(disk: &Arc<dyn Disk>) {
     let log = open(disk, "log", Purpose::Log);
     assert_eq!(rows(&*log, A), ["1=before a sync", "2=synced"]);
     let state = open(disk, "state", Purpose::State);
@@ -41,37 +41,37 @@ fn assert_only_the_unsynced_is_lost(disk: &Arc<dyn Disk>) {
 }
 
 #[test]
-fn memory_loses_only_the_unsynced() {
+fn memory_loses_only_unsynced_writes() {
     let hardware = MemDisk::new();
-    let _open = write_synced_and_not(&hardware.attach());
+    let _open = write_synced_and_unsynced(&hardware.attach());
     hardware.power_off();
-    assert_only_the_unsynced_is_lost(&hardware.attach());
+    assert_only_unsynced_writes_are_lost(&hardware.attach());
 }
 
 #[test]
-fn a_power_failure_keeps_whole_batches_from_the_oldest_on() {
-    for spared in 0..=5 {
+fn a_power_failure_keeps_a_prefix_of_whole_batches() {
+    for surviving in 0..=5 {
         let hardware = MemDisk::new();
         let state = open(&hardware.attach(), "state", Purpose::State);
         for number in 0..5 {
             state.write(pair(number)).unwrap();
         }
-        hardware.power_off_sparing(|name, unsynced| {
+        hardware.power_off_keeping(|name, unsynced| {
             assert_eq!((name, unsynced), ("state", 5));
-            spared
+            surviving
         });
         let state = open(&hardware.attach(), "state", Purpose::State);
-        let wanted: Vec<String> = (0..spared).map(|number| format!("{number:04}=v")).collect();
-        assert_eq!(rows(&*state, A), wanted);
-        assert_eq!(rows(&*state, B), wanted);
+        let expected: Vec<String> = (0..surviving).map(|number| format!("{number:04}=v")).collect();
+        assert_eq!(rows(&*state, A), expected);
+        assert_eq!(rows(&*state, B), expected);
         hardware.power_off();
         let state = open(&hardware.attach(), "state", Purpose::State);
-        assert_eq!(rows(&*state, A), wanted, "what a failure spared is on the disk");
+        assert_eq!(rows(&*state, A), expected, "what a failure spared is on the disk");
     }
 }
 
 #[test]
-fn the_dead_cannot_write() {
+fn handles_from_before_a_power_failure_are_unusable() {
     let hardware = MemDisk::new();
     let disk = hardware.attach();
     let engine = open(&disk, "db", Purpose::Log);
@@ -92,7 +92,7 @@ fn the_dead_cannot_write() {
 }
 
 #[test]
-fn files_are_cut_to_what_was_synced() {
+fn a_power_failure_truncates_files_to_their_synced_length() {
     let hardware = MemDisk::new();
     let disk = hardware.attach();
     disk.append("in/a", b"synced").unwrap();
@@ -108,7 +108,7 @@ fn files_are_cut_to_what_was_synced() {
 }
 
 #[test]
-fn a_write_is_durable_only_when_its_sync_has_taken_its_time() {
+fn a_write_is_durable_only_after_its_sync_delay() {
     use futures::FutureExt;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -147,7 +147,7 @@ fn a_failed_sync_stops_the_database() {
 }
 
 #[test]
-fn a_full_disk_takes_no_writes() {
+fn a_full_disk_rejects_writes() {
     let hardware = MemDisk::new();
     let disk = hardware.attach();
     let engine: Arc<dyn Engine> = open(&disk, "db", Purpose::Log);
@@ -162,13 +162,13 @@ fn a_full_disk_takes_no_writes() {
 }
 
 #[test]
-fn a_thief_of_the_disk_reads_what_is_on_it() {
+fn contains_text_searches_keys_values_and_files() {
     let hardware = MemDisk::new();
     let disk = hardware.attach();
     open(&disk, "db", Purpose::Log).write(put(A, "key", "a value")).unwrap();
     disk.append("in/a", b"of a file").unwrap();
-    for (text, is_there) in [("key", true), ("val", true), ("file", true), ("keya", false), ("secret", false)] {
-        assert_eq!(hardware.shows(text), is_there, "{text}");
+    for (text, expected) in [("key", true), ("val", true), ("file", true), ("keya", false), ("secret", false)] {
+        assert_eq!(hardware.contains_text(text), expected, "{text}");
     }
 }
 
@@ -191,33 +191,33 @@ mod rocks {
         let mut child = std::process::Command::new(program);
         child.args(["--exact", test]).env(CHILD_DIRECTORY, directory);
         let output = child.output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.signal().is_some(), "the child ended otherwise: {}\n{said}", output.status);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.signal().is_some(), "the child ended otherwise: {}\n{stdout}", output.status);
         Arc::new(FsDisk::open(directory).unwrap())
     }
 
     /// The disk to work on, if this process is the child.
-    fn disk_of_child() -> Option<Arc<dyn Disk>> {
+    fn child_disk() -> Option<Arc<dyn Disk>> {
         let directory = std::env::var_os(CHILD_DIRECTORY)?;
         Some(Arc::new(FsDisk::open(directory).unwrap()))
     }
 
     #[test]
-    fn rocks_loses_only_the_unsynced() {
-        if let Some(disk) = disk_of_child() {
-            let _open = write_synced_and_not(&disk);
+    fn rocks_loses_only_unsynced_writes() {
+        if let Some(disk) = child_disk() {
+            let _open = write_synced_and_unsynced(&disk);
             std::process::abort();
         }
         let directory = tempfile::tempdir().unwrap();
         let disk = crash_in_child("crash::rocks::rocks_loses_only_the_unsynced", directory.path());
-        assert_only_the_unsynced_is_lost(&disk);
+        assert_only_unsynced_writes_are_lost(&disk);
     }
 
     /// The first file with this ending.
-    fn file(directory: &Path, ending: &str) -> PathBuf {
+    fn first_file(directory: &Path, suffix: &str) -> PathBuf {
         let mut names: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         names.sort();
-        names.into_iter().find(|path| path.extension().is_some_and(|found| found == ending)).unwrap()
+        names.into_iter().find(|path| path.extension().is_some_and(|found| found == suffix)).unwrap()
     }
 
     /// Flips one byte in the first half of a file.
@@ -237,7 +237,7 @@ mod rocks {
             block_on(engine.write_synced(put(A, &format!("{number:04}"), &"v".repeat(1000)))).unwrap();
         }
         drop(engine);
-        let path = file(&directory.join("log"), "log");
+        let path = first_file(&directory.join("log"), "log");
         assert!(fs::metadata(&path).unwrap().len() > 1000 * RECORDS as u64);
         path
     }
@@ -282,7 +282,7 @@ mod rocks {
         engine.flush().unwrap();
         drop(engine);
         drop(disk);
-        damage(&file(&directory.path().join("state"), "sst"));
+        damage(&first_file(&directory.path().join("state"), "sst"));
         let disk = FsDisk::open(directory.path()).unwrap();
         let engine = disk.open("state", Purpose::State, &crate::FAMILIES).unwrap();
         let scan = engine.scan(A, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded, false);
@@ -293,7 +293,7 @@ mod rocks {
 
     #[test]
     fn families_are_flushed_together_when_memory_runs_out() {
-        if let Some(disk) = disk_of_child() {
+        if let Some(disk) = child_disk() {
             // Open until the end: closing it would flush everything.
             let state = open(&disk, "state", Purpose::State);
             write_more_than_memtables_hold(&*state);

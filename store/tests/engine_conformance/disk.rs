@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use campanile_store::engine::Purpose;
 
-use crate::{Bench, on_both, open};
+use crate::{Fixture, on_both, open};
 
 on_both!(
     a_small_file_is_replaced_whole,
@@ -15,8 +15,8 @@ on_both!(
     there_is_space,
 );
 
-fn a_small_file_is_replaced_whole(bench: Bench) {
-    let disk = bench.disk;
+fn a_small_file_is_replaced_atomically(fixture: Fixture) {
+    let disk = fixture.disk;
     assert_eq!(disk.read_file("state/CURRENT").unwrap(), None);
     disk.write_file("state/CURRENT", b"a long first content").unwrap();
     disk.write_file("state/CURRENT", b"short").unwrap();
@@ -24,8 +24,8 @@ fn a_small_file_is_replaced_whole(bench: Bench) {
     assert_eq!(disk.list("state").unwrap(), [("CURRENT".to_owned(), 5)], "nothing is left beside it");
 }
 
-fn a_file_grows_and_is_read_in_parts(bench: Bench) {
-    let disk = bench.disk;
+fn a_file_is_appended_to_and_read_in_chunks(fixture: Fixture) {
+    let disk = fixture.disk;
     disk.append("in/coming", b"0123").unwrap();
     disk.append("in/coming", b"").unwrap();
     disk.append("in/coming", b"456789").unwrap();
@@ -40,8 +40,8 @@ fn a_file_grows_and_is_read_in_parts(bench: Bench) {
     assert_eq!(disk.read_at("in/nothing", 0, 4).unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-fn directories_are_listed_in_order(bench: Bench) {
-    let disk = bench.disk;
+fn directories_are_listed_in_order(fixture: Fixture) {
+    let disk = fixture.disk;
     assert!(disk.list("nowhere").unwrap().is_empty());
     assert!(disk.list_dirs("nowhere").unwrap().is_empty());
     for name in ["d/b", "d/a", "d/sub2/x", "d/sub1/deep/x"] {
@@ -53,8 +53,8 @@ fn directories_are_listed_in_order(bench: Bench) {
     drop(database);
 }
 
-fn a_directory_is_removed_with_all_in_it(bench: Bench) {
-    let disk = bench.disk;
+fn a_directory_is_removed_recursively(fixture: Fixture) {
+    let disk = fixture.disk;
     disk.append("d/e/f", b"x").unwrap();
     disk.append("de", b"x").unwrap();
     drop(open(&disk, "d/db", Purpose::State));
@@ -65,8 +65,8 @@ fn a_directory_is_removed_with_all_in_it(bench: Bench) {
     assert!(disk.read_file("de").unwrap().is_some(), "a name that only begins alike stays");
 }
 
-fn no_name_leads_out_of_the_disk(bench: Bench) {
-    let disk = bench.disk;
+fn names_cannot_escape_the_data_directory(fixture: Fixture) {
+    let disk = fixture.disk;
     for name in ["../x", "/etc/hostname", "a/../../x", ""] {
         assert_eq!(disk.read_file(name).unwrap_err().kind(), ErrorKind::InvalidInput);
         assert_eq!(disk.write_file(name, b"").unwrap_err().kind(), ErrorKind::InvalidInput);
@@ -77,7 +77,7 @@ fn no_name_leads_out_of_the_disk(bench: Bench) {
     }
 }
 
-fn there_is_space(bench: Bench) {
-    let space = bench.disk.space().unwrap();
+fn free_and_total_space_are_reported(fixture: Fixture) {
+    let space = fixture.disk.space().unwrap();
     assert!(0 < space.free_bytes && space.free_bytes <= space.total_bytes);
 }

@@ -9,7 +9,7 @@ use futures::executor::block_on;
 
 use campanile_store::engine::{Batch, Family, Purpose, Read};
 
-use crate::{A, B, Bench, get, on_both, open, put, rows, text};
+use crate::{A, B, Fixture, get, on_both, open, put, rows, text};
 
 on_both!(
     a_row_is_read_back_and_deleted,
@@ -31,8 +31,8 @@ on_both!(
     statistics_are_told_once_each_and_follow_what_is_written,
 );
 
-fn a_row_is_read_back_and_deleted(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_row_is_read_back_and_deleted(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     assert_eq!(get(&*engine, A, "k"), None);
     engine.write(put(A, "k", "one")).unwrap();
     assert_eq!(get(&*engine, A, "k").as_deref(), Some("one"));
@@ -52,9 +52,9 @@ fn a_row_is_read_back_and_deleted(bench: Bench) {
 }
 
 /// A row that is there and not found would be a fire that is dropped: so from many files and blocks, and from memory.
-fn many_rows_are_read_in_any_order(bench: Bench) {
+fn many_rows_are_read_in_any_order(fixture: Fixture) {
     const ROWS: usize = 3000;
-    let engine = open(&bench.disk, "db", Purpose::State);
+    let engine = open(&fixture.disk, "db", Purpose::State);
     let key = |number: usize| format!("{number:08}").into_bytes();
     for files in 0..4 {
         let mut batch = Batch::default();
@@ -72,15 +72,15 @@ fn many_rows_are_read_in_any_order(bench: Bench) {
     for order in [rising.clone(), falling, scattered] {
         let keys: Vec<Vec<u8>> = order.iter().map(|number| key(*number)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let wanted: Vec<Option<Vec<u8>>> =
+        let expected: Vec<Option<Vec<u8>>> =
             order.iter().map(|number| (*number < ROWS).then(|| number.to_string().into_bytes())).collect();
-        assert!(engine.get_many(A, &keys).unwrap() == wanted);
-        assert!(engine.snapshot().get_many(A, &keys).unwrap() == wanted);
+        assert!(engine.get_many(A, &keys).unwrap() == expected);
+        assert!(engine.snapshot().get_many(A, &keys).unwrap() == expected);
     }
 }
 
-fn scans_keep_to_their_bounds(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn scans_respect_their_bounds(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     for key in ["a", "b", "b\0", "c", "d"] {
         engine.write(put(A, key, "v")).unwrap();
     }
@@ -113,8 +113,8 @@ fn scans_keep_to_their_bounds(bench: Bench) {
     assert_eq!(keys(Excluded("d"), Unbounded), [""; 0]);
 }
 
-fn a_scan_sees_no_later_write(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_scan_sees_no_later_write(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     for key in ["a", "b", "c"] {
         engine.write(put(A, key, "old")).unwrap();
     }
@@ -125,8 +125,8 @@ fn a_scan_sees_no_later_write(bench: Bench) {
     assert_eq!(scan.map(|row| text(row.unwrap())).collect::<Vec<_>>(), ["b=old", "c=old"]);
 }
 
-fn a_batch_is_applied_in_order_and_across_families(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_batch_is_applied_in_order_and_across_families(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     let mut batch = Batch::default();
     batch.put(A, "k".into(), "one".into());
     batch.delete(A, "k".into());
@@ -139,16 +139,16 @@ fn a_batch_is_applied_in_order_and_across_families(bench: Bench) {
     assert_eq!(rows(&*engine, B), ["k=three"]);
 }
 
-fn a_batch_with_an_unknown_family_changes_nothing(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_batch_with_an_unknown_family_changes_nothing(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     let mut batch = put(A, "k", "v");
     batch.put(Family("unknown"), "k".into(), "v".into());
     assert_eq!(engine.write(batch).unwrap_err().kind(), ErrorKind::InvalidInput);
     assert_eq!(rows(&*engine, A), [""; 0]);
 }
 
-fn a_range_is_deleted_without_its_end(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::Log);
+fn a_range_deletion_excludes_its_end(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::Log);
     for key in ["a", "b", "c", "d"] {
         engine.write(put(A, key, "v")).unwrap();
     }
@@ -168,8 +168,8 @@ fn a_range_is_deleted_without_its_end(bench: Bench) {
     assert_eq!(rows(&*engine, A), ["c=again", "d=v"]);
 }
 
-fn a_snapshot_stays_as_it_was(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_snapshot_ignores_later_writes(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     engine.write(put(A, "k", "old")).unwrap();
     let snapshot = engine.snapshot();
     engine.write(put(A, "k", "new")).unwrap();
@@ -184,59 +184,59 @@ fn a_snapshot_stays_as_it_was(bench: Bench) {
     assert_eq!(rows(&*engine, A), [""; 0]);
 }
 
-fn a_snapshot_outlives_its_engine(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_snapshot_outlives_its_engine(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     engine.write(put(A, "k", "v")).unwrap();
     let snapshot = engine.snapshot();
     drop(engine);
     assert_eq!(rows(&*snapshot, A), ["k=v"]);
-    assert!(bench.disk.open("db", Purpose::State, &crate::FAMILIES).is_err(), "the snapshot keeps it open");
+    assert!(fixture.disk.open("db", Purpose::State, &crate::FAMILIES).is_err(), "the snapshot keeps it open");
     drop(snapshot);
-    open(&bench.disk, "db", Purpose::State);
+    open(&fixture.disk, "db", Purpose::State);
 }
 
-fn a_database_opens_once(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
-    assert!(bench.disk.open("db", Purpose::State, &crate::FAMILIES).is_err());
+fn a_database_cannot_be_opened_twice(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
+    assert!(fixture.disk.open("db", Purpose::State, &crate::FAMILIES).is_err());
     drop(engine);
-    open(&bench.disk, "db", Purpose::State);
+    open(&fixture.disk, "db", Purpose::State);
 }
 
-fn a_checkpoint_is_an_independent_database(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_checkpoint_is_an_independent_database(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     engine.write(put(A, "k", "then")).unwrap();
     engine.flush().unwrap();
     engine.checkpoint("copies/1").unwrap();
-    let files = bench.disk.list("copies/1").unwrap();
+    let files = fixture.disk.list("copies/1").unwrap();
     assert!(!files.iter().any(|(name, _)| name.starts_with("LO")), "its reader left a log or a lock: {files:?}");
     engine.write(put(A, "k", "now")).unwrap();
 
-    let copy = open(&bench.disk, "copies/1", Purpose::State);
+    let copy = open(&fixture.disk, "copies/1", Purpose::State);
     assert_eq!(rows(&*copy, A), ["k=then"]);
     copy.write(put(A, "k", "otherwise")).unwrap();
     copy.flush().unwrap();
     assert_eq!(rows(&*engine, A), ["k=now"]);
     drop(engine);
-    bench.disk.remove_dir("db").unwrap();
+    fixture.disk.remove_dir("db").unwrap();
     assert_eq!(rows(&*copy, A), ["k=otherwise"]);
-    assert_eq!(bench.disk.list_dirs("copies").unwrap(), ["1"]);
+    assert_eq!(fixture.disk.list_dirs("copies").unwrap(), ["1"]);
 }
 
-fn a_checkpoint_holds_unsynced_writes(bench: Bench) {
+fn a_checkpoint_holds_unsynced_writes(fixture: Fixture) {
     for (name, purpose) in [("log", Purpose::Log), ("state", Purpose::State)] {
-        let engine = open(&bench.disk, name, purpose);
+        let engine = open(&fixture.disk, name, purpose);
         engine.write(put(A, "k", "v")).unwrap();
         engine.write(put(B, "k", "w")).unwrap();
         let copy = format!("{name}-copy");
         engine.checkpoint(&copy).unwrap();
-        let copy = open(&bench.disk, &copy, purpose);
+        let copy = open(&fixture.disk, &copy, purpose);
         assert_eq!((rows(&*copy, A), rows(&*copy, B)), (vec!["k=v".to_owned()], vec!["k=w".to_owned()]));
     }
 }
 
 /// The state's position is written together with the rows, and read in the copy.
-fn a_checkpoint_made_under_writes_is_of_one_moment(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_checkpoint_taken_during_writes_is_consistent(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     let write = |number: u64| {
         let mut batch = put(A, "k", &number.to_string());
         batch.put(B, "k".into(), number.to_string().into());
@@ -244,13 +244,13 @@ fn a_checkpoint_made_under_writes_is_of_one_moment(bench: Bench) {
     };
     let number = |reader: &dyn Read, family| get(reader, family, "k").expect("a row").parse::<u64>().expect("a number");
     write(0);
-    let enough = AtomicBool::new(false);
+    let stop = AtomicBool::new(false);
     let copies = std::thread::scope(|scope| {
-        scope.spawn(|| (1..).take_while(|_| !enough.load(Ordering::Relaxed)).for_each(write));
+        scope.spawn(|| (1..).take_while(|_| !stop.load(Ordering::Relaxed)).for_each(write));
         // Nothing here panics: the writer would go on for ever.
         let copy = |name: &'static str| (name, engine.get(A, b"k"), engine.checkpoint(name));
         let copies = ["copies/1", "copies/2", "copies/3", "copies/4"].map(copy);
-        enough.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         copies
     });
     for (name, before, copy) in copies {
@@ -260,39 +260,39 @@ fn a_checkpoint_made_under_writes_is_of_one_moment(bench: Bench) {
         assert_eq!(number(&*copy, B), copied);
         assert!(copied >= before, "{copied} is copied, and {before} was written before");
         drop(copy);
-        let opened = open(&bench.disk, name, Purpose::State);
+        let opened = open(&fixture.disk, name, Purpose::State);
         assert_eq!((number(&*opened, A), number(&*opened, B)), (copied, copied));
     }
 }
 
-fn a_checkpoint_replaces_nothing(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn a_checkpoint_rejects_an_existing_or_invalid_directory(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     engine.write(put(A, "k", "v")).unwrap();
     engine.checkpoint("copy").unwrap();
     assert!(engine.checkpoint("copy").is_err());
     assert!(engine.checkpoint("../copy").is_err());
 }
 
-fn synced_writes_survive_reopening(bench: Bench) {
+fn synced_writes_survive_reopening(fixture: Fixture) {
     for (name, purpose) in [("log", Purpose::Log), ("state", Purpose::State)] {
-        let engine = open(&bench.disk, name, purpose);
+        let engine = open(&fixture.disk, name, purpose);
         block_on(engine.write_synced(put(A, "k", "v"))).unwrap();
         drop(engine);
-        let engine = open(&bench.disk, name, purpose);
+        let engine = open(&fixture.disk, name, purpose);
         assert_eq!(rows(&*engine, A), ["k=v"]);
     }
 }
 
-fn families_are_fixed(bench: Bench) {
-    drop(open(&bench.disk, "db", Purpose::State));
-    assert!(bench.disk.open("db", Purpose::State, &[A]).is_err(), "a family is left out");
-    let more = bench.disk.open("db", Purpose::State, &[A, B, Family("c")]).unwrap();
+fn families_can_be_added_but_not_omitted(fixture: Fixture) {
+    drop(open(&fixture.disk, "db", Purpose::State));
+    assert!(fixture.disk.open("db", Purpose::State, &[A]).is_err(), "a family is left out");
+    let more = fixture.disk.open("db", Purpose::State, &[A, B, Family("c")]).unwrap();
     more.write(put(Family("c"), "k", "v")).unwrap();
     assert_eq!(rows(&*more, Family("c")), ["k=v"]);
 }
 
-fn statistics_are_told_once_each_and_follow_what_is_written(bench: Bench) {
-    let engine = open(&bench.disk, "db", Purpose::State);
+fn statistics_have_unique_names_and_reflect_writes(fixture: Fixture) {
+    let engine = open(&fixture.disk, "db", Purpose::State);
     let empty = engine.statistics();
     engine.write(put(A, "k", &"v".repeat(1 << 20))).unwrap();
     let full = engine.statistics();

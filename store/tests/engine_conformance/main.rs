@@ -16,20 +16,20 @@ pub const B: Family = Family("b");
 pub const FAMILIES: [Family; 2] = [A, B];
 
 /// A disk, and what has to stay alive with it.
-pub struct Bench {
+pub struct Fixture {
     pub disk: Arc<dyn Disk>,
     _directory: Option<tempfile::TempDir>,
 }
 
-pub fn in_memory() -> Bench {
-    Bench { disk: MemDisk::new().attach(), _directory: None }
+pub fn in_memory() -> Fixture {
+    Fixture { disk: MemDisk::new().attach(), _directory: None }
 }
 
 #[cfg(not(madsim))]
-pub fn on_file_system() -> Bench {
+pub fn on_file_system() -> Fixture {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let disk = campanile_store::engine::FsDisk::open(directory.path()).expect("a directory to use");
-    Bench { disk: Arc::new(disk), _directory: Some(directory) }
+    Fixture { disk: Arc::new(disk), _directory: Some(directory) }
 }
 
 /// Makes a test of each named function for each implementation.

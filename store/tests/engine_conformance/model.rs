@@ -7,7 +7,7 @@ use std::sync::Arc;
 use campanile_store::engine::{Batch, Engine, Op, Purpose, Read};
 use proptest::prelude::*;
 
-use crate::{A, B, Bench, open};
+use crate::{A, B, Fixture, open};
 
 type Model = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
@@ -84,8 +84,8 @@ fn scan_model(model: &Model, lower: &Bound<Vec<u8>>, upper: &Bound<Vec<u8>>, rev
 fn assert_same(reader: &dyn Read, model: &Model) {
     for family in [A, B] {
         let rows = reader.scan(family, Bound::Unbounded, Bound::Unbounded, false).map(|row| row.unwrap());
-        let wanted = model.iter().filter(|((name, _), _)| *name == family.0);
-        assert!(rows.eq(wanted.map(|((_, key), value)| (key.clone(), value.clone()))), "family {}", family.0);
+        let expected = model.iter().filter(|((name, _), _)| *name == family.0);
+        assert!(rows.eq(expected.map(|((_, key), value)| (key.clone(), value.clone()))), "family {}", family.0);
     }
     for ((family, key), value) in model {
         let family = if *family == A.0 { A } else { B };
@@ -101,8 +101,8 @@ fn assert_same(reader: &dyn Read, model: &Model) {
     }
 }
 
-fn check(bench: &Bench, purpose: Purpose, steps: &[Step]) {
-    let mut engine: Arc<dyn Engine> = open(&bench.disk, "db", purpose);
+fn check(fixture: &Fixture, purpose: Purpose, steps: &[Step]) {
+    let mut engine: Arc<dyn Engine> = open(&fixture.disk, "db", purpose);
     let mut model = Model::new();
     let mut snapshots: Vec<(Arc<dyn Read>, Model)> = Vec::new();
     for step in steps {
@@ -119,7 +119,7 @@ fn check(bench: &Bench, purpose: Purpose, steps: &[Step]) {
                 }
                 engine.flush().unwrap();
                 drop(engine);
-                engine = open(&bench.disk, "db", purpose);
+                engine = open(&fixture.disk, "db", purpose);
             }
             Step::Scan { lower, upper, reverse } => {
                 let (low, high) = (lower.as_ref().map(Vec::as_slice), upper.as_ref().map(Vec::as_slice));

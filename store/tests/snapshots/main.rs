@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use campanile_model::Partition;
 use campanile_store::engine::{Batch, Disk, Engine, Family, MemDisk, Read};
-use campanile_store::snapshot::{Generation, Manifest, Received, Snapshot, Snapshots};
+use campanile_store::snapshot::{Generation, Manifest, ReceivedSnapshot, Snapshot, Snapshots};
 use campanile_store::{StoreError, StoreResult};
 
 const ROWS: Family = Family("rows");
@@ -34,23 +34,23 @@ fn take(snapshots: &Snapshots, engine: &Arc<dyn Engine>, index: u64) -> StoreRes
 }
 
 /// Sends a snapshot in small pieces.
-fn transfer(from: &Snapshot, to: &Snapshots) -> StoreResult<Received> {
+fn transfer(from: &Snapshot, to: &Snapshots) -> StoreResult<ReceivedSnapshot> {
     let mut receiving = to.receive(from.manifest().clone())?;
     for file in 0..from.manifest().files.len() {
         loop {
-            let offset = receiving.arrived_bytes(file).expect("a file of the manifest");
-            let piece = from.read(file, offset, 1000)?;
-            if piece.is_empty() {
+            let offset = receiving.received_bytes(file).expect("a file of the manifest");
+            let chunk = from.read(file, offset, 1000)?;
+            if chunk.is_empty() {
                 break;
             }
-            receiving.write(file, offset, &piece)?;
+            receiving.write(file, offset, &chunk)?;
         }
     }
     receiving.finish()
 }
 
 /// A snapshot at index 100 of the values "a", "b", on a disk of its own.
-fn sender(disk: &Arc<dyn Disk>) -> Arc<Snapshot> {
+fn sample_snapshot(disk: &Arc<dyn Disk>) -> Arc<Snapshot> {
     let (snapshots, generation) = open(disk);
     write(generation.engine(), 1, "a");
     write(generation.engine(), 2, "b");
@@ -95,12 +95,12 @@ on_both!(
     a_lost_state_is_not_taken_for_an_empty_one,
 );
 
-fn a_snapshot_is_of_one_life(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
+fn a_snapshot_does_not_survive_a_restart(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     assert!(snapshots.latest().is_none());
     write(generation.engine(), 1, "a");
     let taken = take(&snapshots, generation.engine(), 7).unwrap();
-    assert_eq!((taken.manifest().index, taken.manifest().mark.as_slice()), (7, &b"mark 7"[..]));
+    assert_eq!((taken.manifest().index, taken.manifest().applied_meta.as_slice()), (7, &b"mark 7"[..]));
     assert!(taken.manifest().total_bytes() > 0);
     assert_eq!(snapshots.latest().unwrap().manifest(), taken.manifest());
     drop((taken, snapshots, generation));
@@ -109,7 +109,7 @@ fn a_snapshot_is_of_one_life(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     assert_eq!(values(&**generation.engine()), ["a"]);
 }
 
-fn only_the_latest_and_those_being_read_are_kept(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
+fn only_the_latest_snapshot_and_those_in_use_are_kept(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     let count = || disk.list_dirs("snapshots").unwrap().len();
     write(generation.engine(), 1, "a");
@@ -140,7 +140,7 @@ fn a_later_snapshot_is_not_replaced_by_an_earlier_one(disk: Arc<dyn Disk>, _: Ar
     assert_eq!(disk.list_dirs("snapshots").unwrap().len(), 1);
 }
 
-fn a_copy_that_cannot_be_read_is_removed(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
+fn an_unreadable_checkpoint_is_removed(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     write(generation.engine(), 1, "a");
     let failed = snapshots.take(&**generation.engine(), Partition::FIRST, |copy| {
@@ -152,21 +152,21 @@ fn a_copy_that_cannot_be_read_is_removed(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) 
     assert!(disk.list_dirs("snapshots").unwrap().is_empty());
 }
 
-fn a_released_snapshot_goes_when_nobody_reads_it(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
+fn a_released_snapshot_is_removed_after_its_last_reader(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     let count = || disk.list_dirs("snapshots").unwrap().len();
-    let read = take(&snapshots, generation.engine(), 3).unwrap();
+    let held = take(&snapshots, generation.engine(), 3).unwrap();
     snapshots.release_before(3);
     assert!(snapshots.latest().is_some(), "it is not of before");
     snapshots.release_before(4);
     assert!(snapshots.latest().is_none());
     assert_eq!(count(), 1);
-    drop(read);
+    drop(held);
     assert_eq!(count(), 0);
 }
 
-fn a_state_travels(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
-    let sent = sender(&from);
+fn a_transferred_state_is_installed_and_can_be_sent_back(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
+    let sent = sample_snapshot(&from);
     let (snapshots, old) = open(&to);
     write(old.engine(), 9, "old");
     let view = old.engine().snapshot();
@@ -193,7 +193,7 @@ fn a_state_travels(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
     assert_eq!(values(&**generation.engine()), ["a", "b", "c"]);
 }
 
-fn leftovers_are_removed_at_the_start(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
+fn leftovers_are_removed_at_startup(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     write(generation.engine(), 1, "a");
     generation.engine().flush().unwrap();
@@ -208,34 +208,34 @@ fn leftovers_are_removed_at_the_start(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     assert_eq!(values(&**generation.engine()), ["a"]);
 }
 
-fn refused<T>(result: StoreResult<T>) -> bool {
-    matches!(result, Err(StoreError::Refused(_)))
+fn is_rejected<T>(result: StoreResult<T>) -> bool {
+    matches!(result, Err(StoreError::SnapshotRejected(_)))
 }
 
-fn what_does_not_fit_the_manifest_is_refused(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
-    let sent = sender(&from);
+fn chunks_that_do_not_match_the_manifest_are_rejected(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
+    let sent = sample_snapshot(&from);
     let (snapshots, _generation) = open(&to);
     let count = sent.manifest().files.len();
     let large = (0..count).find(|file| sent.manifest().files[*file].bytes >= 8).expect("a file");
     let bytes = sent.read(large, 0, usize::MAX).unwrap();
-    assert!(refused(sent.read(count, 0, 1)));
+    assert!(is_rejected(sent.read(count, 0, 1)));
     assert_eq!(sent.read(large, bytes.len() as u64, 1).unwrap(), b"");
 
     let mut receiving = snapshots.receive(sent.manifest().clone()).unwrap();
-    assert!(refused(receiving.write(count, 0, b"x")), "no such file");
-    assert!(refused(receiving.write(large, 1, &bytes[1..])), "a gap");
+    assert!(is_rejected(receiving.write(count, 0, b"x")), "no such file");
+    assert!(is_rejected(receiving.write(large, 1, &bytes[1..])), "a gap");
     receiving.write(large, 0, &bytes[..4]).unwrap();
-    assert!(refused(receiving.write(large, 0, &bytes[..4])), "the same again");
-    assert!(refused(receiving.write(large, 4, &bytes)), "too much");
+    assert!(is_rejected(receiving.write(large, 0, &bytes[..4])), "the same again");
+    assert!(is_rejected(receiving.write(large, 4, &bytes)), "too much");
     receiving.write(large, 4, &bytes[4..]).unwrap();
-    assert!(refused(receiving.write(large, bytes.len() as u64, b"x")), "one byte too much");
+    assert!(is_rejected(receiving.write(large, bytes.len() as u64, b"x")), "one byte too much");
     drop(receiving);
-    assert!(refused(snapshots.receive(sent.manifest().clone()).unwrap().finish()), "nothing has come");
+    assert!(is_rejected(snapshots.receive(sent.manifest().clone()).unwrap().finish()), "nothing has come");
     assert_eq!(to.list_dirs("state").unwrap(), ["1"], "what came is gone");
 }
 
-fn harm_on_the_way_is_noticed(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
-    let sent = sender(&from);
+fn corruption_in_transit_is_detected(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
+    let sent = sample_snapshot(&from);
     let (snapshots, _generation) = open(&to);
     let mut receiving = snapshots.receive(sent.manifest().clone()).unwrap();
     for (number, file) in sent.manifest().files.iter().enumerate() {
@@ -247,11 +247,11 @@ fn harm_on_the_way_is_noticed(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
         }
         receiving.write(number, 0, &bytes).unwrap();
     }
-    assert!(refused(receiving.finish()));
+    assert!(is_rejected(receiving.finish()));
 }
 
-fn hostile_manifests_are_refused(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
-    let good = sender(&from).manifest().clone();
+fn invalid_manifests_are_rejected(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
+    let good = sample_snapshot(&from).manifest().clone();
     let (snapshots, _generation) = open(&to);
     let with = |change: &dyn Fn(&mut Manifest)| {
         let mut manifest = good.clone();
@@ -259,15 +259,15 @@ fn hostile_manifests_are_refused(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
         snapshots.receive(manifest)
     };
     for name in ["", "..", "../x", "/etc/passwd", "sub/file", "a\0b", "a b"] {
-        assert!(refused(with(&|manifest| manifest.files[0].name = name.into())), "{name:?}");
+        assert!(is_rejected(with(&|manifest| manifest.files[0].name = name.into())), "{name:?}");
     }
-    assert!(refused(with(&|manifest| manifest.files.push(manifest.files[0].clone()))));
-    assert!(refused(with(&|manifest| manifest.files.iter_mut().for_each(|file| file.bytes = u64::MAX))));
+    assert!(is_rejected(with(&|manifest| manifest.files.push(manifest.files[0].clone()))));
+    assert!(is_rejected(with(&|manifest| manifest.files.iter_mut().for_each(|file| file.bytes = u64::MAX))));
     assert!(with(&|_| ()).is_ok());
 }
 
-fn a_lost_state_is_not_taken_for_an_empty_one(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
-    let sent = sender(&from);
+fn a_lost_state_is_not_opened_as_an_empty_one(from: Arc<dyn Disk>, to: Arc<dyn Disk>) {
+    let sent = sample_snapshot(&from);
     let (snapshots, old) = open(&to);
     drop((snapshots.install(transfer(&sent, &snapshots).unwrap()).unwrap(), old, snapshots));
     to.remove_dir("state/2").unwrap();

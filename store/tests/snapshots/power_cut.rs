@@ -7,26 +7,29 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use campanile_store::engine::{Disk, Engine, Family, MemDisk, Purpose, Space};
 
-use crate::{open, sender, take, transfer, values, write};
+use crate::{open, sample_snapshot, take, transfer, values, write};
 
 /// A disk whose power fails before the operation after `left` more of them.
-struct Fused {
+struct CountdownDisk {
     hardware: MemDisk,
     disk: Arc<dyn Disk>,
-    left: AtomicUsize,
+    remaining: AtomicUsize,
 }
 
-impl Fused {
+impl CountdownDisk {
     fn disk(&self) -> &dyn Disk {
-        let burnt = self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_err();
-        if burnt {
+        let exhausted = self
+            .remaining
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1))
+            .is_err();
+        if exhausted {
             self.hardware.power_off();
         }
         &*self.disk
     }
 }
 
-impl Disk for Fused {
+impl Disk for CountdownDisk {
     fn open(&self, name: &str, purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>> {
         self.disk().open(name, purpose, families)
     }
@@ -61,7 +64,7 @@ impl Disk for Fused {
 
 /// Runs `work` on a disk with an old state, with the power failing after 0, 1, 2... operations, until it
 /// gets through; shows `check` what each failure left: whether the work had got through, and the state.
-fn cut_everywhere(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(bool, Vec<String>)) -> usize {
+fn cut_power_at_each_step(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(bool, Vec<String>)) -> usize {
     for operations in 0.. {
         let hardware = MemDisk::new();
         {
@@ -70,21 +73,21 @@ fn cut_everywhere(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(bool, Ve
             generation.engine().flush().unwrap();
         }
         let disk = hardware.attach();
-        let fused = Fused { hardware: hardware.clone(), disk, left: AtomicUsize::new(operations) };
-        let got_through = work(&(Arc::new(fused) as Arc<dyn Disk>));
+        let countdown = CountdownDisk { hardware: hardware.clone(), disk, remaining: AtomicUsize::new(operations) };
+        let succeeded = work(&(Arc::new(countdown) as Arc<dyn Disk>));
         hardware.power_off();
 
         let disk = hardware.attach();
         let (snapshots, generation) = open(&disk);
-        check(got_through, values(&**generation.engine()));
+        check(succeeded, values(&**generation.engine()));
         // Nothing of the attempt is left over.
         assert_eq!(disk.list_dirs("state").unwrap().len(), 1);
         assert!(disk.list_dirs("snapshots").unwrap().is_empty());
         // And it can be done now.
-        let sent = sender(&MemDisk::new().attach());
+        let sent = sample_snapshot(&MemDisk::new().attach());
         let again = snapshots.install(transfer(&sent, &snapshots).unwrap()).unwrap();
         assert_eq!(values(&**again.engine()), ["a", "b"]);
-        if got_through {
+        if succeeded {
             return operations;
         }
     }
@@ -93,23 +96,23 @@ fn cut_everywhere(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(bool, Ve
 
 #[test]
 fn an_install_leaves_the_old_state_or_the_new_one() {
-    let sent = sender(&MemDisk::new().attach());
+    let sent = sample_snapshot(&MemDisk::new().attach());
     let install = |disk: &Arc<dyn Disk>| {
         let Ok((snapshots, _old)) = campanile_store::snapshot::Snapshots::open(disk.clone(), &crate::FAMILIES) else {
             return false;
         };
         transfer(&sent, &snapshots).and_then(|received| snapshots.install(received)).is_ok()
     };
-    let operations = cut_everywhere(install, |got_through, values| {
+    let operations = cut_power_at_each_step(install, |succeeded, values| {
         let is_new = values == ["a", "b"];
         assert!(is_new || values == ["old"], "{values:?}");
-        assert!(is_new || !got_through);
+        assert!(is_new || !succeeded);
     });
     assert!(operations > 10, "the power was cut {operations} times");
 }
 
 #[test]
-fn taking_leaves_the_state_as_it_was() {
+fn an_interrupted_snapshot_leaves_the_state_unchanged() {
     let take_one = |disk: &Arc<dyn Disk>| {
         let Ok((snapshots, generation)) = campanile_store::snapshot::Snapshots::open(disk.clone(), &crate::FAMILIES)
         else {
@@ -117,5 +120,5 @@ fn taking_leaves_the_state_as_it_was() {
         };
         take(&snapshots, generation.engine(), 6).is_ok()
     };
-    cut_everywhere(take_one, |_, values| assert_eq!(values, ["old"]));
+    cut_power_at_each_step(take_one, |_, values| assert_eq!(values, ["old"]));
 }

@@ -17,9 +17,9 @@ use super::pattern::Pattern;
 /// No change of a clock is larger, and no two changes of one clock are as close.
 const WIDEST_CHANGE: SignedDuration = SignedDuration::from_hours(26);
 /// A local time this far ahead is looked up from shortly before it, and not change by change.
-const FAR: SignedDuration = SignedDuration::from_hours(5 * 24);
+const JUMP_THRESHOLD: SignedDuration = SignedDuration::from_hours(5 * 24);
 /// "Shortly before": further than any change and any offset reach.
-const APPROACH: SignedDuration = SignedDuration::from_hours(4 * 24);
+const JUMP_MARGIN: SignedDuration = SignedDuration::from_hours(4 * 24);
 
 /// What a policy does with an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +48,14 @@ struct Change {
     at: Timestamp,
     offset: Offset,
     /// What the clock would have shown.
-    stops: DateTime,
+    local_before: DateTime,
     /// What it shows instead.
-    resumes: DateTime,
+    local_after: DateTime,
 }
 
 impl Change {
     fn new(at: Timestamp, from: Offset, to: Offset) -> Self {
-        Self { at, offset: to, stops: from.to_datetime(at), resumes: to.to_datetime(at) }
+        Self { at, offset: to, local_before: from.to_datetime(at), local_after: to.to_datetime(at) }
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
         && let Some(change) = last_change(zone, after, offset)
     {
         // Inside a second pass nothing runs before its end.
-        from = from.max(change.stops);
+        from = from.max(change.local_before);
     }
 
     // `offset` holds from `since` to the next change, and all that lies ahead of `from` is still to be decided.
@@ -78,30 +78,31 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
     loop {
         let Some(found) = pattern.next(from, last_year) else {
             // Nothing is left but, perhaps, the second pass of the fold that `from` lies in.
-            let change = next_change(zone, since, offset).filter(|fold| rules.both_passes && fold.resumes < from)?;
-            (from, since, offset) = (change.resumes, change.at, change.offset);
+            let change =
+                next_change(zone, since, offset).filter(|fold| rules.both_passes && fold.local_after < from)?;
+            (from, since, offset) = (change.local_after, change.at, change.offset);
             continue;
         };
         let instant = offset.to_timestamp(found).ok()?;
         if instant.duration_since(since) < WIDEST_CHANGE && zone.to_offset(instant) == offset {
             return Some(instant);
         }
-        let Some(change) = next_change(zone, since, offset).filter(|change| change.stops <= found) else {
+        let Some(change) = next_change(zone, since, offset).filter(|change| change.local_before <= found) else {
             return Some(instant);
         };
-        if rules.both_passes && change.resumes < from {
+        if rules.both_passes && change.local_after < from {
             // A fold that `from` lies in: its second pass comes first.
-            from = change.resumes;
-        } else if found.duration_since(change.stops) > FAR {
-            since = instant.checked_sub(APPROACH).ok()?;
+            from = change.local_after;
+        } else if found.duration_since(change.local_before) > JUMP_THRESHOLD {
+            since = instant.checked_sub(JUMP_MARGIN).ok()?;
             offset = zone.to_offset(since);
             from = found;
             continue;
-        } else if found < change.resumes {
+        } else if found < change.local_after {
             if rules.after_gap {
                 return Some(change.at);
             }
-            from = change.resumes;
+            from = change.local_after;
         }
         since = change.at;
         offset = change.offset;

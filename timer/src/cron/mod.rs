@@ -32,9 +32,9 @@ impl Cron {
         let in_cron = |rejection: Rejection| rejection.with_field("cron");
         let (zone, expression) = split_zone(expression, time_zone)?;
         let pattern = Pattern::parse(expression, spread)
-            .map_err(|refused| in_cron(one_too_many(expression, spread).unwrap_or(refused)))?;
+            .map_err(|rejection| in_cron(extra_field_error(expression, spread).unwrap_or(rejection)))?;
         let cron = Self { pattern, zone, dst };
-        if cron.next_after(NO_YEAR_BEFORE).is_none() {
+        if cron.next_after(YEAR_ONE).is_none() {
             return Err(in_cron(Rejection::new(Code::NeverOccurs, format!("{expression:?} never occurs"))));
         }
         Ok(cron)
@@ -42,27 +42,27 @@ impl Cron {
 
     /// The first occurrence strictly after an instant.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
-        let second = after.max(NO_YEAR_BEFORE).as_millis().div_euclid(1000);
+        let second = after.max(YEAR_ONE).as_millis().div_euclid(1000);
         let after = jiff::Timestamp::from_second(second).ok()?;
         dst::next_after(&self.pattern, &self.zone, self.dst, after).map(Timestamp::from_jiff)
     }
 }
 
 /// What is wrong with six fields of which the first five are an expression: their author did not think of seconds.
-fn one_too_many(expression: &str, spread: u64) -> Option<Rejection> {
+fn extra_field_error(expression: &str, spread: u64) -> Option<Rejection> {
     let (five, last) = expression.trim_end().rsplit_once(|c: char| c.is_ascii_whitespace())?;
-    let is_whole = five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok();
-    is_whole.then(|| {
+    let is_valid = five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok();
+    is_valid.then(|| {
         let five = five.trim_end();
-        syntax::invalid(format!("{last:?} is one field too many after {five:?}{}", syntax::SIX_FIELDS))
+        syntax::invalid(format!("{last:?} is one field too many after {five:?}{}", syntax::SIX_FIELDS_HINT))
     })
 }
 
 /// What an expression that is accepted means, and somebody may not have meant.
-pub fn surprises(expression: &str) -> Vec<String> {
+pub fn cron_warnings(expression: &str) -> Vec<String> {
     let (_, expression) = syntax::split_zone(expression);
     let Ok(fields) = syntax::fields(expression, 0) else { return Vec::new() };
-    let mut surprises: Vec<String> = fields
+    let mut warnings: Vec<String> = fields
         .wide_steps
         .iter()
         .map(|step| format!("the step in {step:?} is wider than its field: only the first value is left, as in cron"))
@@ -70,9 +70,9 @@ pub fn surprises(expression: &str) -> Vec<String> {
     let [day, weekday] = [DAY, WEEKDAY].map(|field| (fields.starred[field], fields.texts[field].as_str()));
     let is_stepped = |(starred, text): (bool, &str)| starred && text != "*";
     if (is_stepped(day) && weekday.1 != "*") || (is_stepped(weekday) && day.1 != "*") {
-        surprises.push("a day field begins with *, so that a day has to match both of them, as in cron".into());
+        warnings.push("a day field begins with *, so that a day has to match both of them, as in cron".into());
     }
-    surprises
+    warnings
 }
 
 /// The ranges of an expression that run over the end of their field, such as `22-2`.
@@ -82,8 +82,8 @@ pub(crate) fn wrapping_ranges(expression: &str) -> Vec<String> {
 
 /// A warning if the zone that an expression begins with takes the place of another zone that was given beside it.
 pub fn overridden_zone(expression: &str, time_zone: &str) -> Option<String> {
-    let own = zone_in(expression).filter(|own| !zone::is_same(own, time_zone))?;
-    Some(format!("the expression says {own:?} and the time zone is {time_zone:?}: {own:?} applies"))
+    let prefix = zone_in(expression).filter(|prefix| !zone::is_same(prefix, time_zone))?;
+    Some(format!("the expression says {prefix:?} and the time zone is {time_zone:?}: {prefix:?} applies"))
 }
 
 /// The zone that an expression begins with, if it does.
@@ -109,11 +109,11 @@ pub(crate) fn split_zone<'e>(expression: &'e str, time_zone: &str) -> Result<(Ti
     let Some(name) = prefix else { return Ok((explicit, expression)) };
     let prefixed = zone::find(name).map_err(|rejection| rejection.with_field("cron"))?;
     if !zone::is_same(time_zone, "UTC") && !zone::is_same(time_zone, name) {
-        let both = format!("the expression says {name:?} and time_zone says {time_zone:?}");
-        return Err(syntax::invalid(both).with_field("cron"));
+        let message = format!("the expression says {name:?} and time_zone says {time_zone:?}");
+        return Err(syntax::invalid(message).with_field("cron"));
     }
     Ok((prefixed, expression))
 }
 
 /// Years in cron begin with 1; this instant is in year 1 in every zone.
-const NO_YEAR_BEFORE: Timestamp = Timestamp::from_millis(-62_135_000_000_000);
+const YEAR_ONE: Timestamp = Timestamp::from_millis(-62_135_000_000_000);

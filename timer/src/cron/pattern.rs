@@ -45,14 +45,14 @@ impl Pattern {
             texts[DAY] = "*";
         }
         let cron = parse_fields(expression, texts)?;
-        let of_weekday = parse_fields(expression, ["0", "0", "0", "*", "*", weekday, ANY_YEAR])?;
+        let weekday_cron = parse_fields(expression, ["0", "0", "0", "*", "*", weekday, ANY_YEAR])?;
         let pattern = &cron.pattern;
         Ok(Self {
             seconds: bits(&pattern.seconds),
             minutes: bits(&pattern.minutes),
             hours: bits(&pattern.hours),
             months: bits(&pattern.months),
-            days: DayTable::new(&cron, &of_weekday, &fields),
+            days: DayTable::new(&cron, &weekday_cron, &fields),
             years: (!any_year).then(|| pattern.years.values().into_iter().map(u16::cast_signed).collect()),
             follows_clock: [MINUTE, HOUR].iter().any(|&field| fields.starred[field]),
         })
@@ -134,8 +134,8 @@ fn time(hour: u32, minute: u32, second: u32) -> Option<Time> {
 
 /// The lowest bit set at or above `from`.
 fn next_bit(set: u64, from: u32) -> Option<u32> {
-    let left = set.checked_shr(from)?;
-    (left != 0).then(|| from + left.trailing_zeros())
+    let remaining = set.checked_shr(from)?;
+    (remaining != 0).then(|| from + remaining.trailing_zeros())
 }
 
 fn bits(component: &CronComponent) -> u64 {
@@ -149,11 +149,11 @@ fn parse_fields(expression: &str, fields: [&str; 7]) -> Result<Cron, Rejection> 
         let mut alone = ["*"; 7];
         alone[YEAR] = ANY_YEAR;
         for (index, text) in fields.iter().enumerate() {
-            let others = std::mem::replace(&mut alone[index], text);
+            let wildcard = std::mem::replace(&mut alone[index], text);
             if let Err(error) = parse(alone) {
-                return syntax::unreadable(expression, index, reason(&error));
+                return syntax::parse_error(expression, index, reason(&error));
             }
-            alone[index] = others;
+            alone[index] = wildcard;
         }
         syntax::invalid(reason(&error))
     })
@@ -183,7 +183,7 @@ impl DayTable {
     ///
     /// Two restricted fields mean either. As in Debian's cron, one that begins with `*` is not restricted, whatever step
     /// follows: then both must match.
-    fn new(of_month: &Cron, of_weekday: &Cron, fields: &Fields) -> Self {
+    fn new(day_cron: &Cron, weekday_cron: &Cron, fields: &Fields) -> Self {
         let both = fields.starred[DAY] || fields.starred[WEEKDAY];
         // Whatever the year and month, they only tell croner how long the month is.
         const MONTH_OF_LENGTH: [(i32, u32); 4] = [(2023, 2), (2024, 2), (2023, 4), (2023, 1)];
@@ -197,15 +197,16 @@ impl DayTable {
             Weekday::Saturday,
         ];
         let mut days = [[0; 7]; 4];
-        for (longer, (year, month)) in MONTH_OF_LENGTH.into_iter().enumerate() {
-            for (first, days) in days[longer].iter_mut().enumerate() {
-                for day in 1..=28 + longer {
+        for (extra_days, (year, month)) in MONTH_OF_LENGTH.into_iter().enumerate() {
+            for (first, days) in days[extra_days].iter_mut().enumerate() {
+                for day in 1..=28 + extra_days {
                     let weekday = WEEKDAYS[(first + day - 1) % 7];
                     // croner only refuses days that the month does not have.
-                    let asks = |cron: &Cron| cron.pattern.day_match(year, month, day as u32, weekday).unwrap_or(false);
-                    let before_last = fields.before_last.contains(&((28 + longer - day) as u32));
-                    let in_month = before_last || (!fields.texts[DAY].is_empty() && asks(of_month));
-                    let in_week = asks(of_weekday);
+                    let day_matches =
+                        |cron: &Cron| cron.pattern.day_match(year, month, day as u32, weekday).unwrap_or(false);
+                    let before_last = fields.before_last.contains(&((28 + extra_days - day) as u32));
+                    let in_month = before_last || (!fields.texts[DAY].is_empty() && day_matches(day_cron));
+                    let in_week = day_matches(weekday_cron);
                     let matches = if both { in_month && in_week } else { in_month || in_week };
                     *days |= u32::from(matches) << day;
                 }
@@ -215,7 +216,7 @@ impl DayTable {
     }
 
     fn of_month(&self, first: Date) -> u32 {
-        let longer = first.days_in_month() as usize - 28;
-        self.days[longer][first.weekday().to_sunday_zero_offset() as usize]
+        let extra_days = first.days_in_month() as usize - 28;
+        self.days[extra_days][first.weekday().to_sunday_zero_offset() as usize]
     }
 }

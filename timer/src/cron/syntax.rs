@@ -81,7 +81,7 @@ pub(super) struct Fields {
 }
 
 /// Many take the last of six for the year.
-pub(super) const SIX_FIELDS: &str = "; there are 6 fields, so the first is for seconds";
+pub(super) const SIX_FIELDS_HINT: &str = "; there are 6 fields, so the first is for seconds";
 
 pub(super) fn fields(expression: &str, spread: u64) -> Result<Fields, Rejection> {
     let expression = if expression.starts_with('@') { nickname(expression)? } else { expression };
@@ -105,11 +105,11 @@ pub(super) fn fields(expression: &str, spread: u64) -> Result<Fields, Rejection>
     let count = given.len();
     for (index, text) in (first..).zip(given) {
         fields.starred[index] = text.starts_with('*') || text == "?";
-        fields.texts[index] = field(index, text, spread, &mut fields).map_err(|mut refused| {
+        fields.texts[index] = field(index, text, spread, &mut fields).map_err(|mut rejection| {
             if count == 6 {
-                refused.message.push_str(SIX_FIELDS);
+                rejection.message.push_str(SIX_FIELDS_HINT);
             }
-            refused
+            rejection
         })?;
     }
     Ok(fields)
@@ -140,13 +140,13 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
     if text == "?" && (index == DAY || index == WEEKDAY) {
         return Ok("*".into());
     }
-    if let Some(odd) = text.chars().find(|c| !(c.is_ascii_alphanumeric() || "*/,-~#".contains(*c))) {
-        return Err(at_fault(index, text, format!("{odd:?} cannot stand here")));
+    if let Some(invalid_char) = text.chars().find(|c| !(c.is_ascii_alphanumeric() || "*/,-~#".contains(*c))) {
+        return Err(field_error(index, text, format!("{invalid_char:?} cannot stand here")));
     }
     let mut items = Vec::new();
     for (position, item) in text.split(',').enumerate() {
         if item.is_empty() {
-            return Err(at_fault(index, text, "an element of the list is empty"));
+            return Err(field_error(index, text, "an element of the list is empty"));
         }
         if index == DAY
             && let Some(days) = before_last(text, item)?
@@ -155,11 +155,11 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
             continue;
         }
         let is_wide = item.split_once('/').map_or(Ok(false), |(_, step)| is_wide_step(index, text, step))?;
-        let numbered = numbered(index, text, item)?;
+        let numbered = replace_names(index, text, item)?;
         if let Some((_, nth)) = numbered.split_once('#').filter(|_| index == WEEKDAY)
             && !matches!(nth, "1" | "2" | "3" | "4" | "5" | "L")
         {
-            return Err(at_fault(index, text, format!("{nth:?} after # is neither from 1 to 5 nor L")));
+            return Err(field_error(index, text, format!("{nth:?} after # is neither from 1 to 5 nor L")));
         }
         let mut ends = numbered.split(['/', '#']).next().unwrap_or_default().split('-').map(str::parse::<u16>);
         if matches!((ends.next(), ends.next()), (Some(Ok(low)), Some(Ok(high))) if low > high) {
@@ -169,24 +169,24 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
             Some((low, high)) => spread_value(index, text, low, high, hash(spread, index, position))?,
             None if is_wide => first_value(index, &numbered),
             // croner takes it only alone.
-            None if numbered == "*" && text != "*" => whole(index),
-            None => unwrapped(index, text, stepped(index, numbered))?,
+            None if numbered == "*" && text != "*" => full_range(index),
+            None => expand_wrapping_range(index, text, expand_step(index, numbered))?,
         });
         if is_wide {
             fields.wide_steps.push(item.to_owned());
         }
     }
     if index == WEEKDAY && items.iter().any(|item| item == "L") {
-        return Err(at_fault(index, text, "L needs a weekday before it, as in 5L"));
+        return Err(field_error(index, text, "L needs a weekday before it, as in 5L"));
     }
     if index == DAY && items.iter().any(|item| item == "L") && items.iter().any(|item| item == "LW") {
-        return Err(at_fault(index, text, format!("L and LW cannot share a {} field", rule.name)));
+        return Err(field_error(index, text, format!("L and LW cannot share a {} field", rule.name)));
     }
     Ok(items.join(","))
 }
 
 /// Replaces names by numbers. Upper-cases the special letters.
-fn numbered(index: usize, text: &str, item: &str) -> Result<String, Rejection> {
+fn replace_names(index: usize, text: &str, item: &str) -> Result<String, Rejection> {
     let rule = &FIELDS[index];
     let item = item.to_ascii_uppercase();
     let mut numbered = String::with_capacity(item.len());
@@ -201,25 +201,25 @@ fn numbered(index: usize, text: &str, item: &str) -> Result<String, Rejection> {
             Some(name) if index == WEEKDAY && name.len() == 3 => (name, "L"),
             _ => (word, ""),
         };
-        if let Some(place) = rule.names.iter().position(|known| *known == name) {
+        if let Some(position) = rule.names.iter().position(|candidate| *candidate == name) {
             if numbered.ends_with(|c: char| c.is_ascii_digit()) {
-                return Err(at_fault(index, text, format!("a name follows a number in {item:?}")));
+                return Err(field_error(index, text, format!("a name follows a number in {item:?}")));
             }
             // Sunday ends a range as 7, but not the one that begins with it: `sun-sun` is one day.
-            let ends_range = index == WEEKDAY && place == 0 && numbered.ends_with(['-', '~']);
-            let begins_it = matches!(numbered.as_str(), "0-" | "0~");
-            let number = if ends_range && !begins_it { 7 } else { rule.min as usize + place };
+            let ends_range = index == WEEKDAY && position == 0 && numbered.ends_with(['-', '~']);
+            let starts_on_sunday = matches!(numbered.as_str(), "0-" | "0~");
+            let number = if ends_range && !starts_on_sunday { 7 } else { rule.min as usize + position };
             numbered.push_str(&number.to_string());
             numbered.push_str(last);
             if after.starts_with(|c: char| c.is_ascii_digit()) {
-                return Err(at_fault(index, text, format!("a number follows a name in {item:?}")));
+                return Err(field_error(index, text, format!("a number follows a name in {item:?}")));
             }
         } else if rule.letters.contains(&word) {
             numbered.push_str(word);
         } else {
-            let known =
+            let expected =
                 if rule.names.is_empty() { "a number".into() } else { format!("one of {}", rule.names.join(", ")) };
-            return Err(at_fault(index, text, format!("{word:?} is not {known}")));
+            return Err(field_error(index, text, format!("{word:?} is not {expected}")));
         }
         rest = after;
     }
@@ -229,7 +229,7 @@ fn numbered(index: usize, text: &str, item: &str) -> Result<String, Rejection> {
 
 /// `5/15` means `5-59/15`, as in Quartz and in Go's cron. (Sunday's second number is no place to end.) Steps of years are
 /// counted from 1970, as in Quartz: `*/2` is the even ones.
-fn stepped(index: usize, item: String) -> String {
+fn expand_step(index: usize, item: String) -> String {
     match item.split_once('/') {
         Some(("*", step)) if index == YEAR => format!("1970-{}/{step}", FIELDS[YEAR].max),
         Some((start, step)) if !start.is_empty() && start.bytes().all(|b| b.is_ascii_digit()) => {
@@ -241,7 +241,7 @@ fn stepped(index: usize, item: String) -> String {
 }
 
 /// All values of a field, written out.
-fn whole(index: usize) -> String {
+fn full_range(index: usize) -> String {
     let rule = &FIELDS[index];
     format!("{}-{}", rule.min, if index == WEEKDAY { 6 } else { rule.max })
 }
@@ -251,7 +251,7 @@ fn is_wide_step(index: usize, text: &str, step: &str) -> Result<bool, Rejection>
     let rule = &FIELDS[index];
     let widest = rule.max - rule.min + u16::from(index != WEEKDAY);
     match step.parse::<u64>() {
-        Ok(0) | Err(_) => Err(at_fault(index, text, format!("a step of {step} is not a whole number from 1 on"))),
+        Ok(0) | Err(_) => Err(field_error(index, text, format!("a step of {step} is not a whole number from 1 on"))),
         Ok(step) => Ok(step >= u64::from(widest)),
     }
 }
@@ -264,7 +264,7 @@ fn first_value(index: usize, item: &str) -> String {
 
 /// `22-2` goes on at the beginning of the field: 22, 23, 0, 1 and 2. Years do not come again. `fri-mon#2` is the second of
 /// each.
-fn unwrapped(index: usize, text: &str, item: String) -> Result<String, Rejection> {
+fn expand_wrapping_range(index: usize, text: &str, item: String) -> Result<String, Rejection> {
     let (values, nth) = item.split_at(item.find('#').unwrap_or(item.len()));
     let (range, step) = values.split_once('/').unwrap_or((values, "1"));
     let ends = range.split_once('-').and_then(|(low, high)| Some((low.parse().ok()?, high.parse().ok()?)));
@@ -283,7 +283,7 @@ fn unwrapped(index: usize, text: &str, item: String) -> Result<String, Rejection
         return Ok(item);
     }
     if index == YEAR {
-        return Err(at_fault(index, text, format!("{low} comes after {high}")));
+        return Err(field_error(index, text, format!("{low} comes after {high}")));
     }
     let values = (low..=last).chain(rule.min..=high).step_by(step).map(|value| format!("{value}{nth}"));
     Ok(values.collect::<Vec<_>>().join(","))
@@ -294,7 +294,7 @@ fn before_last(text: &str, item: &str) -> Result<Option<u32>, Rejection> {
     let Some(days) = item.strip_prefix("L-").or_else(|| item.strip_prefix("l-")) else { return Ok(None) };
     match days.parse() {
         Ok(days) if days <= 30 => Ok(Some(days)),
-        _ => Err(at_fault(DAY, text, format!("{days:?} is not a number of days from 0 to 30"))),
+        _ => Err(field_error(DAY, text, format!("{days:?} is not a number of days from 0 to 30"))),
     }
 }
 
@@ -307,25 +307,25 @@ fn spread_value(index: usize, text: &str, low: &str, high: &str, hash: u64) -> R
         }
         let value = bound.parse::<u16>().ok().filter(|value| (rule.min..=rule.max).contains(value));
         value.ok_or_else(|| {
-            at_fault(index, text, format!("{bound:?} is not a number from {} to {}", rule.min, rule.max))
+            field_error(index, text, format!("{bound:?} is not a number from {} to {}", rule.min, rule.max))
         })
     };
     if index == YEAR && (low.is_empty() || high.is_empty()) {
-        return Err(at_fault(index, text, "`~` in years needs both of its ends"));
+        return Err(field_error(index, text, "`~` in years needs both of its ends"));
     }
     let (high, step) = high.split_once('/').map_or((high, None), |(high, step)| (high, Some(step)));
     let (low, high) = (bound(low, rule.min)?, bound(high, rule.spread_max)?);
     if low > high {
-        return Err(at_fault(index, text, format!("{low} comes after {high}")));
+        return Err(field_error(index, text, format!("{low} comes after {high}")));
     }
     let values = u64::from(high - low) + 1;
-    let chosen_of = |values: u64| u64::from(low) + hash % values;
+    let choose = |values: u64| u64::from(low) + hash % values;
     match step {
-        None => Ok(chosen_of(values).to_string()),
+        None => Ok(choose(values).to_string()),
         Some(step) => match step.parse::<u64>() {
-            Ok(step) if step >= values => Ok(chosen_of(values).to_string()),
-            Ok(step) => Ok(format!("{}-{high}/{step}", chosen_of(step))),
-            Err(_) => Err(at_fault(index, text, format!("{step:?} is not a step"))),
+            Ok(step) if step >= values => Ok(choose(values).to_string()),
+            Ok(step) => Ok(format!("{}-{high}/{step}", choose(step))),
+            Err(_) => Err(field_error(index, text, format!("{step:?} is not a step"))),
         },
     }
 }
@@ -340,15 +340,15 @@ pub(super) fn invalid(message: impl Into<String>) -> Rejection {
 }
 
 /// What croner could not read, as it was given, and the values that the field takes.
-pub(super) fn unreadable(expression: &str, index: usize, why: String) -> Rejection {
+pub(super) fn parse_error(expression: &str, index: usize, reason: String) -> Rejection {
     let given: Vec<&str> = expression.split_ascii_whitespace().collect();
-    let place = index.checked_sub(usize::from(given.len() == 5));
-    let text = place.and_then(|place| given.get(place)).copied().unwrap_or(expression);
+    let position = index.checked_sub(usize::from(given.len() == 5));
+    let text = position.and_then(|position| given.get(position)).copied().unwrap_or(expression);
     let rule = &FIELDS[index];
-    let six = if given.len() == 6 { SIX_FIELDS } else { "" };
-    at_fault(index, text, format!("{why} (values are {} to {}){six}", rule.min, rule.max))
+    let hint = if given.len() == 6 { SIX_FIELDS_HINT } else { "" };
+    field_error(index, text, format!("{reason} (values are {} to {}){hint}", rule.min, rule.max))
 }
 
-fn at_fault(index: usize, text: &str, why: impl std::fmt::Display) -> Rejection {
-    invalid(format!("{} field {text:?}: {why}", FIELDS[index].name))
+fn field_error(index: usize, text: &str, reason: impl std::fmt::Display) -> Rejection {
+    invalid(format!("{} field {text:?}: {reason}", FIELDS[index].name))
 }

@@ -4,31 +4,31 @@ use std::collections::BTreeMap;
 
 use campanile_model::ExecTarget;
 
-use super::pitfalls::{USERS, is_user_name};
+use super::pitfalls::{WELL_KNOWN_USERS, is_user_name};
 
 const SHELL: &str = "/bin/sh";
 /// For a crontab that names another shell. A node that runs lines of shell runs this, whatever programs it allows.
-const OTHER_SHELL: &str = r#"exec "$SHELL" -c "$1""#;
+const CUSTOM_SHELL_COMMAND: &str = r#"exec "$SHELL" -c "$1""#;
 
 /// What the variables so far mean for the commands below them.
 #[derive(Debug, Default)]
-pub struct Surroundings {
+pub struct Environment {
     variables: BTreeMap<String, String>,
     /// Whose crontab it is, if that is known.
     user: Option<String>,
     /// Each line names the user before its command.
-    names_users: bool,
+    has_user_column: bool,
 }
 
-impl Surroundings {
+impl Environment {
     /// Those of this user's crontab.
-    pub fn of(user: &str) -> Self {
+    pub fn for_user(user: &str) -> Self {
         Self { user: Some(user.to_owned()), ..Self::default() }
     }
 
     /// Those of a system's crontab.
-    pub fn of_system() -> Self {
-        Self { names_users: true, ..Self::default() }
+    pub fn for_system() -> Self {
+        Self { has_user_column: true, ..Self::default() }
     }
 
     /// Takes a variable, or says why not: with a warning, if the commands run as well without it.
@@ -36,9 +36,8 @@ impl Surroundings {
         match name {
             "MAILTO" | "MAILFROM" if value.is_empty() => {}
             "MAILTO" | "MAILFROM" => {
-                let instead =
-                    "`campanile run logs` shows what a command has printed, and `callback` tells how it ended";
-                return Ok(Some(format!("nobody gets mail; {instead}")));
+                let hint = "`campanile run logs` shows what a command has printed, and `callback` tells how it ended";
+                return Ok(Some(format!("nobody gets mail; {hint}")));
             }
             // cron does not let it be changed either.
             "LOGNAME" | "USER" => {}
@@ -60,14 +59,14 @@ impl Surroundings {
 
     /// Takes the user off the front of a command. Where there should be none, a well-known user is refused: no program
     /// has such a name.
-    pub fn user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
+    pub fn split_user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
         match command.split_once(|c: char| c.is_ascii_whitespace()) {
-            Some((user, _)) if self.names_users && !is_user_name(user) => {
+            Some((user, _)) if self.has_user_column && !is_user_name(user) => {
                 Err(format!("{user:?} is not a user's name; --system is for crontabs that name the user in each line"))
             }
-            Some((user, rest)) if self.names_users => Ok((Some(user), rest.trim_start())),
-            None if self.names_users => Err(format!("{command:?} has no command after its user")),
-            Some((user, _)) if USERS.contains(&user) => Err(format!(
+            Some((user, rest)) if self.has_user_column => Ok((Some(user), rest.trim_start())),
+            None if self.has_user_column => Err(format!("{command:?} has no command after its user")),
+            Some((user, _)) if WELL_KNOWN_USERS.contains(&user) => Err(format!(
                 "{user} is a user, as in /etc/crontab: --system reads crontabs that name the user in each line"
             )),
             _ => Ok((None, command)),
@@ -76,8 +75,9 @@ impl Surroundings {
 
     /// What a command becomes: the shell runs it, in the home directory.
     pub fn job(&self, command: &str, user: Option<&str>) -> super::Job {
-        let (line, input) = percent(command);
-        let argv = if self.variables.contains_key("SHELL") { vec![OTHER_SHELL.to_owned(), line] } else { vec![line] };
+        let (line, input) = split_input(command);
+        let argv =
+            if self.variables.contains_key("SHELL") { vec![CUSTOM_SHELL_COMMAND.to_owned(), line] } else { vec![line] };
         let (cwd, user) = (self.variables.get("HOME").cloned(), user.map(str::to_owned).or_else(|| self.user.clone()));
         let exec = ExecTarget { shell: true, env: self.variables.clone(), cwd, user, ..ExecTarget::new(argv) };
         super::Job::Command { exec: Box::new(exec), input }
@@ -85,7 +85,7 @@ impl Surroundings {
 }
 
 /// A percent sign without a backslash ends the command; the others after it are ends of lines of what it reads.
-fn percent(command: &str) -> (String, Option<String>) {
+fn split_input(command: &str) -> (String, Option<String>) {
     let (mut parts, mut escaped) = (vec![String::new()], false);
     for c in command.chars() {
         let part = parts.last_mut().expect("there is one from the beginning");
@@ -109,8 +109,8 @@ fn percent(command: &str) -> (String, Option<String>) {
 }
 
 /// What its name is made of: the program's own name, and a hash of all the rest.
-pub fn address(exec: &ExecTarget, input: Option<&str>) -> String {
-    let program = program(exec.argv.last().map_or("", String::as_str));
+pub fn pseudo_url(exec: &ExecTarget, input: Option<&str>) -> String {
+    let program = program_name(exec.argv.last().map_or("", String::as_str));
     let ExecTarget { argv, env, cwd, user, .. } = exec;
     let user = user.as_deref().unwrap_or_default();
     format!("exec://{program}?{argv:?}{env:?}{cwd:?}{input:?}{user}")
@@ -118,7 +118,7 @@ pub fn address(exec: &ExecTarget, input: Option<&str>) -> String {
 
 /// The program's own name. The variables before it (`PGPASSWORD=… pg_dump`) may be secrets: if one is quoted, only a shell
 /// knows where it ends, and there is no name.
-fn program(line: &str) -> &str {
+fn program_name(line: &str) -> &str {
     let is_variable = |word: &str| word.contains('=') && !word.contains(['"', '\'', '\\', '`', '(', '{']);
     let program = line.split_ascii_whitespace().find(|word| !is_variable(word)).filter(|word| !word.contains('='));
     program.and_then(|program| program.rsplit('/').next()).unwrap_or_default()
@@ -128,7 +128,7 @@ fn program(line: &str) -> &str {
 mod tests {
     use campanile_model::Dst;
 
-    use super::super::{Entry, Job, LineError, parse, parse_of, parse_system};
+    use super::super::{Entry, Job, LineError, parse, parse_for_user, parse_system};
     use super::*;
 
     fn parsed(text: &str) -> Vec<Result<Entry, LineError>> {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_what_cron_would_run() {
+    fn commands_are_parsed_as_in_cron() {
         let (exec, input) = command("5 0 * * *  $HOME/bin/daily  >> out 2>&1");
         assert_eq!((exec.shell, exec.argv, input), (true, vec!["$HOME/bin/daily  >> out 2>&1".to_owned()], None));
         let (exec, input) = command(r#"0 22 * * 1-5 mail -s "100\% done" joe%Joe,%%Where are your kids?%"#);
@@ -158,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn variables_hold_for_the_lines_below_them() {
+    fn variables_apply_to_the_lines_below_them() {
         let (exec, _) = command("SHELL=/bin/bash\nHOME=/srv\n'A-1' = 'b c'\n\"A 2\"=d\nMAILTO=\"\"\n@daily x");
-        assert_eq!((exec.shell, exec.argv), (true, vec![OTHER_SHELL.to_owned(), "x".to_owned()]));
+        assert_eq!((exec.shell, exec.argv), (true, vec![CUSTOM_SHELL_COMMAND.to_owned(), "x".to_owned()]));
         assert_eq!((exec.env["SHELL"].as_str(), exec.env["A-1"].as_str()), ("/bin/bash", "b c"));
         assert_eq!(exec.env["A 2"], "d");
         assert_eq!(exec.cwd.as_deref(), Some("/srv"));
@@ -171,20 +171,20 @@ mod tests {
     }
 
     #[test]
-    fn no_variable_of_a_line_is_in_its_name() {
-        for (line, begins) in [
+    fn task_names_omit_inline_variables() {
+        for (line, prefix) in [
             ("PGPASSWORD=hunter2 pg_dump -h db app", "pg-dump-"),
             ("A=1 B=hunter2 /usr/bin/backup", "backup-"),
             ("PGPASSWORD='is hunter2' pg_dump", "task-"),
             ("(PGPASSWORD=hunter2 pg_dump)", "task-"),
         ] {
             let name = parsed(&format!("@daily {line}")).remove(0).unwrap().name;
-            assert!(name.starts_with(begins) && !name.contains("hunter2"), "{name}");
+            assert!(name.starts_with(prefix) && !name.contains("hunter2"), "{name}");
         }
     }
 
     #[test]
-    fn a_system_s_crontab_names_users() {
+    fn system_crontab_has_a_user_column() {
         let line = "17 * * * * root cd / && run-parts /etc/cron.hourly";
         let entry = parse_system(line, "UTC", Dst::Vixie).remove(0).unwrap();
         let Job::Command { exec, .. } = &entry.job else { panic!("{entry:?}") };
@@ -196,15 +196,16 @@ mod tests {
 
     #[test]
     fn the_same_line_of_two_users_is_two_tasks() {
-        let [ann, bob] = ["ann", "bob"].map(|user| parse_of(user, "@daily x", "UTC", Dst::Vixie).remove(0).unwrap());
+        let [ann, bob] =
+            ["ann", "bob"].map(|user| parse_for_user(user, "@daily x", "UTC", Dst::Vixie).remove(0).unwrap());
         let Job::Command { exec, .. } = &ann.job else { panic!("{ann:?}") };
         assert_eq!(exec.user.as_deref(), Some("ann"));
         assert_ne!(ann.name, bob.name);
     }
 
     #[test]
-    fn what_cannot_be_had_is_said_line_by_line() {
-        for (line, says) in [
+    fn unsupported_lines_fail_individually() {
+        for (line, expected) in [
             ("SHELL=bash", "SHELL: \"bash\""),
             ("HOME=", "HOME: \"\""),
             ("HOME=rel", "HOME: \"rel\""),
@@ -214,12 +215,12 @@ mod tests {
         ] {
             let results = parsed(&format!("@daily a\n{line}\n@daily b\n"));
             let [Ok(_), Err(error), Ok(_)] = &results[..] else { panic!("{line}: {results:?}") };
-            assert!(error.to_string().contains(says), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn commands_run_without_the_mail_that_cron_would_send() {
+    fn mailto_gives_one_warning() {
         let entries = parse_system("\nMAILTO=root\n@daily root a\n@daily root b\n", "UTC", Dst::Vixie);
         let warnings = entries.into_iter().map(|entry| entry.unwrap().warnings).collect::<Vec<_>>();
         let [warning] = &warnings[0][..] else { panic!("{warnings:?}") };

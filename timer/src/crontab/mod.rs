@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use campanile_model::{Dst, ExecTarget, HttpMethod, Rejection, Schedule, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::command::Surroundings;
+use self::command::Environment;
 use crate::{cron, zone};
 
 /// One line that makes a task.
@@ -64,30 +64,30 @@ pub struct LineError {
 /// Every line of a crontab that makes a task or is at fault, in order. `time_zone` is that of the lines before the first
 /// `CRON_TZ=`. With `commands`, what is no webhook is a command; otherwise it is a fault.
 pub fn parse(text: &str, time_zone: &str, dst: Dst, commands: bool) -> Vec<Result<Entry, LineError>> {
-    read(text, time_zone, dst, commands.then(Surroundings::default))
+    parse_lines(text, time_zone, dst, commands.then(Environment::default))
 }
 
 /// The same with commands, of the crontab of this user: as whom they run.
-pub fn parse_of(user: &str, text: &str, time_zone: &str, dst: Dst) -> Vec<Result<Entry, LineError>> {
-    read(text, time_zone, dst, Some(Surroundings::of(user)))
+pub fn parse_for_user(user: &str, text: &str, time_zone: &str, dst: Dst) -> Vec<Result<Entry, LineError>> {
+    parse_lines(text, time_zone, dst, Some(Environment::for_user(user)))
 }
 
 /// The same with commands, of a system's crontab such as `/etc/crontab`: each line names the user before its command.
 pub fn parse_system(text: &str, time_zone: &str, dst: Dst) -> Vec<Result<Entry, LineError>> {
-    read(text, time_zone, dst, Some(Surroundings::of_system()))
+    parse_lines(text, time_zone, dst, Some(Environment::for_system()))
 }
 
-fn read(
+fn parse_lines(
     text: &str,
     time_zone: &str,
     dst: Dst,
-    mut surroundings: Option<Surroundings>,
+    mut environment: Option<Environment>,
 ) -> Vec<Result<Entry, LineError>> {
     let (mut zone, mut has_own_zone) = (time_zone.to_string(), false);
     // What lines have said of a task that has not come yet, and a name that none has come for.
-    let (mut name, mut tz, mut unused) = (None, None, None);
+    let (mut name, mut tz, mut unused_name) = (None, None, None);
     // Warnings of variables, for the next task.
-    let mut above = Vec::new();
+    let mut pending_warnings = Vec::new();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
     let mut results = Vec::new();
     // A line ends with LF, CRLF or CR.
@@ -97,12 +97,12 @@ fn read(
             continue;
         }
         let name_above = name.take();
-        let read = Line::read(text);
-        if !matches!(read, Line::Task) {
-            unused = name_above.clone().or(unused);
+        let kind = Line::classify(text);
+        if !matches!(kind, Line::Task) {
+            unused_name = name_above.clone().or(unused_name);
         }
-        let result = match read {
-            Line::Nothing => continue,
+        let result = match kind {
+            Line::Comment => continue,
             Line::Name(text) => {
                 name = Some(text.to_string());
                 continue;
@@ -115,7 +115,7 @@ fn read(
                         zone = value.to_string();
                         continue;
                     }
-                    Err(refusal) => Err(refusal.message),
+                    Err(rejection) => Err(rejection.message),
                 }
             }
             Line::Variable(variable, value) => {
@@ -123,25 +123,26 @@ fn read(
                     tz = Some(value);
                 }
                 if variable == "RANDOM_DELAY" && value != "0" {
-                    let instead = format!("`campanile task update NAME --jitter {value}m` does that for a task");
-                    above.push(format!("{variable}={value} on line {line}: nothing is delayed; {instead}"));
+                    let hint = format!("`campanile task update NAME --jitter {value}m` does that for a task");
+                    pending_warnings.push(format!("{variable}={value} on line {line}: nothing is delayed; {hint}"));
                 }
-                match surroundings.as_mut().map_or(Ok(None), |surroundings| surroundings.set(variable, value)) {
+                match environment.as_mut().map_or(Ok(None), |environment| environment.set(variable, value)) {
                     Ok(warning) => {
-                        above.extend(warning.map(|why| format!("{variable}={value} on line {line}: {why}")));
+                        pending_warnings
+                            .extend(warning.map(|reason| format!("{variable}={value} on line {line}: {reason}")));
                         continue;
                     }
-                    Err(why) => Err(why),
+                    Err(reason) => Err(reason),
                 }
             }
-            Line::Task => task(text, &zone, dst, surroundings.as_ref()),
+            Line::Task => parse_task(text, &zone, dst, environment.as_ref()),
         };
         let result = result.and_then(|(schedule, job, mut warnings)| {
-            warnings.append(&mut above);
+            warnings.append(&mut pending_warnings);
             if let Some(tz) = tz.take().filter(|tz| *tz != zone) {
                 warnings.push(format!("TZ={tz} is for commands, and this is due by {zone}: CRON_TZ= sets that"));
             }
-            if let Some(name) = unused.take() {
+            if let Some(name) = unused_name.take() {
                 warnings
                     .push(format!("`# name: {name}` names nothing: only blank lines may stand between it and a task"));
             }
@@ -162,7 +163,7 @@ fn read(
 }
 
 enum Line<'t> {
-    Nothing,
+    Comment,
     Name(&'t str),
     Zone(&'t str),
     Variable(&'t str, &'t str),
@@ -170,10 +171,10 @@ enum Line<'t> {
 }
 
 impl<'t> Line<'t> {
-    fn read(text: &'t str) -> Self {
+    fn classify(text: &'t str) -> Self {
         if let Some(comment) = text.strip_prefix('#') {
             let name = comment.trim_start().strip_prefix("name:").map(str::trim).filter(|name| !name.is_empty());
-            return name.map_or(Self::Nothing, Self::Name);
+            return name.map_or(Self::Comment, Self::Name);
         }
         let Some((variable, value)) = text.split_once('=') else {
             return Self::Task;
@@ -198,7 +199,7 @@ fn unquoted(value: &str) -> &str {
 /// What a line is, and what may surprise in it.
 type Task = (Schedule, Job, Vec<String>);
 
-fn task(text: &str, zone: &str, dst: Dst, surroundings: Option<&Surroundings>) -> Result<Task, String> {
+fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment>) -> Result<Task, String> {
     // A line that begins with it is not to be logged by cron (cronie), and is a line like any other.
     let text = text.strip_prefix('-').unwrap_or(text);
     let count = if text.starts_with('@') { 1 } else { 5 };
@@ -213,23 +214,23 @@ fn task(text: &str, zone: &str, dst: Dst, surroundings: Option<&Surroundings>) -
         return Err(format!("{text:?} has no command: one follows five fields, or a nickname such as @daily"));
     }
     let expression = fields.join(" ");
-    let refused = |refusal: Rejection| refusal.message;
+    let to_message = |rejection: Rejection| rejection.message;
     if expression.len() > limits::SCHEDULE_BYTES {
         return Err(format!("the fields are longer than {} bytes", limits::SCHEDULE_BYTES));
     }
     pitfalls::check_no_sixth_field(command)?;
-    cron::Cron::compile(&expression, zone, dst, 0).map_err(refused)?;
-    let (user, command) = surroundings.map_or(Ok((None, command)), |surroundings| surroundings.user(command))?;
-    let mut warnings = cron::surprises(&expression);
+    cron::Cron::compile(&expression, zone, dst, 0).map_err(to_message)?;
+    let (user, command) = environment.map_or(Ok((None, command)), |environment| environment.split_user(command))?;
+    let mut warnings = cron::cron_warnings(&expression);
     warnings.extend(pitfalls::wrapping_ranges(&expression));
-    let command = pitfalls::without_flags(command, &mut warnings)?;
+    let command = pitfalls::strip_flags(command, &mut warnings)?;
     let words: Vec<&str> = command.split_ascii_whitespace().collect();
-    let job = match surroundings {
-        Some(surroundings) if !is_webhook(&words) => {
-            warnings.extend(pitfalls::of_command(command, user.is_some()));
-            surroundings.job(command, user)
+    let job = match environment {
+        Some(environment) if !is_webhook(&words) => {
+            warnings.extend(pitfalls::command_warnings(command, user.is_some()));
+            environment.job(command, user)
         }
-        _ => webhook(&words).map(|(method, url)| Job::Webhook { method, url })?,
+        _ => parse_webhook(&words).map(|(method, url)| Job::Webhook { method, url })?,
     };
     Ok((Schedule::Cron { expression, time_zone: zone.into(), dst }, job, warnings))
 }
@@ -240,7 +241,7 @@ fn is_url(word: &str) -> bool {
     ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
 }
 
-const WITH_EXEC: &str = "commands are made with --exec";
+const EXEC_HINT: &str = "commands are made with --exec";
 
 fn method_of(word: &str) -> Option<HttpMethod> {
     const METHODS: [HttpMethod; 5] =
@@ -257,19 +258,19 @@ fn is_webhook(command: &[&str]) -> bool {
     }
 }
 
-fn webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
+fn parse_webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
     let (method, url, rest) = match command {
         [url, rest @ ..] if is_url(url) => (HttpMethod::Post, url, rest),
         [word, url, rest @ ..] if is_url(url) => {
-            let why = || format!("{word:?} before the URL is not one of GET, POST, PUT, PATCH, DELETE; {WITH_EXEC}");
-            (method_of(word).ok_or_else(why)?, url, rest)
+            let reason = || format!("{word:?} before the URL is not one of GET, POST, PUT, PATCH, DELETE; {EXEC_HINT}");
+            (method_of(word).ok_or_else(reason)?, url, rest)
         }
         _ => {
             let command = command.join(" ");
-            return Err(format!("{command:?} is not a webhook, `[METHOD] http://host/path`; {WITH_EXEC}"));
+            return Err(format!("{command:?} is not a webhook, `[METHOD] http://host/path`; {EXEC_HINT}"));
         }
     };
-    let url = percent(url)?;
+    let url = unescape_percent(url)?;
     if !rest.is_empty() {
         return Err(format!("{:?} follows the URL; a payload is given to the task, not in a crontab", rest.join(" ")));
     }
@@ -280,7 +281,7 @@ fn webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
 }
 
 /// `\%` is a percent sign; one alone would end the command, and begin its standard input (crontab(5)).
-fn percent(url: &str) -> Result<String, String> {
+fn unescape_percent(url: &str) -> Result<String, String> {
     if url.replace(r"\%", "").contains('%') {
         return Err(r"in a crontab % ends the command: write \% for a percent sign".into());
     }
@@ -293,14 +294,14 @@ fn derived_name(schedule: &Schedule, job: &Job) -> String {
     const SLUG_BYTES: usize = 60;
     let (method, url) = match job {
         Job::Webhook { method, url } => (method.as_str(), url.clone()),
-        Job::Command { exec, input } => ("exec", command::address(exec, input.as_deref())),
+        Job::Command { exec, input } => ("exec", command::pseudo_url(exec, input.as_deref())),
     };
     let url = url.as_str();
     let (_, address) = url.split_once("://").unwrap_or(("", url));
     let (address, _) = address.split_once(['?', '#']).unwrap_or((address, ""));
     let mut parts = address.split('/');
-    let host = parts.next().unwrap_or_default().to_ascii_lowercase().replace(|c: char| !is_plain(c), "-");
-    let words = parts.filter(|part| (1..WORD_BYTES).contains(&part.len()) && part.chars().all(is_plain));
+    let host = parts.next().unwrap_or_default().to_ascii_lowercase().replace(|c: char| !is_slug_char(c), "-");
+    let words = parts.filter(|part| (1..SECRET_SEGMENT_BYTES).contains(&part.len()) && part.chars().all(is_slug_char));
     let mut slug = words.fold(host, |slug, word| slug + "-" + word);
     slug.truncate(SLUG_BYTES);
     let slug = slug.trim_matches(['-', '.']);
@@ -310,9 +311,9 @@ fn derived_name(schedule: &Schedule, job: &Job) -> String {
 }
 
 /// A part of a path that is as long may be a token.
-const WORD_BYTES: usize = 16;
+const SECRET_SEGMENT_BYTES: usize = 16;
 
-fn is_plain(c: char) -> bool {
+fn is_slug_char(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit() || c == '.' || c == '-'
 }
 
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_begins_in_any_case() {
+    fn url_scheme_is_case_insensitive() {
         for commands in [false, true] {
             for url in ["HTTP://h/x", "Https://h/x"] {
                 let entry = parse(&format!("0 3 * * * PUT {url}"), "UTC", Dst::Vixie, commands).remove(0).unwrap();
@@ -390,21 +391,21 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_a_secret_is_in_no_name() {
+    fn task_names_omit_possible_secrets() {
         let url = "https://hooks.example.com/services/T0123/0123456789abcdef0123/x?token=hidden";
         let entry = parse_utc(&format!("@daily {url}")).remove(0).unwrap();
         assert!(entry.name.starts_with("hooks.example.com-services-x-"), "{}", entry.name);
     }
 
     #[test]
-    fn a_percent_sign_is_written_as_crontabs_do() {
+    fn percent_signs_must_be_escaped() {
         let url = |line: &str| parse_utc(line).remove(0).map(|entry| webhook_of(&entry).1.to_owned());
         assert_eq!(url(r"@daily http://h/a\%20b").unwrap(), "http://h/a%20b");
         assert!(url("@daily http://h/a%20b").unwrap_err().message.contains(r"write \%"));
     }
 
     #[test]
-    fn a_bad_line_is_named_and_the_others_stand() {
+    fn bad_line_is_reported_and_the_others_parse() {
         for (line, reason) in [
             ("* * * * * /usr/bin/backup --all", "with --exec"),
             ("* * * * * curl http://h/", "\"curl\" before the URL"),
@@ -430,14 +431,14 @@ mod tests {
     }
 
     #[test]
-    fn what_may_surprise_is_said() {
+    fn surprising_lines_get_warnings() {
         let text = "CRON_TZ=Asia/Tokyo\nTZ=Europe/Berlin\n@daily http://h/1\n*/90 * * * * http://h/2\n\
                     TZ=Asia/Tokyo\n@daily http://h/3\n";
         let entries: Vec<Entry> = parse_utc(text).into_iter().collect::<Result<_, _>>().unwrap();
         assert!(matches!(&entries[0].schedule, Schedule::Cron { time_zone, .. } if time_zone == "Asia/Tokyo"));
-        let says = ["TZ=Europe/Berlin is for commands", "wider than its field"];
-        for (entry, says) in entries.iter().zip(says) {
-            assert!(matches!(&entry.warnings[..], [warning] if warning.contains(says)), "{entry:?}");
+        let expected = ["TZ=Europe/Berlin is for commands", "wider than its field"];
+        for (entry, expected) in entries.iter().zip(expected) {
+            assert!(matches!(&entry.warnings[..], [warning] if warning.contains(expected)), "{entry:?}");
         }
         assert!(entries[2].warnings.is_empty(), "it is that zone");
         let delayed = parse_utc("RANDOM_DELAY=30\n@daily http://h/\n").remove(0).unwrap();

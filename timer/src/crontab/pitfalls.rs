@@ -5,7 +5,7 @@ use campanile_model::limits;
 use crate::cron;
 
 /// Users that most systems have, and no program is named after.
-pub const USERS: [&str; 6] = ["root", "nobody", "www-data", "daemon", "ubuntu", "ec2-user"];
+pub const WELL_KNOWN_USERS: [&str; 6] = ["root", "nobody", "www-data", "daemon", "ubuntu", "ec2-user"];
 /// Programs whose first argument is commonly a path or another command. Any other bare word in that place may be a user.
 const TAKE_PATHS: &str = "bash sh dash zsh ksh python perl php ruby node java nice ionice nohup env exec time timeout flock \
     chronic cronic sudo doas cd test source find rm mv cp ls cat touch mkdir rmdir chmod du df sync rsync scp gzip xz \
@@ -42,7 +42,7 @@ pub fn wrapping_ranges(expression: &str) -> impl Iterator<Item = String> {
 }
 
 /// Takes the flags of cronie and the BSDs off the front of a command.
-pub fn without_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Result<&'c str, String> {
+pub fn strip_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Result<&'c str, String> {
     while let Some(rest) = command.strip_prefix('-') {
         let (flags, rest) = rest.split_once(|c: char| c.is_ascii_whitespace()).unwrap_or((rest, ""));
         // -n and -q only concern cron's mail and its log.
@@ -60,7 +60,7 @@ pub fn without_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Re
 }
 
 /// Warnings about a shell command. `has_user` says that the line's user column has been read.
-pub fn of_command(command: &str, has_user: bool) -> Vec<String> {
+pub fn command_warnings(command: &str, has_user: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut words = command.split_ascii_whitespace();
     if let (Some(first), Some(second)) = (words.next(), words.next()) {
@@ -94,7 +94,7 @@ mod tests {
 
     use crate::crontab::{Entry, Job, parse, parse_system};
 
-    fn one(line: &str) -> Result<Entry, String> {
+    fn parse_line(line: &str) -> Result<Entry, String> {
         let mut entries = parse(line, "UTC", Dst::default(), true);
         assert_eq!(entries.len(), 1, "{line:?}");
         entries.remove(0).map_err(|error| error.message)
@@ -109,8 +109,8 @@ mod tests {
             ("* * * * * -x /bin/job", "cron's flags"),
             ("* * * * * www-data /bin/job", "--system"),
         ] {
-            let refused = one(line).unwrap_err();
-            assert!(refused.contains(cause), "{line}: {refused}");
+            let message = parse_line(line).unwrap_err();
+            assert!(message.contains(cause), "{line}: {message}");
         }
         let without_user = parse_system("* * * * * /bin/job now", "UTC", Dst::default()).remove(0);
         assert!(without_user.unwrap_err().message.contains("not a user's name"));
@@ -127,22 +127,24 @@ mod tests {
             ("0 0 * * fri-mon /bin/job", "wraps around"),
             ("* * * * * -s /bin/job", "--overlap skip"),
         ] {
-            let warnings = one(line).unwrap().warnings;
+            let warnings = parse_line(line).unwrap().warnings;
             assert!(matches!(&warnings[..], [warning] if warning.contains(cause)), "{line}: {warnings:?}");
         }
         for line in ["* * * * * python3.11 /srv/job.py 2>&1", "0 0 * * mon-sun 7z a b", "* * * * * cd /srv && ./job"] {
-            assert_eq!(one(line).unwrap().warnings, [""; 0], "{line}");
+            assert_eq!(parse_line(line).unwrap().warnings, [""; 0], "{line}");
         }
     }
 
     #[test]
     fn the_flag_for_mail_is_not_part_of_the_command() {
-        let Job::Command { exec, .. } = one("* * * * * -n /bin/job").unwrap().job else { panic!("it is a command") };
+        let Job::Command { exec, .. } = parse_line("* * * * * -n /bin/job").unwrap().job else {
+            panic!("it is a command")
+        };
         assert_eq!(exec.argv, ["/bin/job"]);
     }
 
     #[test]
-    fn every_line_end_gives_the_same_tasks_and_a_name_holds_across_blank_lines() {
+    fn line_endings_and_blank_lines_do_not_change_tasks() {
         let text = "# jobs\n# name: first\n\n1 * * * * /bin/a\n2 * * * * /bin/b\n";
         let read = |end: &str| parse(&text.replace('\n', end), "UTC", Dst::default(), true);
         assert_eq!(read("\n").len(), 2);

@@ -128,7 +128,7 @@ impl<T> Wheel<T> {
         if target < self.now {
             return;
         }
-        let passed = target - self.now;
+        let elapsed = target - self.now;
         let first = out.len();
         while let Some(slot) = self.next_slot().filter(|slot| slot.start <= target) {
             self.now = slot.start;
@@ -145,7 +145,7 @@ impl<T> Wheel<T> {
         // Those that were cancelled are no reason to wake up again.
         self.earliest_overdue = None;
         self.now = target;
-        self.cascade_ahead(passed.saturating_mul(AHEAD_PER_TICK).min(AHEAD_PER_CALL));
+        self.cascade_ahead(elapsed.saturating_mul(AHEAD_PER_TICK).min(AHEAD_PER_CALL));
     }
 
     /// No timer is due before this instant: exact within the next 64 ms, else the start of the first occupied slot.
@@ -212,25 +212,25 @@ impl<T> Wheel<T> {
         // A deadline already past waits where the wheel looks next.
         let deadline = self.slab.deadline(index).max(self.now);
         let mut list = self.list(level, deadline);
-        let place = if level == LEVELS { OVERFLOW } else { (level << 7 | slot_of(level, deadline)) as u16 };
-        self.slab.push_back(&mut list, index, place);
-        self.put(place, deadline, list);
+        let location = if level == LEVELS { OVERFLOW } else { (level << 7 | slot_of(level, deadline)) as u16 };
+        self.slab.push_back(&mut list, index, location);
+        self.put(location, deadline, list);
     }
 
     fn unlink(&mut self, index: u32) {
-        let place = self.slab.place(index);
+        let location = self.slab.location(index);
         let deadline = self.slab.deadline(index);
-        let mut list = match place {
+        let mut list = match location {
             OVERFLOW => self.list(LEVELS, deadline),
-            place => self.levels[usize::from(place >> 7)].slot(usize::from(place & 127)),
+            location => self.levels[usize::from(location >> 7)].slot(usize::from(location & 127)),
         };
         self.slab.unlink(&mut list, index);
-        self.put(place, deadline, list);
+        self.put(location, deadline, list);
     }
 
-    fn put(&mut self, place: u16, deadline: u64, list: List) {
-        if place != OVERFLOW {
-            self.levels[usize::from(place >> 7)].put(usize::from(place & 127), list);
+    fn put(&mut self, location: u16, deadline: u64, list: List) {
+        if location != OVERFLOW {
+            self.levels[usize::from(location >> 7)].put(usize::from(location & 127), list);
         } else if list.is_empty() {
             self.overflow.remove(&(deadline >> shift(LEVELS)));
         } else {

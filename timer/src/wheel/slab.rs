@@ -40,7 +40,7 @@ struct Entry<T> {
     prev: u32,
     generation: u32,
     /// Which list holds the entry; the wheel's own code.
-    place: u16,
+    location: u16,
     /// `None` while the entry is free.
     value: Option<T>,
 }
@@ -73,7 +73,8 @@ impl<T> Slab<T> {
     /// Stores an entry that is in no list yet.
     pub fn insert(&mut self, deadline: u64, value: T) -> Key {
         self.generation = self.generation.wrapping_add(1);
-        let entry = Entry { deadline, next: NIL, prev: NIL, generation: self.generation, place: 0, value: Some(value) };
+        let entry =
+            Entry { deadline, next: NIL, prev: NIL, generation: self.generation, location: 0, value: Some(value) };
         let index = if self.free == NIL {
             let index = u32::try_from(self.entries.len()).ok().filter(|&index| index != NIL);
             self.entries.push(entry);
@@ -110,14 +111,14 @@ impl<T> Slab<T> {
         self.entries[index as usize].deadline
     }
 
-    pub fn place(&self, index: u32) -> u16 {
-        self.entries[index as usize].place
+    pub fn location(&self, index: u32) -> u16 {
+        self.entries[index as usize].location
     }
 
     /// Appends an unlinked entry to a list that `place` names.
-    pub fn push_back(&mut self, list: &mut List, index: u32, place: u16) {
+    pub fn push_back(&mut self, list: &mut List, index: u32, location: u16) {
         let entry = self.entry(index);
-        entry.place = place;
+        entry.location = location;
         entry.prev = list.tail;
         entry.next = NIL;
         if list.tail == NIL {
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_dies_with_its_entry() {
+    fn key_is_invalid_after_remove_or_clear() {
         let mut slab = Slab::new();
         let first = slab.insert(1, 'a');
         let index = slab.find(first).unwrap();

@@ -406,7 +406,7 @@ fn debian_manual() {
 
 /// Debian cron's manual and entry.c, where they say what others refuse; `L-n` is Quartz's.
 #[test]
-fn what_wraps_and_what_is_too_wide() {
+fn wrapping_ranges_wide_steps_and_last_day_offsets() {
     let times = |expression: &str, count| next_times(&cron(expression, "UTC", Vixie), "2026-01-01T12:00:00Z", count);
     assert_eq!(
         times("0 22-2 * * *", 6).iter().map(|at| &at[11..13]).collect::<Vec<_>>(),
@@ -431,10 +431,10 @@ fn what_wraps_and_what_is_too_wide() {
         [("*/90 * * * *", "0 * * * *"), ("*/60 * * * *", "0 * * * *"), ("5-50/70 */25 * * *", "5 0 * * *")]
     {
         assert_eq!(times(wide, 5), times(same, 5), "{wide}");
-        assert!(!campanile_timer::surprises(wide).is_empty(), "{wide}");
+        assert!(!campanile_timer::cron_warnings(wide).is_empty(), "{wide}");
     }
-    assert_eq!(campanile_timer::surprises("0 0 */2 * 1").len(), 1);
+    assert_eq!(campanile_timer::cron_warnings("0 0 */2 * 1").len(), 1);
     for usual in ["*/5 * * * *", "0 0 13 * 5", "0 0 * * 1", "TZ=UTC 0 0 ? * 1"] {
-        assert!(campanile_timer::surprises(usual).is_empty(), "{usual}");
+        assert!(campanile_timer::cron_warnings(usual).is_empty(), "{usual}");
     }
 }

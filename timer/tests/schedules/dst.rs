@@ -24,7 +24,7 @@ fn check(rows: &[Row]) {
 }
 
 #[test]
-fn berlin_as_the_design_has_it() {
+fn berlin_gap_and_fold() {
     check(&[
         // The gap of 2026-03-29, 02:00 to 03:00.
         Row {
@@ -86,7 +86,7 @@ fn berlin_as_the_design_has_it() {
 
 /// The second pass of its last time is ahead when no local time is.
 #[test]
-fn the_last_time_of_all_may_be_a_second_pass() {
+fn last_occurrence_may_be_in_the_second_pass() {
     let plan = cron("0 30 2 * OCT SUNL 2028", "Europe/Berlin", Dst::Twice);
     let times = next_times(&plan, "2028-01-01T00:00:00Z", 3);
     assert_eq!(times, ["2028-10-29T02:30:00+02:00", "2028-10-29T02:30:00+01:00"]);
@@ -239,7 +239,7 @@ fn lord_howe_island_shifts_by_half_an_hour() {
 }
 
 #[test]
-fn samoa_went_without_the_30th_of_december_2011() {
+fn samoa_skips_30_december_2011() {
     check(&[
         Row {
             expression: "0 12 * * *",
@@ -311,7 +311,7 @@ fn casablanca_puts_its_clock_back_for_ramadan() {
 }
 
 #[test]
-fn a_change_at_midnight_can_take_the_day_s_first_hour() {
+fn gap_at_midnight_skips_the_first_or_last_hour_of_a_day() {
     check(&[
         // Chile, 2026-09-06: 00:00 to 01:00.
         Row {

@@ -4,7 +4,7 @@ mod conformance;
 mod dst;
 mod plans;
 mod properties;
-mod refusals;
+mod rejections;
 mod repeats;
 mod support;
 mod wheel;

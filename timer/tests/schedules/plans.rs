@@ -14,13 +14,13 @@ fn updated() -> Anchors {
 }
 
 fn plan(schedules: Vec<Schedule>, anchors: Anchors) -> Plan {
-    Plan::compile(&spec(schedules), anchors).unwrap_or_else(|refusal| panic!("{refusal}"))
+    Plan::compile(&spec(schedules), anchors).unwrap_or_else(|rejection| panic!("{rejection}"))
 }
 
 fn times(plan: &Plan, after: Timestamp, count: usize) -> Vec<String> {
     let after = plan.next_after(after);
-    let nexts = std::iter::successors(after, |at| plan.next_after(*at));
-    nexts.take(count).map(|at| at.to_string()).collect()
+    let occurrences = std::iter::successors(after, |at| plan.next_after(*at));
+    occurrences.take(count).map(|at| at.to_string()).collect()
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn every_is_anchored_at_start_at_and_fires_there() {
 }
 
 #[test]
-fn what_jitter_held_back_is_the_new_versions() {
+fn occurrence_held_back_by_jitter_survives_an_update() {
     let held = instant("2026-06-01T12:34:50Z");
     let anchors = Anchors { since: held.saturating_sub(Millis(1)), ..updated() };
     let mut spec = spec(vec![Schedule::Every(Millis::from_secs(10))]);
@@ -76,7 +76,7 @@ fn delay_counts_from_the_version() {
 }
 
 #[test]
-fn a_delay_goes_on_where_an_update_left_it_alone() {
+fn unchanged_delay_keeps_running_across_an_update() {
     let anchors = Anchors { since: instant("2026-06-01T12:34:00Z"), ..updated() };
     let delay = plan(vec![Schedule::Delay(Millis::from_secs(60))], anchors);
     assert_eq!(times(&delay, Timestamp::MIN, 9), ["2026-06-01T12:35:00.000Z"]);
@@ -101,7 +101,7 @@ fn only_at_occurs_before_the_version_and_is_due_at_once() {
 }
 
 #[test]
-fn schedules_that_meet_make_one_occurrence() {
+fn coinciding_schedules_make_one_occurrence() {
     let noon = instant("2026-06-02T12:00:00Z");
     let schedules = vec![
         cron("0 12 * * *", "UTC", Dst::Vixie),
@@ -121,8 +121,8 @@ fn start_at_and_end_at_bound_a_half_open_range() {
     assert_eq!(times(&plan, Timestamp::MIN, 9), ["2026-06-02T00:00:00.000Z", "2026-06-02T01:00:00.000Z"]);
 
     spec.end_at = spec.start_at;
-    let refusal = Plan::compile(&spec, anchors(CREATED)).unwrap_err();
-    assert_eq!((refusal.code, refusal.field.as_deref()), (Code::NeverOccurs, Some("end_at")));
+    let rejection = Plan::compile(&spec, anchors(CREATED)).unwrap_err();
+    assert_eq!((rejection.code, rejection.field.as_deref()), (Code::NeverOccurs, Some("end_at")));
 }
 
 #[test]
@@ -135,15 +135,15 @@ fn a_new_task_needs_an_occurrence_and_an_updated_one_does_not() {
         over(cron("@daily", "UTC", Dst::Vixie), Some("2026-06-01T20:00:00Z")),
         over(Schedule::At(instant("2026-06-02T00:00:00Z")), Some("2026-06-02T00:00:00Z")),
     ] {
-        let refusal = Plan::compile(&spec, anchors(CREATED)).unwrap_err();
-        assert_eq!((refusal.code, refusal.field.as_deref()), (Code::NeverOccurs, Some("schedules")), "{spec:?}");
+        let rejection = Plan::compile(&spec, anchors(CREATED)).unwrap_err();
+        assert_eq!((rejection.code, rejection.field.as_deref()), (Code::NeverOccurs, Some("schedules")), "{spec:?}");
         assert_eq!(Plan::compile(&spec, updated()).unwrap().first(Timestamp::MIN), None, "{spec:?}");
         // It was there before: a task that has finished is written back, or restored.
-        assert_eq!(Plan::of_known(&spec, anchors(CREATED)).unwrap().first(Timestamp::MIN), None, "{spec:?}");
+        assert_eq!(Plan::compile_existing(&spec, anchors(CREATED)).unwrap().first(Timestamp::MIN), None, "{spec:?}");
     }
     let past = spec(vec![cron("0 0 0 1 1 * 2020", "UTC", Dst::Vixie)]);
     assert!(Plan::compile(&past, updated()).is_err());
-    assert_eq!(Plan::of_known(&past, updated()).unwrap().first(Timestamp::MIN), None);
+    assert_eq!(Plan::compile_existing(&past, updated()).unwrap().first(Timestamp::MIN), None);
     // A task without schedules fires only by hand.
     assert_eq!(plan(Vec::new(), anchors(CREATED)).first(Timestamp::MIN), None);
 }
@@ -154,8 +154,8 @@ fn jitter_is_stable_and_spread() {
     spec.jitter = Millis::from_mins(10);
     let jitter_of = |spread| {
         let plan = Plan::compile(&spec, Anchors { spread, ..anchors(CREATED) }).unwrap();
-        let nexts = std::iter::successors(plan.first(Timestamp::MIN), |next| plan.next(next.scheduled_at));
-        let jitters: Vec<u64> = nexts.take(5).map(|next| next.due_at.since(next.scheduled_at).0).collect();
+        let occurrences = std::iter::successors(plan.first(Timestamp::MIN), |next| plan.next(next.scheduled_at));
+        let jitters: Vec<u64> = occurrences.take(5).map(|next| next.due_at.since(next.scheduled_at).0).collect();
         assert!(jitters.iter().all(|jitter| *jitter == jitters[0] && *jitter < 600_000), "{jitters:?}");
         jitters[0]
     };
@@ -166,7 +166,7 @@ fn jitter_is_stable_and_spread() {
 }
 
 #[test]
-fn tildes_are_spread_by_the_task_s_hash() {
+fn tildes_are_spread_by_the_task_hash() {
     let minute_of = |expression: &str, spread| {
         let spec = spec(vec![cron(expression, "UTC", Dst::Vixie)]);
         let plan = Plan::compile(&spec, Anchors { spread, ..anchors("2026-06-01T00:00:00Z") }).unwrap();
@@ -207,7 +207,7 @@ fn sparse_expressions_are_found() {
 }
 
 #[test]
-fn expressions_of_the_command_line() {
+fn command_line_expressions_parse_and_render() {
     let berlin = |text: &str| parse_expression(text, "Europe/Berlin", Dst::Skip);
     assert_eq!(berlin(" 0 9 * * * "), Ok(cron("0 9 * * *", "Europe/Berlin", Dst::Skip)));
     let repeat = "R3/2026-01-31T09:00:00+08:00/P1M";
@@ -222,7 +222,7 @@ fn expressions_of_the_command_line() {
 }
 
 #[test]
-fn what_recurs_after_always_the_same_time_has_a_period() {
+fn only_endless_fixed_intervals_have_a_period() {
     let repeat = |text: &str| Schedule::Repeat(text.into());
     let every = Schedule::Every(Millis::from_secs(90));
     let period = |spec: &TaskSpec| Plan::compile(spec, anchors(CREATED)).unwrap().period();

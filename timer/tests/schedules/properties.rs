@@ -136,13 +136,13 @@ fn walk(expression: &Expression, zone: &TimeZone, dst: Dst, range: std::ops::Ran
     let after_gap = dst == Dst::Vixie && !expression.follows_clock();
     let mut found = Vec::new();
     // A second pass is when the clock does not show more than it has shown; no fold is longer than 30 hours.
-    let mut shown = jiff::civil::DateTime::MIN;
+    let mut latest = jiff::civil::DateTime::MIN;
     let mut second = (range.start - 30 * 3600).div_euclid(stride) * stride;
     while second < range.end {
         let at = jiff::Timestamp::from_second(second).unwrap();
         let local = zone.to_datetime(at);
-        let is_second_pass = local <= shown;
-        shown = shown.max(local);
+        let is_second_pass = local <= latest;
+        latest = latest.max(local);
         let mut matches = expression.matches(local) && (both_passes || !is_second_pass);
         if after_gap {
             // The local times that were skipped to get here.
@@ -161,16 +161,16 @@ fn walk(expression: &Expression, zone: &TimeZone, dst: Dst, range: std::ops::Ran
     found
 }
 
-fn agree(
+fn check_against_walk(
     expression: Expression,
     zone_name: &str,
     dst: Dst,
     around: i64,
-    reach: i64,
+    radius: i64,
     stride: i64,
 ) -> Result<(), TestCaseError> {
     let zone = zone::find(zone_name).unwrap();
-    let range = around - reach..around + reach;
+    let range = around - radius..around + radius;
     let walked = walk(&expression, &zone, dst, range.clone(), stride);
     let schedule = cron(&expression.text(), zone_name, dst);
     // A day that no month has: there is nothing to compare.
@@ -205,7 +205,7 @@ proptest! {
         (zone, around) in change(),
         dst in dst(),
     ) {
-        agree(expression, zone, dst, around, 36 * 3600, 60)?;
+        check_against_walk(expression, zone, dst, around, 36 * 3600, 60)?;
     }
 
     #[test]
@@ -246,6 +246,6 @@ proptest! {
         (zone, around) in change(),
         dst in dst(),
     ) {
-        agree(expression, zone, dst, around, 5400, 1)?;
+        check_against_walk(expression, zone, dst, around, 5400, 1)?;
     }
 }

@@ -12,7 +12,7 @@ fn check(text: &str, after: &str, expected: &[&str], has_more: bool) {
 }
 
 #[test]
-fn months_are_those_of_the_calendar_from_the_start() {
+fn calendar_months_count_from_the_start() {
     check(
         "R3/2026-01-31T09:00:00+08:00/P1M",
         "2026-01-01T00:00:00Z",
@@ -72,7 +72,7 @@ fn a_zone_keeps_the_time_of_day_and_an_offset_does_not() {
 }
 
 #[test]
-fn counts_are_firings_and_the_start_is_one() {
+fn count_includes_the_start() {
     check("R1/2026-06-01T00:00:00Z/P1D", "2026-05-01T00:00:00Z", &["2026-06-01T00:00:00Z"], false);
     check(
         "R2/2026-06-01T00:00:00Z/PT15M",
@@ -85,7 +85,7 @@ fn counts_are_firings_and_the_start_is_one() {
 }
 
 #[test]
-fn the_k_th_is_found_without_walking_there() {
+fn distant_occurrences_are_found_without_iterating() {
     let repeat = Schedule::Repeat("R/1970-01-01T00:00:00Z/PT0.1S".into());
     let plan = Plan::compile(&spec(vec![repeat]), anchors("2026-01-01T00:00:00Z")).unwrap();
     let after = instant("9000-01-01T00:00:00.05Z");

@@ -36,7 +36,7 @@ pub fn compile(schedule: Schedule, at: &str) -> Result<Plan, Rejection> {
 
 /// The first occurrences after an instant, rendered.
 pub fn next_times(schedule: &Schedule, after: &str, count: usize) -> Vec<String> {
-    let plan = compile(schedule.clone(), after).unwrap_or_else(|refusal| panic!("{schedule:?}: {refusal}"));
+    let plan = compile(schedule.clone(), after).unwrap_or_else(|rejection| panic!("{schedule:?}: {rejection}"));
     let mut at = instant(after);
     let mut times = Vec::new();
     while times.len() < count

@@ -152,7 +152,7 @@ proptest! {
 }
 
 #[test]
-fn the_ends_of_time_are_instants_like_any_other() {
+fn minimum_and_maximum_instants_work_as_deadlines() {
     let mut wheel = Wheel::new(Timestamp::MIN);
     let end = Timestamp::from_millis(i64::MAX);
     wheel.insert(end, "end");
@@ -169,7 +169,7 @@ fn the_ends_of_time_are_instants_like_any_other() {
 }
 
 #[test]
-fn a_slot_moved_down_in_part_keeps_the_order_of_equal_deadlines() {
+fn partial_cascade_keeps_the_order_of_equal_deadlines() {
     // 5000 timers of one deadline, two levels up: some go down ahead of time, the rest when their slot begins.
     let start = Timestamp::from_millis(0);
     let deadline = Timestamp::from_millis(2 << 12);

@@ -49,10 +49,10 @@ pub struct FlowFlags {
 }
 
 impl FlowFlags {
-    pub fn over(self, spec: &mut TaskSpec) -> Result<(), Failure> {
+    pub fn apply_to(self, spec: &mut TaskSpec) -> Result<(), Failure> {
         set_optional(&mut spec.concurrency, self.concurrency);
         set_optional(&mut spec.rate_limit, self.rate_limit);
-        let mode = spec.dedup.as_ref().map(|known| known.mode).unwrap_or_default();
+        let mode = spec.dedup.as_ref().map(|current| current.mode).unwrap_or_default();
         set_optional(&mut spec.dedup, self.dedup.map(|dedup| Dedup { mode, ..dedup }));
         match (&mut spec.dedup, self.dedup_mode) {
             (Some(dedup), mode) => set(&mut dedup.mode, mode),
@@ -72,7 +72,7 @@ impl FlowFlags {
         if let Some(Target::Http(new)) = self.callback.map(http_target) {
             match &mut spec.callback {
                 // It keeps its method, headers and secret.
-                Some(known) => known.url = new.url,
+                Some(current) => current.url = new.url,
                 none => *none = Some(new),
             }
         }
@@ -81,8 +81,8 @@ impl FlowFlags {
 }
 
 /// Takes a part away. Whether it was there.
-pub fn remove(part: &str, spec: &mut TaskSpec) -> bool {
-    match part {
+pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
+    match field {
         "concurrency" => spec.concurrency.take().is_some(),
         "rate-limit" => spec.rate_limit.take().is_some(),
         "dedup" => spec.dedup.take().is_some(),
@@ -105,25 +105,25 @@ pub fn remove(part: &str, spec: &mut TaskSpec) -> bool {
 }
 
 /// A key, and what is said of it behind the last `=`.
-fn keyed<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
+fn parse_keyed<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
     let (key, value) = text.rsplit_once('=').ok_or("expected a key, = and a value")?;
     Ok((key.into(), value.parse().map_err(|error| format!("{value:?}: {error}"))?))
 }
 
 fn ratio(text: &str) -> Result<Ratio, String> {
-    let share = text.parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share));
-    let share = share.ok_or("expected a share from 0 to 1, such as 0.9")?;
-    share.try_into()
+    let fraction = text.parse::<f64>().ok().filter(|fraction| (0.0..=1.0).contains(fraction));
+    let fraction = fraction.ok_or("expected a share from 0 to 1, such as 0.9")?;
+    fraction.try_into()
 }
 
 fn concurrency(text: &str) -> Result<Concurrency, String> {
-    keyed(text).map(|(key, limit)| Concurrency { key, limit })
+    parse_keyed(text).map(|(key, limit)| Concurrency { key, limit })
 }
 
 fn rate_limit(text: &str) -> Result<RateLimit, String> {
-    keyed(text).map(|(key, rate)| RateLimit { key, rate })
+    parse_keyed(text).map(|(key, rate)| RateLimit { key, rate })
 }
 
 fn dedup(text: &str) -> Result<Dedup, String> {
-    keyed(text).map(|(key, ttl)| Dedup { key, ttl, mode: DedupMode::default() })
+    parse_keyed(text).map(|(key, ttl)| Dedup { key, ttl, mode: DedupMode::default() })
 }

@@ -6,14 +6,14 @@ use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
 /// The JSON text of a file. A refusal names the field.
-pub fn json(text: &str) -> Result<String, Rejection> {
-    let refused = |why: String| Rejection::new(Code::InvalidField, why);
-    let table = DeTable::parse(text).map_err(|error| refused(error.to_string()))?;
+pub fn to_json(text: &str) -> Result<String, Rejection> {
+    let invalid = |why: String| Rejection::new(Code::InvalidField, why);
+    let table = DeTable::parse(text).map_err(|error| invalid(error.to_string()))?;
     let mut fields = Vec::new();
     for (name, value) in table.get_ref().iter() {
-        let known = field(name.get_ref(), value.get_ref());
-        let none = || refused("JSON has no nan and no inf".into()).with_field(name.get_ref().to_string());
-        fields.push(known.ok_or_else(none)?);
+        let converted = field(name.get_ref(), value.get_ref());
+        let not_finite = || invalid("JSON has no nan and no inf".into()).with_field(name.get_ref().to_string());
+        fields.push(converted.ok_or_else(not_finite)?);
     }
     Ok(format!("{{{}}}", fields.join(",")))
 }
@@ -31,7 +31,7 @@ fn json_value(value: &DeValue<'_>) -> Option<String> {
     Some(match value {
         DeValue::String(text) => quoted(text),
         DeValue::Datetime(instant) => quoted(&instant.to_string()),
-        DeValue::Boolean(is) => is.to_string(),
+        DeValue::Boolean(flag) => flag.to_string(),
         DeValue::Integer(number) if number.radix() != 10 => {
             u128::from_str_radix(number.as_str(), number.radix()).ok()?.to_string()
         }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_value_has_its_form() {
+    fn converts_each_kind_of_value() {
         for (value, expected) in [
             ("2026-12-01T09:00:00Z", r#""2026-12-01T09:00:00Z""#),
             ("18446744073709551616", "18446744073709551616"),
@@ -67,10 +67,10 @@ mod tests {
             ("[+1_000.50, 1e2, -0.0]", "[1000.50,1e2,-0.0]"),
             (r#"{ "a b" = "c\"" , d = true }"#, r#"{"a b":"c\"","d":true}"#),
         ] {
-            assert_eq!(json(&format!("a = {value}")).unwrap(), format!(r#"{{"a":{expected}}}"#));
+            assert_eq!(to_json(&format!("a = {value}")).unwrap(), format!(r#"{{"a":{expected}}}"#));
         }
-        let refused = json("a = 1\nb = [inf]").unwrap_err();
-        assert_eq!(refused.field.as_deref(), Some("b"));
-        assert!(json("a = ").is_err());
+        let error = to_json("a = 1\nb = [inf]").unwrap_err();
+        assert_eq!(error.field.as_deref(), Some("b"));
+        assert!(to_json("a = ").is_err());
     }
 }

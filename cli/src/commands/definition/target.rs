@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::super::failure::Failure;
 use super::super::words::{self, words};
-use super::{once, set, set_optional};
+use super::{ensure_unique, set, set_optional};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct TargetFlags {
@@ -64,20 +64,20 @@ pub struct TargetFlags {
 
 impl TargetFlags {
     /// The target that they name, with everything else at the default.
-    pub fn named(&self) -> Option<Target> {
-        let of_url = self.url.clone().map(http_target);
-        let of_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
+    pub fn selected_target(&self) -> Option<Target> {
+        let from_url = self.url.clone().map(http_target);
+        let from_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
         let program = |first: &String| ExecTarget::new([first.clone()].into_iter().chain(self.arg.clone()).collect());
-        let of_exec = || self.exec.as_ref().map(program);
-        let of_shell = || self.shell.as_ref().map(|line| ExecTarget { shell: true, ..program(line) });
-        let of_handler = || self.handler.clone().map(|name| Target::Handler(HandlerTarget::new(name)));
-        let found = of_url.or_else(of_queue).or_else(of_handler);
-        found.or_else(|| of_exec().or_else(of_shell).map(Target::Exec))
+        let from_exec = || self.exec.as_ref().map(program);
+        let from_shell = || self.shell.as_ref().map(|line| ExecTarget { shell: true, ..program(line) });
+        let from_handler = || self.handler.clone().map(|name| Target::Handler(HandlerTarget::new(name)));
+        let target = from_url.or_else(from_queue).or_else(from_handler);
+        target.or_else(|| from_exec().or_else(from_shell).map(Target::Exec))
     }
 
-    pub fn over(self, spec: &mut TaskSpec) -> Result<(), Failure> {
-        if let Some(target) = self.named() {
-            turn_to(spec, target);
+    pub fn apply_to(self, spec: &mut TaskSpec) -> Result<(), Failure> {
+        if let Some(target) = self.selected_target() {
+            switch_target_kind(spec, target);
         }
         self.check(&spec.target)?;
         if let Some(labels) = spec.target.labels_mut() {
@@ -88,7 +88,7 @@ impl TargetFlags {
                 set(&mut http.url, self.url);
                 set(&mut http.method, self.method);
                 for (name, value) in self.header {
-                    http.headers.retain(|known, _| !known.eq_ignore_ascii_case(&name));
+                    http.headers.retain(|existing, _| !existing.eq_ignore_ascii_case(&name));
                     http.headers.insert(name, value);
                 }
                 set_optional(&mut http.signing_secret, self.signing_secret);
@@ -103,8 +103,8 @@ impl TargetFlags {
                 let is_shell = self.shell.is_some();
                 if let Some(program) = self.exec.or(self.shell) {
                     // What a program was given means nothing to a line of shell, nor the other way round.
-                    let kept: Vec<String> = exec.argv.drain(..).skip(1).filter(|_| exec.shell == is_shell).collect();
-                    exec.argv = std::iter::once(program).chain(kept).collect();
+                    let args: Vec<String> = exec.argv.drain(..).skip(1).filter(|_| exec.shell == is_shell).collect();
+                    exec.argv = std::iter::once(program).chain(args).collect();
                     exec.shell = is_shell;
                 }
                 if !self.arg.is_empty() {
@@ -123,9 +123,9 @@ impl TargetFlags {
     /// Refuses flags of another kind of target, and those that contradict each other.
     fn check(&self, target: &Target) -> Result<(), Failure> {
         // Whatever its case, it is that header.
-        once("--header", self.header.iter().map(|(name, _)| name.to_ascii_lowercase()))?;
-        once("--worker-label", self.worker_label.iter().map(|(key, _)| key.clone()))?;
-        once("--env", self.env.iter().map(|(name, _)| name.clone()))?;
+        ensure_unique("--header", self.header.iter().map(|(name, _)| name.to_ascii_lowercase()))?;
+        ensure_unique("--worker-label", self.worker_label.iter().map(|(key, _)| key.clone()))?;
+        ensure_unique("--env", self.env.iter().map(|(name, _)| name.clone()))?;
         let flags = [
             ("--method", self.method.is_some(), WEBHOOK),
             ("--header", !self.header.is_empty(), WEBHOOK),
@@ -139,15 +139,15 @@ impl TargetFlags {
             ("--cwd", self.cwd.is_some(), COMMAND),
             ("--user", self.user.is_some(), COMMAND),
         ];
-        let is = match target {
+        let actual_kind = match target {
             Target::Http(_) => WEBHOOK,
             Target::Queue(_) => QUEUE,
             Target::Exec(_) => COMMAND,
             Target::Handler(_) => "a handler",
         };
-        match flags.into_iter().find(|(_, given, of)| *given && *of != is) {
-            Some((flag, _, of)) => {
-                Err(Failure::usage(format!("{flag} belongs to {of}, and the task's target is {is}")))
+        match flags.into_iter().find(|(_, is_set, flag_kind)| *is_set && *flag_kind != actual_kind) {
+            Some((flag, _, flag_kind)) => {
+                Err(Failure::usage(format!("{flag} belongs to {flag_kind}, and the task's target is {actual_kind}")))
             }
             None => Ok(()),
         }
@@ -165,7 +165,7 @@ pub fn http_target(url: String) -> Target {
 
 /// Puts a target in the place of one of another kind; one of the same kind stays. A timeout that was the old kind's default
 /// becomes that of the new one.
-pub fn turn_to(spec: &mut TaskSpec, target: Target) {
+pub fn switch_target_kind(spec: &mut TaskSpec, target: Target) {
     if discriminant(&spec.target) == discriminant(&target) {
         return;
     }
@@ -177,31 +177,31 @@ pub fn turn_to(spec: &mut TaskSpec, target: Target) {
 }
 
 /// Takes a part of a target away. Whether it was there.
-pub fn remove(part: &str, target: &mut Target) -> bool {
-    if let (Some(label), Some(labels)) = (part.strip_prefix("worker-label."), target.labels_mut()) {
+pub fn remove(field: &str, target: &mut Target) -> bool {
+    if let (Some(label), Some(labels)) = (field.strip_prefix("worker-label."), target.labels_mut()) {
         return labels.remove(label).is_some();
     }
     match target {
-        Target::Http(http) => match part.strip_prefix("header.") {
+        Target::Http(http) => match field.strip_prefix("header.") {
             Some(name) => {
                 let before = http.headers.len();
-                http.headers.retain(|known, _| !known.eq_ignore_ascii_case(name));
+                http.headers.retain(|existing, _| !existing.eq_ignore_ascii_case(name));
                 http.headers.len() < before
             }
-            None if part == "signing-secret" => http.signing_secret.take().is_some(),
-            None if part == "reach-denied" => std::mem::take(&mut http.reach_denied),
-            None => part == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
+            None if field == "signing-secret" => http.signing_secret.take().is_some(),
+            None if field == "reach-denied" => std::mem::take(&mut http.reach_denied),
+            None => field == "follow-redirects" && std::mem::take(&mut http.follow_redirects),
         },
-        Target::Queue(queue) => part == "fair-key" && queue.fair_key.take().is_some(),
-        Target::Exec(exec) => match part.strip_prefix("env.") {
+        Target::Queue(queue) => field == "fair-key" && queue.fair_key.take().is_some(),
+        Target::Exec(exec) => match field.strip_prefix("env.") {
             Some(name) => exec.env.remove(name).is_some(),
-            None if part == "arg" => {
+            None if field == "arg" => {
                 let before = exec.argv.len();
                 exec.argv.truncate(1);
                 exec.argv.len() < before
             }
-            None if part == "cwd" => exec.cwd.take().is_some(),
-            None => part == "user" && exec.user.take().is_some(),
+            None if field == "cwd" => exec.cwd.take().is_some(),
+            None => field == "user" && exec.user.take().is_some(),
         },
         Target::Handler(_) => false,
     }

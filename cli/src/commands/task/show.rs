@@ -3,7 +3,7 @@
 use campanile_model::api::{TaskView, TaskWritten};
 use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskStatus};
 
-use super::super::output::{or_dash, pairs, sheet, word};
+use super::super::output::{json_name, key_values, or_dash, pairs};
 
 /// One line on a write.
 pub fn written(written: &TaskWritten) -> String {
@@ -20,11 +20,11 @@ pub fn written(written: &TaskWritten) -> String {
     };
     format!(
         "{} {} ({}), version {}, {}, {next}",
-        word(written.change),
+        json_name(written.change),
         written.name,
         written.id,
         written.version,
-        word(written.state)
+        json_name(written.state)
     )
 }
 
@@ -39,13 +39,13 @@ pub fn task(task: &TaskView) -> String {
         Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
         Target::Exec(_) | Target::Handler(_) => (String::new(), false, None),
     };
-    let choosy = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
+    let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
     let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
-    sheet(vec![
+    key_values(vec![
         ("name", task.name.clone()),
         ("id", task.id.to_string()),
         ("namespace", task.namespace.clone()),
-        ("state", word(task.state)),
+        ("state", json_name(task.state)),
         ("problem", optional(task.problem.clone())),
         ("version", format!("{}, written {}", task.version, task.updated_at)),
         ("created", task.created_at.to_string()),
@@ -59,7 +59,7 @@ pub fn task(task: &TaskView) -> String {
         ("headers", headers),
         ("signed", unless_default(is_signed, "with the task's own secret".into())),
         ("fair key", optional(fair_key)),
-        ("for workers with", choosy),
+        ("for workers with", worker_labels),
         ("variables", exec.map(|exec| pairs(&exec.env, "=")).unwrap_or_default()),
         ("directory", optional(exec.and_then(|exec| exec.cwd.clone()))),
         ("as user", optional(exec.and_then(|exec| exec.user.clone()))),
@@ -68,24 +68,32 @@ pub fn task(task: &TaskView) -> String {
         ("priority", unless_default(spec.priority != defaults.priority, spec.priority.to_string())),
         ("timeout", spec.timeout.to_string()),
         ("deadline", optional(spec.deadline.map(|span| span.to_string()))),
-        ("overlap", word(spec.overlap)),
-        ("catch-up", format!("{} within {}", word(spec.catch_up.policy), spec.catch_up.window)),
+        ("overlap", json_name(spec.overlap)),
+        ("catch-up", format!("{} within {}", json_name(spec.catch_up.policy), spec.catch_up.window)),
         ("attempts", format!("up to {}", spec.retry.max_attempts)),
-        ("delivery", unless_default(spec.delivery != defaults.delivery, word(spec.delivery))),
+        ("delivery", unless_default(spec.delivery != defaults.delivery, json_name(spec.delivery))),
         ("jitter", unless_default(spec.jitter != defaults.jitter, spec.jitter.to_string())),
         ("starts", optional(spec.start_at.map(|at| at.to_string()))),
         ("ends", optional(spec.end_at.map(|at| at.to_string()))),
         ("pauses after", optional(spec.pause_on_failure.map(|runs| format!("{runs} failed runs in a row")))),
-        ("concurrency", optional(spec.concurrency.as_ref().map(|it| format!("{} at a time of {}", it.limit, it.key)))),
-        ("rate limit", optional(spec.rate_limit.as_ref().map(|it| format!("{} of {}", it.rate, it.key)))),
-        ("dedup", optional(spec.dedup.as_ref().map(|it| format!("{} {} for {}", word(it.mode), it.key, it.ttl)))),
+        (
+            "concurrency",
+            optional(spec.concurrency.as_ref().map(|policy| format!("{} at a time of {}", policy.limit, policy.key))),
+        ),
+        ("rate limit", optional(spec.rate_limit.as_ref().map(|policy| format!("{} of {}", policy.rate, policy.key)))),
+        (
+            "dedup",
+            optional(
+                spec.dedup.as_ref().map(|dedup| format!("{} {} for {}", json_name(dedup.mode), dedup.key, dedup.ttl)),
+            ),
+        ),
         ("start by", optional(spec.start_by.map(|span| span.to_string()))),
         ("parts", optional(parts(spec))),
         ("on success", optional(spec.on_success.clone())),
         ("on failure", optional(spec.on_failure.clone())),
         ("on end", optional(spec.on_end.clone())),
         ("callback", optional(spec.callback.as_ref().map(|receiver| receiver.url.clone()))),
-        ("on finish", unless_default(spec.on_finish != defaults.on_finish, word(spec.on_finish))),
+        ("on finish", unless_default(spec.on_finish != defaults.on_finish, json_name(spec.on_finish))),
     ])
 }
 
@@ -94,9 +102,9 @@ fn parts(spec: &TaskSpec) -> Option<String> {
         labels if labels.is_empty() => "one for each worker".to_owned(),
         labels => format!("one for each worker with {labels}"),
     };
-    let there_are = spec.shards.map(|shards| shards.to_string()).or(spec.broadcast.as_ref().map(for_each))?;
-    let share = |ratio: Ratio| format!(", of which {} % have to succeed", f64::from(ratio.0) / 10.0);
-    Some(there_are + &spec.success_ratio.map(share).unwrap_or_default())
+    let count = spec.shards.map(|shards| shards.to_string()).or(spec.broadcast.as_ref().map(for_each))?;
+    let required = |ratio: Ratio| format!(", of which {} % have to succeed", f64::from(ratio.0) / 10.0);
+    Some(count + &spec.success_ratio.map(required).unwrap_or_default())
 }
 
 /// All schedules on one line.
@@ -139,7 +147,7 @@ pub fn tally(tally: &Tally) -> String {
         (tally.deduplicated, "deduplicated"),
         (tally.not_started, "fired and not begun in time"),
     ];
-    let said: Vec<String> =
-        parts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    if said.is_empty() { "no occurrence".into() } else { said.join(", ") }
+    let texts: Vec<String> =
+        parts.iter().filter(|(count, _)| *count > 0).map(|(count, outcome)| format!("{count} {outcome}")).collect();
+    if texts.is_empty() { "no occurrence".into() } else { texts.join(", ") }
 }

@@ -15,12 +15,12 @@ pub const ACCESS_NAME: &str = "^[a-z0-9][a-z0-9.-]*$";
 pub const INSTANT: &str = r"^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:[0-5]\d(\.\d{1,3}0*)?([Zz]|[+-]([01]\d|2[0-3]):[0-5]\d)$";
 const PRINTABLE: &str = "^[^\\u0000-\\u001f\\u007f-\\u009f]*$";
 /// Weeks to milliseconds, of which the last one may have a fraction; or the same in ISO 8601.
-const SPAN: &str = "^(([0-9]{1,4}w)?([0-9]{1,5}d)?(([0-9]{1,6}h)?(([0-9]{1,7}m)?(([0-9]{1,9}s)?([0-9]{1,12}ms)?|\
+const DURATION: &str = "^(([0-9]{1,4}w)?([0-9]{1,5}d)?(([0-9]{1,6}h)?(([0-9]{1,7}m)?(([0-9]{1,9}s)?([0-9]{1,12}ms)?|\
                     [0-9]{1,9}[.][0-9]{1,3}s)|[0-9]{1,7}[.][0-9]{1,3}m)|[0-9]{1,6}[.][0-9]{1,3}h)|\
                     P([0-9]{1,4}W)?([0-9]{1,5}D)?(T([0-9]{1,6}([.][0-9]{1,3})?H|([0-9]{1,6}H)?\
                     ([0-9]{1,7}([.][0-9]{1,3})?M|([0-9]{1,7}M)?[0-9]{1,9}([.][0-9]{1,3})?S)))?)$";
 /// A span that is not nothing.
-const SOME: &str = "[1-9]";
+const NON_ZERO: &str = "[1-9]";
 /// A program's whole path, which does not lead back.
 const PROGRAM: &str = "^(/([^./\\u0000][^/\\u0000]*|[.][^./\\u0000][^/\\u0000]*|[.][.][^/\\u0000]+|[.])?)+$";
 const NO_ZERO_BYTE: &str = "^[^\\u0000]*$";
@@ -29,16 +29,16 @@ const NO_ZERO_BYTE: &str = "^[^\\u0000]*$";
 /// Only the last number has a fraction.
 fn units() -> [(&'static str, u64, String, String); 5] {
     let (sixty, hours) = ("[0-5]?[0-9]", "([01]?[0-9]|2[0-3])");
-    let less =
-        |most: &str, unit: &str, behind: &str| format!("(({most}{unit})?{behind}|{most}([.][0-9]{{1,3}})?{unit})");
+    let below =
+        |max: &str, unit: &str, remainder: &str| format!("(({max}{unit})?{remainder}|{max}([.][0-9]{{1,3}})?{unit})");
     let in_second = "[0-9]{1,3}ms".to_owned();
-    let in_minute = less(sixty, "s", &in_second);
-    let in_hour = less(sixty, "m", &in_minute);
-    let in_day = less(hours, "h", &in_hour);
+    let in_minute = below(sixty, "s", &in_second);
+    let in_hour = below(sixty, "m", &in_minute);
+    let in_day = below(hours, "h", &in_hour);
     let in_week = format!("(([0-6]d)?{in_day}|[0-6]d)");
     let iso_minute = format!("{sixty}([.][0-9]{{1,3}})?S");
-    let iso_hour = less(sixty, "M", &iso_minute);
-    let iso_day = format!("T{}", less(hours, "H", &iso_hour));
+    let iso_hour = below(sixty, "M", &iso_minute);
+    let iso_day = format!("T{}", below(hours, "H", &iso_hour));
     let iso_week = format!("(([0-6]D)?{iso_day}|[0-6]D)");
     [
         ("w", Millis::from_days(7).0, in_week, iso_week),
@@ -51,56 +51,56 @@ fn units() -> [(&'static str, u64, String, String); 5] {
 
 /// Spans between these bounds, as one writes them: so many of a unit, and less than one of it in smaller ones. The least is nothing,
 /// or a power of ten up to a second.
-pub fn spans(least: Millis, most: Millis) -> String {
-    let mut ways = vec![format!("{}ms", numbers(least.0.max(1).to_string().len(), most.0))];
-    if least == Millis(0) {
-        ways.push("0(ms|[wdhms])|P(0[WD]|T0[HMS])".to_owned());
+pub fn duration_pattern(min: Millis, max: Millis) -> String {
+    let mut alternatives = vec![format!("{}ms", integer_pattern(min.0.max(1).to_string().len(), max.0))];
+    if min == Millis(0) {
+        alternatives.push("0(ms|[wdhms])|P(0[WD]|T0[HMS])".to_owned());
     }
-    for (unit, length, behind, iso_behind) in units() {
-        let (fit, iso) = (most.0 / length, unit.to_ascii_uppercase());
-        let (begin, fraction) = if length < Millis::from_days(1).0 { ("PT", "([.][0-9]{1,3})?") } else { ("P", "") };
-        if fit > 0 {
-            let count = numbers(1, fit);
-            ways.push(format!("0?{count}{unit}|{begin}0?{count}{iso}"));
+    for (unit, length, remainder, iso_remainder) in units() {
+        let (max_count, iso) = (max.0 / length, unit.to_ascii_uppercase());
+        let (prefix, fraction) = if length < Millis::from_days(1).0 { ("PT", "([.][0-9]{1,3})?") } else { ("P", "") };
+        if max_count > 0 {
+            let count = integer_pattern(1, max_count);
+            alternatives.push(format!("0?{count}{unit}|{prefix}0?{count}{iso}"));
         }
-        if fit > 1 {
-            let count = numbers(1, fit - 1);
-            ways.push(format!("0?{count}({fraction}{unit}|{unit}{behind})"));
-            ways.push(format!("{begin}0?{count}({fraction}{iso}|{iso}{iso_behind})"));
+        if max_count > 1 {
+            let count = integer_pattern(1, max_count - 1);
+            alternatives.push(format!("0?{count}({fraction}{unit}|{unit}{remainder})"));
+            alternatives.push(format!("{prefix}0?{count}({fraction}{iso}|{iso}{iso_remainder})"));
         }
         // Less than one, by the least thousandths that are written so.
         for (thousandths, part) in [(1, "00[1-9]"), (10, "0[1-9][0-9]?"), (100, "[1-9][0-9]{0,2}")] {
-            if !fraction.is_empty() && fit > 0 && length * thousandths / 1000 >= least.0 {
-                ways.push(format!("0[.]{part}{unit}|PT0[.]{part}{iso}"));
+            if !fraction.is_empty() && max_count > 0 && length * thousandths / 1000 >= min.0 {
+                alternatives.push(format!("0[.]{part}{unit}|PT0[.]{part}{iso}"));
             }
         }
     }
-    format!("^({})$", ways.join("|"))
+    format!("^({})$", alternatives.join("|"))
 }
 
 /// So many in a day at most.
-fn rates() -> String {
-    let [hours, mins, secs, millis] = [24, 1440, 86_400, 86_400_000].map(|most| numbers(1, most));
-    let count = numbers(1, u32::MAX.into());
+fn rate_pattern() -> String {
+    let [hours, mins, secs, millis] = [24, 1440, 86_400, 86_400_000].map(|max| integer_pattern(1, max));
+    let count = integer_pattern(1, u32::MAX.into());
     format!("^0*{count}/(ms|[dhms]|0?(1d|{hours}h|{mins}m|{secs}s|{millis}ms))$")
 }
 
 /// Whole numbers of at least so many digits, from 1 to `most`.
-fn numbers(shortest: usize, most: u64) -> String {
-    let digits = most.to_string();
-    let mut ways = vec![digits.clone()];
-    for (place, digit) in digits.char_indices() {
+fn integer_pattern(min_digits: usize, max: u64) -> String {
+    let digits = max.to_string();
+    let mut alternatives = vec![digits.clone()];
+    for (index, digit) in digits.char_indices() {
         // Those that are the same up to here, and less from here on.
-        let least = if place == 0 { '1' } else { '0' };
-        let less: String = (least..digit).collect();
-        if !less.is_empty() {
-            ways.push(format!("{}[{less}][0-9]{{{}}}", &digits[..place], digits.len() - place - 1));
+        let min = if index == 0 { '1' } else { '0' };
+        let smaller: String = (min..digit).collect();
+        if !smaller.is_empty() {
+            alternatives.push(format!("{}[{smaller}][0-9]{{{}}}", &digits[..index], digits.len() - index - 1));
         }
     }
-    if digits.len() > shortest {
-        ways.push(format!("[1-9][0-9]{{{},{}}}", shortest - 1, digits.len() - 2));
+    if digits.len() > min_digits {
+        alternatives.push(format!("[1-9][0-9]{{{},{}}}", min_digits - 1, digits.len() - 2));
     }
-    format!("({})", ways.join("|"))
+    format!("({})", alternatives.join("|"))
 }
 
 /// `host:port`, and what a webhook's URL begins with.
@@ -113,11 +113,11 @@ fn host_and_port(port: &str) -> String {
 const PORT: &str = ":0*([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])";
 
 /// Schema, field (or a place in the schema, after a slash), and what is to be said of it. Without a field it is said of the schema.
-fn known() -> Vec<(&'static str, &'static str, Value)> {
-    let from = |least: i64| json!({ "minimum": least });
-    let between = |least: i64, most: u64| json!({"minimum": least, "maximum": most});
-    let text = |most: usize, pattern: &str| json!({"minLength": 1, "maxLength": most, "pattern": pattern});
-    let form = |pattern: &str| json!({ "pattern": pattern });
+fn constraints() -> Vec<(&'static str, &'static str, Value)> {
+    let at_least = |min: i64| json!({ "minimum": min });
+    let between = |min: i64, max: u64| json!({"minimum": min, "maximum": max});
+    let text = |max: usize, pattern: &str| json!({"minLength": 1, "maxLength": max, "pattern": pattern});
+    let matching = |pattern: &str| json!({ "pattern": pattern });
     let (task, queue) = (text(limits::NAME_BYTES, NAME), text(limits::QUEUE_BYTES, NAME));
     let (key, worker) = (text(limits::KEY_BYTES, PRINTABLE), text(limits::WORKER_BYTES, PRINTABLE));
     let queues = {
@@ -126,11 +126,11 @@ fn known() -> Vec<(&'static str, &'static str, Value)> {
         json!({"minItems": 1, "maxItems": limits::CLAIM_QUEUES, "items": name})
     };
     // A text, or the name of a secret.
-    let may_name = |types: &[&str]| {
+    let string_or_secret = |types: &[&str]| {
         let name = json!({"type": "string", "minLength": 1});
         json!({"type": types, "properties": {"secret": name}, "required": ["secret"], "additionalProperties": false})
     };
-    let texts = json!({ "additionalProperties": may_name(&["string", "object"]) });
+    let texts = json!({ "additionalProperties": string_or_secret(&["string", "object"]) });
     let mut variables = texts.clone();
     variables["propertyNames"] =
         json!({"type": "string", "pattern": "^[^=\\u0000]+$", "not": {"pattern": "^CAMPANILE_"}});
@@ -139,18 +139,18 @@ fn known() -> Vec<(&'static str, &'static str, Value)> {
     let labels = json!({
         "propertyNames": label, "additionalProperties": {"type": "string", "maxLength": limits::LABEL_BYTES},
     });
-    let few_labels = json!({ "maxProperties": limits::LABELS });
+    let max_labels = json!({ "maxProperties": limits::LABELS });
     let networks = json!({"maxItems": limits::NETWORKS, "items": {"type": "string", "examples": ["10.0.0.0/8"]}});
     let proxy = format!(
         "^[Hh][Tt][Tt][Pp]://([A-Za-z0-9._~%-]+(:[{{]{{2}} *secrets[.][a-z0-9][a-z0-9.-]* *[}}]{{2}})?@)?{}/?$",
         host_and_port(&format!("({PORT})?"))
     );
-    let within = |least: Millis, most: Millis| form(&spans(least, most));
-    let such_as = |mut says: Value, example: &str| {
-        says["examples"] = json!([example]);
-        says
+    let duration_between = |min: Millis, max: Millis| matching(&duration_pattern(min, max));
+    let with_example = |mut keywords: Value, example: &str| {
+        keywords["examples"] = json!([example]);
+        keywords
     };
-    let lease = within(limits::LEASE_MIN, limits::LEASE_MAX);
+    let lease = duration_between(limits::LEASE_MIN, limits::LEASE_MAX);
     // What is a line of shell is no path.
     let program = json!({
         "if": {"properties": {"shell": {"enum": [true]}}, "required": ["shell"]},
@@ -158,9 +158,9 @@ fn known() -> Vec<(&'static str, &'static str, Value)> {
         "examples": [{"argv": ["/usr/bin/true"]}],
     });
     // Workers may take longer than receivers of webhooks.
-    let task_as_a_whole = json!({
+    let task_rules = json!({
         "if": {"properties": {"target": {"required": ["http"]}}, "required": ["target"]},
-        "then": {"properties": {"timeout": within(Millis(1), limits::TIMEOUT_MAX)}},
+        "then": {"properties": {"timeout": duration_between(Millis(1), limits::TIMEOUT_MAX)}},
         "examples": [{
             "schedules": [{"cron": "0 9 * * 1-5", "time_zone": "Europe/Berlin"}],
             "target": {"http": {"url": "https://example.com/hook"}}, "payload": {"a": 1}, "labels": {"team": "night"},
@@ -169,77 +169,77 @@ fn known() -> Vec<(&'static str, &'static str, Value)> {
     let url =
         format!("^[Hh][Tt][Tt][Pp][Ss]?://{}([/?#][!#-;=?-Z\\[\\]_a-z~]*)?$", host_and_port(&format!("({PORT})?")));
     vec![
-        ("Timestamp", "", form(INSTANT)),
-        ("Millis", "", json!({"minLength": 2, "pattern": SPAN})),
-        ("Rate", "", form(&rates())),
-        ("RetryAsked", "", form(&format!("{SPAN}|^(auto|never)$"))),
+        ("Timestamp", "", matching(INSTANT)),
+        ("Millis", "", json!({"minLength": 2, "pattern": DURATION})),
+        ("Rate", "", matching(&rate_pattern())),
+        ("RetryAsked", "", matching(&format!("{DURATION}|^(auto|never)$"))),
         ("Target", "", json!({ "maxProperties": 1 })),
-        ("Ratio", "", from(0)),
-        ("NodeId", "", from(0)),
-        ("Token", "", from(0)),
-        ("RunId", "", form("^r(0|[1-9][0-9]{0,18})$")),
-        ("TaskId", "", form("^t(0|[1-9][0-9]{0,18})$")),
+        ("Ratio", "", at_least(0)),
+        ("NodeId", "", at_least(0)),
+        ("Token", "", at_least(0)),
+        ("RunId", "", matching("^r(0|[1-9][0-9]{0,18})$")),
+        ("TaskId", "", matching("^t(0|[1-9][0-9]{0,18})$")),
         ("BTreeMap", "", labels.clone()),
-        ("Schedule", "/oneOf/1/properties/delay", within(Millis(0), Millis::from_days(36_500))),
-        ("Schedule", "/oneOf/2/properties/every", within(limits::EVERY_MIN, Millis::from_days(36_500))),
-        ("TaskSpec", "", task_as_a_whole),
+        ("Schedule", "/oneOf/1/properties/delay", duration_between(Millis(0), Millis::from_days(36_500))),
+        ("Schedule", "/oneOf/2/properties/every", duration_between(limits::EVERY_MIN, Millis::from_days(36_500))),
+        ("TaskSpec", "", task_rules),
         ("TaskSpec", "labels", labels),
-        ("TaskSpec", "labels", few_labels.clone()),
+        ("TaskSpec", "labels", max_labels.clone()),
         ("TaskSpec", "start_at", json!({ "examples": ["2026-12-01T09:00:00Z"] })),
         ("TaskSpec", "end_at", json!({ "examples": ["2099-01-01T00:00:00Z"] })),
-        ("TaskSpec", "jitter", such_as(within(Millis(0), Millis::from_days(1)), "5m")),
+        ("TaskSpec", "jitter", with_example(duration_between(Millis(0), Millis::from_days(1)), "5m")),
         ("TaskSpec", "schedules", json!({ "maxItems": limits::SCHEDULES })),
         ("TaskSpec", "priority", between(-100, 100)),
-        ("TaskSpec", "timeout", such_as(within(Millis(1), limits::WORK_TIMEOUT_MAX), "30s")),
-        ("TaskSpec", "deadline", such_as(within(Millis(1), Millis::from_days(365)), "2h")),
-        ("TaskSpec", "start_by", such_as(within(Millis(1), Millis::from_days(365)), "10m")),
-        ("TaskSpec", "remaining", from(1)),
-        ("TaskSpec", "pause_on_failure", from(1)),
+        ("TaskSpec", "timeout", with_example(duration_between(Millis(1), limits::WORK_TIMEOUT_MAX), "30s")),
+        ("TaskSpec", "deadline", with_example(duration_between(Millis(1), Millis::from_days(365)), "2h")),
+        ("TaskSpec", "start_by", with_example(duration_between(Millis(1), Millis::from_days(365)), "10m")),
+        ("TaskSpec", "remaining", at_least(1)),
+        ("TaskSpec", "pause_on_failure", at_least(1)),
         ("TaskSpec", "shards", between(1, limits::SHARDS.into())),
         ("TaskSpec", "success_ratio", between(0, 1)),
         ("TaskSpec", "on_success", task.clone()),
         ("TaskSpec", "on_failure", task.clone()),
         ("TaskSpec", "on_end", task),
         ("Concurrency", "key", key.clone()),
-        ("Concurrency", "limit", from(1)),
+        ("Concurrency", "limit", at_least(1)),
         ("RateLimit", "key", key.clone()),
         ("Dedup", "key", key),
-        ("Dedup", "ttl", within(Millis(1), limits::DEDUP_TTL_MAX)),
-        ("CatchUp", "grace", within(limits::GRACE_MIN, Millis::from_days(1))),
-        ("CatchUp", "window", within(Millis(0), Millis::from_days(366))),
-        ("Retry", "initial", within(Millis(0), Millis::from_days(1))),
-        ("Retry", "max", within(Millis(0), Millis::from_days(7))),
+        ("Dedup", "ttl", duration_between(Millis(1), limits::DEDUP_TTL_MAX)),
+        ("CatchUp", "grace", duration_between(limits::GRACE_MIN, Millis::from_days(1))),
+        ("CatchUp", "window", duration_between(Millis(0), Millis::from_days(366))),
+        ("Retry", "initial", duration_between(Millis(0), Millis::from_days(1))),
+        ("Retry", "max", duration_between(Millis(0), Millis::from_days(7))),
         ("Retry", "max_attempts", between(1, limits::MAX_ATTEMPTS.into())),
         ("Retry", "factor", between(1, 100)),
         ("Retry", "jitter", between(0, 1)),
         ("Retention", "runs", between(0, limits::LEDGER_LINES.into())),
         ("HttpTarget", "url", json!({"maxLength": limits::URL_BYTES, "pattern": url})),
         ("HttpTarget", "headers", texts),
-        ("HttpTarget", "signing_secret", may_name(&["string", "object", "null"])),
+        ("HttpTarget", "signing_secret", string_or_secret(&["string", "object", "null"])),
         ("ExecTarget", "env", variables),
         ("QueueTarget", "name", queue.clone()),
         ("HandlerTarget", "name", queue.clone()),
         ("ExecTarget", "", program),
         ("ExecTarget", "argv", json!({"minItems": 1, "items": {"type": "string", "pattern": NO_ZERO_BYTE}})),
-        ("ExecTarget", "labels", few_labels.clone()),
-        ("QueueTarget", "labels", few_labels.clone()),
-        ("HandlerTarget", "labels", few_labels.clone()),
+        ("ExecTarget", "labels", max_labels.clone()),
+        ("QueueTarget", "labels", max_labels.clone()),
+        ("HandlerTarget", "labels", max_labels.clone()),
         ("ExecTarget", "success", codes.clone()),
         ("ExecTarget", "retry", codes),
-        ("ExecTarget", "cwd", form("^/")),
+        ("ExecTarget", "cwd", matching("^/")),
         ("ExecTarget", "user", json!({ "minLength": 1 })),
-        ("ExecTarget", "umask", form("^[0-7]{1,4}$")),
-        ("ExecLimits", "memory_mib", from(1)),
-        ("ExecLimits", "files", from(1)),
-        ("ExecLimits", "processes", from(1)),
+        ("ExecTarget", "umask", matching("^[0-7]{1,4}$")),
+        ("ExecLimits", "memory_mib", at_least(1)),
+        ("ExecLimits", "files", at_least(1)),
+        ("ExecLimits", "processes", at_least(1)),
         ("ClaimRequest", "worker", worker.clone()),
-        ("ClaimRequest", "wait", within(Millis(0), limits::CLAIM_WAIT)),
+        ("ClaimRequest", "wait", duration_between(Millis(0), limits::CLAIM_WAIT)),
         ("ClaimRequest", "lease", lease.clone()),
-        ("ClaimRequest", "labels", few_labels),
+        ("ClaimRequest", "labels", max_labels),
         ("ClaimRequest", "claim_id", json!({ "maxLength": limits::WORKER_BYTES })),
         ("ClaimRequest", "queues", queues.clone()),
         ("ClaimRequest", "max", between(1, limits::CLAIM_RUNS.into())),
-        ("ClaimRequest", "capacity", from(1)),
+        ("ClaimRequest", "capacity", at_least(1)),
         ("BeatRequest", "worker", worker.clone()),
         ("BeatRequest", "runs", json!({ "maxItems": limits::BEAT_RUNS })),
         ("BeatRun", "progress", between(0, 1)),
@@ -247,34 +247,34 @@ fn known() -> Vec<(&'static str, &'static str, Value)> {
         ("CompleteRequest", "runs", json!({ "maxItems": limits::CLAIM_RUNS })),
         ("DeadRequest", "max", between(1, 1000)),
         ("PriorityRequest", "priority", between(-100, 100)),
-        ("QueueSettings", "concurrency", from(1)),
+        ("QueueSettings", "concurrency", at_least(1)),
         ("QueueSettings", "lost_after", lease.clone()),
         ("QueueSettings", "weak_after", lease),
-        ("QueueSettings", "retention", within(limits::DEAD_KEPT_MIN, limits::DEAD_KEPT_MAX)),
+        ("QueueSettings", "retention", duration_between(limits::DEAD_KEPT_MIN, limits::DEAD_KEPT_MAX)),
         ("NetworkRules", "allow", networks.clone()),
         ("NetworkRules", "deny", networks),
-        ("NetworkRules", "proxy", form(&proxy)),
+        ("NetworkRules", "proxy", matching(&proxy)),
         ("PutSecret", "value", json!({"minLength": 1, "maxLength": limits::SECRET_BYTES})),
         ("CreateToken", "name", text(limits::ACCESS_NAME_BYTES, ACCESS_NAME)),
         ("CreateToken", "grants", json!({"minItems": 1, "maxItems": limits::GRANTS})),
-        ("CreateToken", "expires_in", form(SOME)),
+        ("CreateToken", "expires_in", matching(NON_ZERO)),
         ("Grant", "queues", queues),
-        ("AddNode", "id", from(1)),
-        ("AddNode", "peer", form(&format!("^{}$", host_and_port(PORT)))),
+        ("AddNode", "id", at_least(1)),
+        ("AddNode", "peer", matching(&format!("^{}$", host_and_port(PORT)))),
     ]
 }
 
 /// Says it in the document's schemas.
-pub fn put_right(schemas: &mut Value) {
-    for (schema, field, more) in known() {
-        if let Some(says) = schemas.pointer_mut(&place(schema, field)).and_then(Value::as_object_mut) {
-            says.extend(more.as_object().cloned().unwrap_or_default());
+pub fn add_constraints(schemas: &mut Value) {
+    for (schema, field, extra) in constraints() {
+        if let Some(keywords) = schemas.pointer_mut(&schema_pointer(schema, field)).and_then(Value::as_object_mut) {
+            keywords.extend(extra.as_object().cloned().unwrap_or_default());
         }
     }
 }
 
 /// Bodies that may be sent back as the same thing is read, and the fields that only a read has.
-const SENT_BACK: [(&str, &[&str]); 4] = [
+const ROUND_TRIP_BODIES: [(&str, &[&str]); 4] = [
     ("TaskSpec", &READ_ONLY_FIELDS),
     ("QueueSettings", &QUEUE_READ_ONLY_FIELDS),
     ("PutNamespace", &NAMESPACE_READ_ONLY_FIELDS),
@@ -282,8 +282,8 @@ const SENT_BACK: [(&str, &[&str]); 4] = [
 ];
 
 /// Adds schemas of these bodies with those fields, whatever is in them.
-pub fn add_sent_back(schemas: &mut Value) {
-    for (name, fields) in SENT_BACK {
+pub fn add_request_schemas(schemas: &mut Value) {
+    for (name, fields) in ROUND_TRIP_BODIES {
         let mut schema = schemas[name].clone();
         for field in fields {
             schema["properties"][*field] = json!({"description": "As it was read: ignored"});
@@ -304,16 +304,16 @@ pub fn add_sent_back(schemas: &mut Value) {
 }
 
 /// The same in an operation's reference to its body.
-pub fn as_sent_back(operation: &str, reference: &mut Value) {
+pub fn use_request_schema(operation: &str, reference: &mut Value) {
     let name = reference.as_str().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     if operation == "purge_dead" {
         *reference = json!("#/components/schemas/PurgeRequest");
-    } else if SENT_BACK.iter().any(|(known, _)| *known == name) {
+    } else if ROUND_TRIP_BODIES.iter().any(|(body, _)| *body == name) {
         *reference = json!(format!("#/components/schemas/{name}SentBack"));
     }
 }
 
-fn place(schema: &str, field: &str) -> String {
+fn schema_pointer(schema: &str, field: &str) -> String {
     match field {
         "" => format!("/{schema}"),
         _ if field.starts_with('/') => format!("/{schema}{field}"),
@@ -340,66 +340,67 @@ mod tests {
         (limits::DEAD_KEPT_MIN, limits::DEAD_KEPT_MAX),
     ];
 
-    fn fits(text: &str, pattern: &str) -> bool {
+    fn is_match(text: &str, pattern: &str) -> bool {
         Regex::new(pattern).unwrap().is_match(text)
     }
 
     #[test]
-    fn whatever_is_written_as_the_document_says_is_a_span_within_its_bounds() {
+    fn duration_patterns_match_only_durations_within_bounds() {
         let mut runner = TestRunner::deterministic();
-        for (least, most) in BOUNDS {
-            let pattern = spans(least, most);
+        for (min, max) in BOUNDS {
+            let pattern = duration_pattern(min, max);
             // Strings are made of what is between the anchors.
             let texts = proptest::string::string_regex(pattern.trim_matches(['^', '$'])).unwrap();
             for _ in 0..500 {
                 let text = texts.new_tree(&mut runner).unwrap().current();
                 let span: Millis = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
-                assert!((least..=most).contains(&span), "{text} is not between {least} and {most}");
+                assert!((min..=max).contains(&span), "{text} is not between {min} and {max}");
             }
         }
     }
 
     #[test]
-    fn what_a_node_takes_is_as_the_document_says() {
+    fn patterns_agree_with_the_parsers() {
         for text in [
             "PT1H30M", "PT1M30S", "PT0.5S", "P1DT12H", "P1W2DT3H", "PT1.5H", "PT90M", "0.100s", "0.5h", "05m", "1h05m",
             "1m30.5s", "1d1.5h", "2h3s4ms", "0m", "PT0S",
         ] {
             let span: Millis = text.parse().unwrap();
-            assert!(fits(text, SPAN), "{text}");
-            for (least, most) in BOUNDS.into_iter().filter(|(least, most)| (*least..=*most).contains(&span)) {
-                assert!(fits(text, &spans(least, most)), "{text} is between {least} and {most}");
+            assert!(is_match(text, DURATION), "{text}");
+            for (min, max) in BOUNDS.into_iter().filter(|(min, max)| (*min..=*max).contains(&span)) {
+                assert!(is_match(text, &duration_pattern(min, max)), "{text} is between {min} and {max}");
             }
         }
         for text in ["01/s", "4294967295/d", "5/015m", "1/24h", "3/100ms"] {
-            assert!(text.parse::<Rate>().is_ok() && fits(text, &rates()), "{text}");
+            assert!(text.parse::<Rate>().is_ok() && is_match(text, &rate_pattern()), "{text}");
         }
-        let document = super::super::value().unwrap();
+        let document = super::super::build_document().unwrap();
         let url = document["components"]["schemas"]["HttpTarget"]["properties"]["url"]["pattern"].as_str().unwrap();
         for text in ["http://127.0.0.1:20150/[x]", "HTTPS://a.example:00080?a[]=1#[x]", "http://[::1]/a;b='c'"] {
-            assert!(check_url(text).is_ok() && fits(text, url), "{text}");
+            assert!(check_url(text).is_ok() && is_match(text, url), "{text}");
         }
         for text in ["http://127.0.0.01/", "http://a.example/{x}"] {
-            assert!(check_url(text).is_err() && !fits(text, url), "{text}");
+            assert!(check_url(text).is_err() && !is_match(text, url), "{text}");
         }
     }
 
     #[test]
-    fn whatever_is_said_is_said_of_something() {
-        let document = super::super::value().unwrap();
+    fn every_constraint_applies_to_an_existing_schema() {
+        let document = super::super::build_document().unwrap();
         let schemas = &document["components"]["schemas"];
-        for (schema, field, more) in known() {
-            let says = schemas.pointer(&place(schema, field)).unwrap_or_else(|| panic!("{schema} has no {field}"));
-            for (keyword, value) in more.as_object().unwrap() {
-                assert_eq!(&says[keyword], value, "{schema}.{field}");
+        for (schema, field, extra) in constraints() {
+            let keywords =
+                schemas.pointer(&schema_pointer(schema, field)).unwrap_or_else(|| panic!("{schema} has no {field}"));
+            for (keyword, value) in extra.as_object().unwrap() {
+                assert_eq!(&keywords[keyword], value, "{schema}.{field}");
             }
         }
         assert_eq!(schemas["TaskView"]["properties"]["priority"]["maximum"], 100, "as it is shown, too");
     }
 
     #[test]
-    fn no_field_is_offered_that_is_always_refused() {
-        let document = super::super::value().unwrap();
+    fn schemas_offer_no_field_that_is_always_rejected() {
+        let document = super::super::build_document().unwrap();
         let purge = &document["paths"]["/v1/namespaces/{ns}/queues/{name}/dead/purge"]["post"]["requestBody"];
         assert_eq!(purge["content"]["application/json"]["schema"]["$ref"], "#/components/schemas/PurgeRequest");
         let schemas = &document["components"]["schemas"];

@@ -56,8 +56,9 @@ fn title_variants(component: &str, schema: &mut Value) {
     let required = |variant: &Value| variant["required"].as_array().cloned().unwrap_or_default();
     let all: Vec<Value> = variants.iter().flat_map(required).collect();
     for variant in variants {
-        let own = required(variant).into_iter().find(|field| all.iter().filter(|other| *other == field).count() == 1);
-        if let Some(Value::String(field)) = own
+        let unique =
+            required(variant).into_iter().find(|field| all.iter().filter(|other| *other == field).count() == 1);
+        if let Some(Value::String(field)) = unique
             && let Some(variant) = variant.as_object_mut()
         {
             variant.entry("title").or_insert_with(|| format!("{component}{}", pascal_case(&field)).into());
@@ -123,8 +124,8 @@ fn describe_ndjson_as_bytes(content: &mut Object) {
 
 fn has_type(schema: &Object, name: &str) -> bool {
     match schema.get("type") {
-        Some(Value::Array(types)) => types.iter().any(|one| one.as_str() == Some(name)),
-        Some(Value::String(one)) => one == name,
+        Some(Value::Array(types)) => types.iter().any(|declared| declared.as_str() == Some(name)),
+        Some(Value::String(declared)) => declared == name,
         _ => false,
     }
 }
@@ -192,7 +193,7 @@ mod tests {
         let names = |document: &Value| -> Vec<String> {
             document["components"]["schemas"].as_object().unwrap().keys().cloned().collect()
         };
-        let original = super::super::value().unwrap();
+        let original = super::super::build_document().unwrap();
         let mut document = original.clone();
         adapt(&mut document);
         assert_eq!(names(&document), names(&original));

@@ -4,41 +4,41 @@
 use campanile_model::{Millis, ROLES, limits};
 use serde_json::{Value, json};
 
-use super::bodies::{ACCESS_NAME, INSTANT, NAME, spans};
+use super::bodies::{ACCESS_NAME, INSTANT, NAME, duration_pattern};
 
 const RUN_STATES: [&str; 8] =
     ["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"];
 
 /// Says it in a parameter of this operation, where there is something to say.
-pub fn put_right(operation: &str, parameter: &mut Value) {
+pub fn add_constraints(operation: &str, parameter: &mut Value) {
     let text = |part: &Value| part.as_str().unwrap_or_default().to_owned();
-    let (place, name) = (text(&parameter["in"]), text(&parameter["name"]));
-    if let Some(schema) = schema(operation, &place, &name) {
+    let (location, name) = (text(&parameter["in"]), text(&parameter["name"]));
+    if let Some(schema) = schema(operation, &location, &name) {
         parameter["schema"] = schema;
     }
 }
 
-fn schema(operation: &str, place: &str, name: &str) -> Option<Value> {
+fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
     let one_of = |words: &[&str]| json!({"type": "string", "enum": words});
-    let form = |pattern: &str| json!({"type": "string", "pattern": pattern});
-    let up_to = |most: usize| json!({"type": "integer", "minimum": 1, "maximum": most});
-    Some(match (place, name) {
+    let matching = |pattern: &str| json!({"type": "string", "pattern": pattern});
+    let up_to = |max: usize| json!({"type": "integer", "minimum": 1, "maximum": max});
+    Some(match (location, name) {
         ("query", "consistency") => one_of(&["linearizable", "stale"]),
         ("query", "runs") => one_of(&["keep", "cancel"]),
         ("query", "state") if operation == "list_tasks" => one_of(&["active", "paused", "finished"]),
         ("query", "state") => one_of(&RUN_STATES),
         ("query", "limit") => up_to(limits::PAGE_ITEMS),
         ("query", "count") => up_to(limits::PREVIEW_COUNT),
-        ("query", "after") if operation == "run_events" => form(r"^\d{1,18}(-\d{1,9})?$"),
+        ("query", "after") if operation == "run_events" => matching(r"^\d{1,18}(-\d{1,9})?$"),
         ("query", "after" | "before" | "due_after" | "due_before") => {
             json!({"type": "string", "format": "date-time", "pattern": INSTANT})
         }
         // One that no list has given out is of no page: 404, as with ids.
-        ("query", "page_token") => form("^[A-Za-z0-9_-]{6,}$"),
-        ("query", "wait") => form(&spans(Millis(0), limits::CLAIM_WAIT)),
-        ("query", "grace") => form(&spans(Millis(0), limits::CANCEL_GRACE_MAX)),
-        ("query", "label") => form("^[^=]*=.*$"),
-        ("header", "If-Match") => form("^(\"[0-9]{1,9}\"|[*])$"),
+        ("query", "page_token") => matching("^[A-Za-z0-9_-]{6,}$"),
+        ("query", "wait") => matching(&duration_pattern(Millis(0), limits::CLAIM_WAIT)),
+        ("query", "grace") => matching(&duration_pattern(Millis(0), limits::CANCEL_GRACE_MAX)),
+        ("query", "label") => matching("^[^=]*=.*$"),
+        ("header", "If-Match") => matching("^(\"[0-9]{1,9}\"|[*])$"),
         ("header", "If-None-Match") => one_of(&["*"]),
         ("header", "Idempotency-Key") => {
             json!({"type": "string", "pattern": "^[ -~]+$", "maxLength": limits::IDEMPOTENCY_KEY_BYTES})
@@ -55,11 +55,11 @@ fn schema(operation: &str, place: &str, name: &str) -> Option<Value> {
         // Those that are built in stay as they are.
         ("path", "name") if matches!(operation, "put_role" | "delete_role") => {
             let built_in = ROLES.map(|(name, _)| name);
-            let most = limits::ACCESS_NAME_BYTES;
-            json!({"type": "string", "pattern": ACCESS_NAME, "maxLength": most, "not": {"enum": built_in}})
+            let max = limits::ACCESS_NAME_BYTES;
+            json!({"type": "string", "pattern": ACCESS_NAME, "maxLength": max, "not": {"enum": built_in}})
         }
-        ("path", "ns") => form(&format!("^[a-z0-9-]{{1,{}}}$", limits::NAMESPACE_BYTES)),
-        ("path", "id") if operation != "remove_node" => form("^r[0-9]+$"),
+        ("path", "ns") => matching(&format!("^[a-z0-9-]{{1,{}}}$", limits::NAMESPACE_BYTES)),
+        ("path", "id") if operation != "remove_node" => matching("^r[0-9]+$"),
         _ => return None,
     })
 }
@@ -69,16 +69,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_known_of_a_parameter_is_in_its_schema() {
-        let said = |operation: &str, place: &str, name: &str| {
-            let mut parameter = json!({"in": place, "name": name, "schema": {"type": "string"}});
-            put_right(operation, &mut parameter);
+    fn parameter_schemas_include_their_constraints() {
+        let schema_of = |operation: &str, location: &str, name: &str| {
+            let mut parameter = json!({"in": location, "name": name, "schema": {"type": "string"}});
+            add_constraints(operation, &mut parameter);
             parameter["schema"].take()
         };
-        assert_eq!(said("list_tasks", "query", "limit")["maximum"], 1000);
-        assert_eq!(said("list_tasks", "query", "state")["enum"], json!(["active", "paused", "finished"]));
-        assert_eq!(said("list_runs", "query", "state")["enum"][7], "missed");
-        assert!(said("run_events", "query", "after")["format"].is_null(), "it is no instant");
-        assert_eq!(said("list_tasks", "query", "prefix"), json!({"type": "string"}), "it may be anything");
+        assert_eq!(schema_of("list_tasks", "query", "limit")["maximum"], 1000);
+        assert_eq!(schema_of("list_tasks", "query", "state")["enum"], json!(["active", "paused", "finished"]));
+        assert_eq!(schema_of("list_runs", "query", "state")["enum"][7], "missed");
+        assert!(schema_of("run_events", "query", "after")["format"].is_null(), "it is no instant");
+        assert_eq!(schema_of("list_tasks", "query", "prefix"), json!({"type": "string"}), "it may be anything");
     }
 }

@@ -8,13 +8,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("{error}: {:?}", String::from_utf8_lossy(&self.body)))
@@ -26,7 +26,7 @@ impl Answer {
 }
 
 /// One request on a connection of its own.
-pub async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+pub async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
     let mut request = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n");
     for (name, value) in headers {
         request += &format!("{name}: {value}\r\n");
@@ -40,14 +40,14 @@ pub async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&st
 }
 
 /// Reads an answer until the other side closes.
-pub async fn receive(stream: &mut TcpStream) -> Answer {
+pub async fn receive(stream: &mut TcpStream) -> Response {
     let mut bytes = Vec::new();
     // A reset after the answer (its request was not read to the end) does not take the answer back.
     let _ = stream.read_to_end(&mut bytes).await;
     parse(&bytes)
 }
 
-fn parse(bytes: &[u8]) -> Answer {
+fn parse(bytes: &[u8]) -> Response {
     let split = bytes.windows(4).position(|window| window == b"\r\n\r\n");
     let split = split.unwrap_or_else(|| panic!("no answer: {:?}", String::from_utf8_lossy(bytes)));
     let head = String::from_utf8_lossy(&bytes[..split]);
@@ -61,7 +61,7 @@ fn parse(bytes: &[u8]) -> Answer {
     if headers.get("transfer-encoding").is_some_and(|encoding| encoding == "chunked") {
         body = unchunk(&body);
     }
-    Answer { status: status.expect("a status"), headers, body }
+    Response { status: status.expect("a status"), headers, body }
 }
 
 fn unchunk(mut rest: &[u8]) -> Vec<u8> {

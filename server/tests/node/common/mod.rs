@@ -33,9 +33,9 @@ pub async fn single_node_on(disk: &MemDisk, change: impl FnOnce(&mut NodeConfig)
 
 /// An address nobody listens on, below the ports that outgoing connections take.
 pub fn free_address() -> String {
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    static COUNTER: AtomicU32 = AtomicU32::new(0);
     loop {
-        let number = std::process::id().wrapping_mul(8).wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
+        let number = std::process::id().wrapping_mul(8).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));
         let address = format!("127.0.0.1:{}", 27_000 + number % 5000);
         if std::net::TcpListener::bind(&address).is_ok() {
             return address;

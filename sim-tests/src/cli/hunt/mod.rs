@@ -3,7 +3,7 @@
 //! A bug for which too much has to meet in the default scenario has one of its own ([`returned`]), which brings that
 //! about. A seed counts only if it holds without the bug: else it would be caught by something else.
 
-mod meant;
+mod expected_checkers;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,12 +17,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::child::{Ended, Simulator, Trial};
+use super::child::{Simulator, Trial, TrialResult};
 use super::corpus::Corpus;
 use super::output::{Output, write_file};
-use super::simulator::Named;
-use super::{Case, End, names};
-use crate::returned::{self, Returned};
+use super::simulator::CatalogEntry;
+use super::{Case, ExitOutcome, names};
+use crate::regressions::{self, Regression};
 
 #[derive(Args)]
 pub struct Hunt {
@@ -59,19 +59,19 @@ struct Row {
 }
 
 /// With what bugs are hunted.
-struct Grounds<'g> {
+struct Hunter<'g> {
     simulator: &'g Simulator,
     /// For the files of the bugs' own scenarios.
     folder: &'g Path,
     /// A scenario on the command line is what is to be tried, for all of them.
     scenario: Option<&'g Path>,
     /// The corpus.
-    first: Vec<u64>,
+    corpus_seeds: Vec<u64>,
     max_seeds: u64,
     /// Seeds of one bug that are tried at a time.
-    wave: usize,
+    batch_size: usize,
     /// What a seed of a scenario breaks without any bug. Half of all bugs ask for the same few.
-    without_bugs: Mutex<BTreeMap<(Option<PathBuf>, u64), Ended>>,
+    baselines: Mutex<BTreeMap<(Option<PathBuf>, u64), TrialResult>>,
 }
 
 #[derive(Serialize)]
@@ -82,7 +82,7 @@ struct Table {
 }
 
 impl Hunt {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         self.case.read()?;
         let mut bugs = simulator.names("planted")?;
         if let Some(planted) = &self.case.planted {
@@ -92,24 +92,25 @@ impl Hunt {
         if bugs.is_empty() {
             bail!("there are no bugs to plant");
         }
-        let first =
+        let corpus_seeds =
             self.corpus.as_deref().map(Corpus::read).transpose()?.map_or_else(Vec::new, |corpus| corpus.seeds());
         let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
         // Most bugs are caught by their first seed, so processes are better spent on other bugs than on later seeds.
-        let hunters = jobs.min(bugs.len());
-        let grounds = Grounds {
+        let threads = jobs.min(bugs.len());
+        let hunter = Hunter {
             simulator,
             folder: folder.path(),
             scenario: self.case.scenario.as_deref(),
-            first,
+            corpus_seeds,
             max_seeds: self.max_seeds,
-            wave: jobs / hunters,
-            without_bugs: Mutex::default(),
+            batch_size: jobs / threads,
+            baselines: Mutex::default(),
         };
-        let rows = each(&bugs, hunters, |nth, bug| {
-            let progress = |tried| out.progress(&format!("{} of {}: {}, {tried} seeds", nth + 1, bugs.len(), bug.name));
-            grounds.hunt(bug, progress).inspect(|row| out.note(&said(row)))
+        let rows = parallel_map(&bugs, threads, |index, bug| {
+            let progress =
+                |tried| out.progress(&format!("{} of {}: {}, {tried} seeds", index + 1, bugs.len(), bug.name));
+            hunter.hunt(bug, progress).inspect(|row| out.note(&describe(row)))
         })?;
         let mut counts: Vec<u64> = rows.iter().filter(|row| row.seed.is_some()).map(|row| row.seeds).collect();
         counts.sort_unstable();
@@ -122,103 +123,106 @@ impl Hunt {
             write_file(file, &markdown(&table))?;
         }
         out.print(&table, markdown)?;
-        Ok(End::held(table.all_caught))
+        Ok(ExitOutcome::from_passed(table.all_caught))
     }
 }
 
 /// So many seeds: one of these, then one from 1 on, in turns. What needs something rare is soon caught by the former; what
 /// needs nothing of the kind does not wait for them.
-fn in_turns(first: &[u64], most: u64) -> Vec<u64> {
-    let mut others = (1..=most).filter(|seed| !first.contains(seed));
+fn interleave_seeds(corpus_seeds: &[u64], limit: u64) -> Vec<u64> {
+    let mut others = (1..=limit).filter(|seed| !corpus_seeds.contains(seed));
     let mut seeds = Vec::new();
-    for rare in first {
+    for rare in corpus_seeds {
         seeds.push(*rare);
         seeds.extend(others.next());
     }
     seeds.extend(others);
-    seeds.truncate(usize::try_from(most).unwrap_or(usize::MAX));
+    seeds.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     seeds
 }
 
 /// The bug's own scenario, as a file for the processes that simulate.
-fn own_file(folder: &Path, own: &Returned) -> Result<PathBuf> {
-    let file = folder.join(format!("{}.toml", own.bug));
-    write_file(&file, own.text)?;
+fn write_scenario(folder: &Path, regression: &Regression) -> Result<PathBuf> {
+    let file = folder.join(format!("{}.toml", regression.bug));
+    write_file(&file, regression.text)?;
     Ok(file)
 }
 
-impl Grounds<'_> {
+impl Hunter<'_> {
     /// The first seed that catches a bug. Seeds are tried in waves; of a wave the first counts, so that the table is the
     /// same however many processes there are.
-    fn hunt(&self, bug: &Named, progress: impl Fn(u64)) -> Result<Row> {
+    fn hunt(&self, bug: &CatalogEntry, progress: impl Fn(u64)) -> Result<Row> {
         let started = Instant::now();
-        let own = returned::scenario_of(&bug.name).filter(|_| self.scenario.is_none());
-        let written = own.map(|own| own_file(self.folder, own)).transpose()?;
-        let scenario = written.as_deref().or(self.scenario);
-        let first = if scenario.is_none() { &self.first[..] } else { &[] };
-        let seeds = in_turns(first, own.map_or(self.max_seeds, |own| own.seeds.min(self.max_seeds)));
+        let regression = regressions::scenario_of(&bug.name).filter(|_| self.scenario.is_none());
+        let regression_file = regression.map(|regression| write_scenario(self.folder, regression)).transpose()?;
+        let scenario = regression_file.as_deref().or(self.scenario);
+        let corpus_seeds = if scenario.is_none() { &self.corpus_seeds[..] } else { &[] };
+        let seeds = interleave_seeds(
+            corpus_seeds,
+            regression.map_or(self.max_seeds, |regression| regression.seeds.min(self.max_seeds)),
+        );
         let mut row = Row {
             bug: bug.name.clone(),
             about: bug.about.clone(),
-            scenario: match (own, self.scenario) {
-                (Some(own), _) => format!("regressions/{}", own.bug),
+            scenario: match (regression, self.scenario) {
+                (Some(regression), _) => format!("regressions/{}", regression.bug),
                 (None, Some(file)) => file.display().to_string(),
                 (None, None) => "default".into(),
             },
             ..Row::default()
         };
-        'seeds: for wave in seeds.chunks(self.wave) {
+        'seeds: for batch in seeds.chunks(self.batch_size) {
             progress(row.seeds);
-            let ends = each(wave, wave.len(), |_, &seed| {
+            let results = parallel_map(batch, batch.len(), |_, &seed| {
                 self.simulator.run(&Trial { scenario, seed, planted: Some(&bug.name), ..Trial::default() })
             })?;
-            for (&seed, ended) in wave.iter().zip(ends) {
+            for (&seed, result) in batch.iter().zip(results) {
                 row.seeds += 1;
-                let broken = ended.broken();
-                if !meant::catches(&bug.name, &broken) {
-                    row.beside.extend(broken);
+                let failed = result.failed_checks();
+                if !expected_checkers::catches(&bug.name, &failed) {
+                    row.beside.extend(failed);
                     continue;
                 }
-                let without = self.without_bug(scenario, seed)?;
-                if without.held() {
-                    (row.seed, row.caught_by) = (Some(seed), broken);
+                let baseline = self.run_without_bug(scenario, seed)?;
+                if baseline.passed() {
+                    (row.seed, row.caught_by) = (Some(seed), failed);
                     break 'seeds;
                 }
-                row.beside.extend(without.broken().iter().map(|name| format!("{name} (without the bug)")));
+                row.beside.extend(baseline.failed_checks().iter().map(|name| format!("{name} (without the bug)")));
             }
         }
         Ok(Row { seconds: started.elapsed().as_secs_f64(), ..row })
     }
 
-    fn without_bug(&self, scenario: Option<&Path>, seed: u64) -> Result<Ended> {
-        let known = || self.without_bugs.lock().unwrap_or_else(PoisonError::into_inner);
+    fn run_without_bug(&self, scenario: Option<&Path>, seed: u64) -> Result<TrialResult> {
+        let cache = || self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (scenario.map(Path::to_owned), seed);
-        if let Some(ended) = known().get(&key) {
-            return Ok(ended.clone());
+        if let Some(result) = cache().get(&key) {
+            return Ok(result.clone());
         }
-        let ended = self.simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
-        known().insert(key, ended.clone());
-        Ok(ended)
+        let result = self.simulator.run(&Trial { scenario, seed, ..Trial::default() })?;
+        cache().insert(key, result.clone());
+        Ok(result)
     }
 }
 
 /// What the work makes of each item, in their order, with so many at a time. After an error no more is begun.
-fn each<T: Sync, R: Send>(
+fn parallel_map<T: Sync, R: Send>(
     items: &[T],
-    at_a_time: usize,
+    threads: usize,
     work: impl Fn(usize, &T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
     let next = AtomicUsize::new(0);
     let worker = || -> Result<Vec<(usize, R)>> {
         let mut done = Vec::new();
         loop {
-            let nth = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(nth) else { return Ok(done) };
-            done.push((nth, work(nth, item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed))?));
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(index) else { return Ok(done) };
+            done.push((index, work(index, item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed))?));
         }
     };
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..at_a_time).map(|_| scope.spawn(worker)).collect();
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
         let mut done = BTreeMap::new();
         for worker in workers {
             done.extend(worker.join().map_err(|_| anyhow!("a thread ended early"))??);
@@ -227,23 +231,23 @@ fn each<T: Sync, R: Send>(
     })
 }
 
-fn said(row: &Row) -> String {
+fn describe(row: &Row) -> String {
     let Row { bug, scenario, seeds, .. } = row;
     match row.seed {
         Some(seed) => format!("{bug}: caught by {} at seed {seed} of {scenario}", row.caught_by.join(", ")),
         None if row.beside.is_empty() => format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}"),
-        None => format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}, but {}", counted(&row.beside)),
+        None => format!("{bug}: NOT CAUGHT in {seeds} seeds of {scenario}, but {}", format_counts(&row.beside)),
     }
 }
 
 /// How often each name is in the list.
-fn counted(names: &[String]) -> String {
+fn format_counts(names: &[String]) -> String {
     let mut times: BTreeMap<&str, u64> = BTreeMap::new();
     for name in names {
         *times.entry(name).or_default() += 1;
     }
-    let each: Vec<String> = times.iter().map(|(name, times)| format!("{times} of {name}")).collect();
-    each.join(", ")
+    let parts: Vec<String> = times.iter().map(|(name, times)| format!("{times} of {name}")).collect();
+    parts.join(", ")
 }
 
 fn markdown(table: &Table) -> String {
@@ -272,13 +276,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_keep_their_order_though_the_first_ends_last() {
-        let (ended, waits) = mpsc::channel();
-        let waits = Mutex::new(waits);
-        let done = each(&["a", "b", "c"], 2, |nth, item| {
-            match nth {
-                0 => waits.lock().unwrap().recv()?,
-                2 => ended.send(())?,
+    fn results_keep_input_order() {
+        let (sender, receiver) = mpsc::channel();
+        let receiver = Mutex::new(receiver);
+        let done = parallel_map(&["a", "b", "c"], 2, |index, item| {
+            match index {
+                0 => receiver.lock().unwrap().recv()?,
+                2 => sender.send(())?,
                 _ => {}
             }
             Ok(item.to_uppercase())
@@ -287,15 +291,15 @@ mod tests {
     }
 
     #[test]
-    fn an_error_ends_the_hunt() {
-        let done = each(&[1, 2, 3], 1, |_, item| if *item == 2 { bail!("no simulator") } else { Ok(()) });
+    fn error_stops_the_hunt() {
+        let done = parallel_map(&[1, 2, 3], 1, |_, item| if *item == 2 { bail!("no simulator") } else { Ok(()) });
         assert_eq!(done.unwrap_err().to_string(), "no simulator");
     }
 
     #[test]
-    fn rare_seeds_and_others_take_turns() {
-        assert_eq!(in_turns(&[99, 2], 5), [99, 1, 2, 3, 4]);
-        assert_eq!(in_turns(&[], 3), [1, 2, 3]);
-        assert_eq!(in_turns(&[7, 8, 9], 2), [7, 1]);
+    fn corpus_seeds_alternate_with_other_seeds() {
+        assert_eq!(interleave_seeds(&[99, 2], 5), [99, 1, 2, 3, 4]);
+        assert_eq!(interleave_seeds(&[], 3), [1, 2, 3]);
+        assert_eq!(interleave_seeds(&[7, 8, 9], 2), [7, 1]);
     }
 }

@@ -16,21 +16,21 @@ use super::instrument::{Piece, Source};
 use crate::cli::output::Output;
 
 /// Each crate has its errors after the one below it, and borrows are checked after types.
-const MOST_ROUNDS: usize = 40;
+const MAX_ROUNDS: usize = 40;
 
 /// A build of the copy.
 #[derive(Clone, Copy)]
-pub struct Recipe<'b> {
+pub struct BuildConfig<'b> {
     /// As people call it.
     pub name: &'b str,
     /// Of cargo.
     pub arguments: &'b [&'b str],
-    pub flags: Option<&'b str>,
+    pub rustflags: Option<&'b str>,
     /// Where it is built, and what does not compile in it is kept.
     pub folder: &'b Path,
 }
 
-pub struct Built {
+pub struct BuildOutput {
     pub programs: Vec<Program>,
     /// Of the mutants that are meant, those that do not compile.
     pub unviable: BTreeSet<u32>,
@@ -48,7 +48,7 @@ pub struct Program {
 
 #[derive(Deserialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
-enum Said {
+enum CargoMessage {
     CompilerMessage {
         message: Diagnostic,
     },
@@ -88,39 +88,39 @@ type Pieces = BTreeMap<String, Vec<Piece>>;
 pub fn build(
     tree: &Tree,
     sources: &[Source],
-    meant: &BTreeSet<u32>,
-    recipe: &Recipe<'_>,
+    selected: &BTreeSet<u32>,
+    config: &BuildConfig<'_>,
     out: Output,
-) -> Result<Built> {
-    let kept = recipe.folder.join("unviable.json");
-    let mut unviable = read_unviable(&kept, sources)?;
-    for round in 1..=MOST_ROUNDS {
+) -> Result<BuildOutput> {
+    let cache_file = config.folder.join("unviable.json");
+    let mut unviable = read_unviable(&cache_file, sources)?;
+    for round in 1..=MAX_ROUNDS {
         let all = sources.iter().flat_map(Source::mutants).map(|(id, _)| id);
-        let without = all.filter(|id| !meant.contains(id) || unviable.contains(id)).collect();
-        let left = unviable.intersection(meant).count();
-        out.progress(&format!("{}: building, round {round}, {left} mutants do not compile", recipe.name));
+        let excluded = all.filter(|id| !selected.contains(id) || unviable.contains(id)).collect();
+        let unviable_count = unviable.intersection(selected).count();
+        out.progress(&format!("{}: building, round {round}, {unviable_count} mutants do not compile", config.name));
         let mut pieces = Pieces::new();
         for source in sources {
-            let new = source.instrument(&without);
-            copy::write_if_other(&tree.folder.join(&source.file), new.text.as_bytes())?;
-            pieces.insert(source.file.clone(), new.pieces);
+            let instrumented = source.instrument(&excluded);
+            copy::write_if_changed(&tree.folder.join(&source.file), instrumented.text.as_bytes())?;
+            pieces.insert(source.file.clone(), instrumented.pieces);
         }
-        let (programs, errors) = cargo(tree, recipe)?;
+        let (programs, errors) = cargo(tree, config)?;
         let Some(programs) = programs else {
             let culprits: BTreeSet<u32> = errors.iter().flat_map(|error| culprits(error, &pieces)).collect();
             if culprits.is_empty() {
                 let first = errors.first().map(|error| error.rendered.as_ref().unwrap_or(&error.message));
                 let first = first.map_or("", String::as_str);
-                bail!("{}: the copy does not compile, and no mutant is to blame\n{first}", recipe.name);
+                bail!("{}: the copy does not compile, and no mutant is to blame\n{first}", config.name);
             }
             unviable.extend(culprits);
-            copy::write_whole(&kept, &serde_json::to_string_pretty(&keys(sources, &unviable))?)?;
+            copy::write_atomically(&cache_file, &serde_json::to_string_pretty(&keys(sources, &unviable))?)?;
             continue;
         };
         out.progress("");
-        return Ok(Built { programs, unviable: &unviable & meant });
+        return Ok(BuildOutput { programs, unviable: &unviable & selected });
     }
-    bail!("{}: there still are errors after {MOST_ROUNDS} rounds", recipe.name)
+    bail!("{}: there still are errors after {MAX_ROUNDS} rounds", config.name)
 }
 
 fn keys<'s>(sources: &'s [Source], unviable: &BTreeSet<u32>) -> Vec<&'s Key> {
@@ -141,37 +141,37 @@ fn read_unviable(file: &Path, sources: &[Source]) -> Result<BTreeSet<u32>> {
 }
 
 /// The programs, unless there are errors.
-fn cargo(tree: &Tree, recipe: &Recipe<'_>) -> Result<(Option<Vec<Program>>, Vec<Diagnostic>)> {
+fn cargo(tree: &Tree, config: &BuildConfig<'_>) -> Result<(Option<Vec<Program>>, Vec<Diagnostic>)> {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(&program);
-    command.args(recipe.arguments).args(["--locked", "--message-format", "json"]);
-    command.current_dir(&tree.folder).env("CARGO_TARGET_DIR", recipe.folder.join("target")).env_remove("RUSTFLAGS");
-    if let Some(flags) = recipe.flags {
+    command.args(config.arguments).args(["--locked", "--message-format", "json"]);
+    command.current_dir(&tree.folder).env("CARGO_TARGET_DIR", config.folder.join("target")).env_remove("RUSTFLAGS");
+    if let Some(flags) = config.rustflags {
         command.env("RUSTFLAGS", flags);
     }
-    let run = command.stdin(Stdio::null()).output();
-    let run = run.with_context(|| format!("cannot start {}", Path::new(&program).display()))?;
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.with_context(|| format!("cannot start {}", Path::new(&program).display()))?;
     let (mut programs, mut errors) = (Vec::new(), Vec::new());
-    for line in String::from_utf8_lossy(&run.stdout).lines().filter(|line| line.starts_with('{')) {
+    for line in String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.starts_with('{')) {
         match serde_json::from_str(line).context("what cargo says")? {
-            Said::CompilerMessage { message } if message.level == "error" => errors.push(message),
-            Said::CompilerArtifact { executable: Some(path), manifest_path, target } => {
-                programs.push(Program::of(tree, path, &manifest_path, target)?);
+            CargoMessage::CompilerMessage { message } if message.level == "error" => errors.push(message),
+            CargoMessage::CompilerArtifact { executable: Some(path), manifest_path, target } => {
+                programs.push(Program::from_artifact(tree, path, &manifest_path, target)?);
             }
             _ => {}
         }
     }
-    if run.status.success() {
+    if output.status.success() {
         return Ok((Some(programs), errors));
     }
     if errors.is_empty() {
-        bail!("{}: cargo failed: {}", recipe.name, String::from_utf8_lossy(&run.stderr).trim());
+        bail!("{}: cargo failed: {}", config.name, String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok((None, errors))
 }
 
 impl Program {
-    fn of(tree: &Tree, path: PathBuf, manifest: &Path, target: Target) -> Result<Self> {
+    fn from_artifact(tree: &Tree, path: PathBuf, manifest: &Path, target: Target) -> Result<Self> {
         let package = manifest.parent().and_then(|folder| folder.strip_prefix(&tree.folder).ok());
         let package = package.and_then(Path::to_str).with_context(|| format!("{} is elsewhere", manifest.display()))?;
         let is_library = target.kind.iter().any(|kind| kind == "lib");
@@ -184,38 +184,39 @@ impl Program {
 fn culprits(error: &Diagnostic, pieces: &Pieces) -> BTreeSet<u32> {
     let primary = || error.spans.iter().filter(|span| span.is_primary);
     for spans in [primary().collect::<Vec<_>>(), error.spans.iter().collect()] {
-        let found: BTreeSet<u32> = spans.iter().filter_map(|span| pointed_at(span, pieces)).collect();
+        let found: BTreeSet<u32> = spans.iter().filter_map(|span| mutant_at(span, pieces)).collect();
         if !found.is_empty() {
             return found;
         }
     }
     for span in primary() {
         let file = pieces.get(&span.file_name).map(Vec::as_slice).unwrap_or_default();
-        let around = file.iter().filter(|piece| piece.site.start <= span.byte_start && span.byte_end <= piece.site.end);
-        if let Some(innermost) = around.min_by_key(|piece| piece.site.len()) {
+        let enclosing =
+            file.iter().filter(|piece| piece.site.start <= span.byte_start && span.byte_end <= piece.site.end);
+        if let Some(innermost) = enclosing.min_by_key(|piece| piece.site.len()) {
             return file.iter().filter(|piece| piece.site == innermost.site).map(|piece| piece.id).collect();
         }
     }
-    primary().flat_map(|span| in_function(span, pieces)).collect()
+    primary().flat_map(|span| mutants_in_function(span, pieces)).collect()
 }
 
 /// The mutant whose own text a span is in, or begins in: the innermost. A span that holds all of that text and more says
 /// nothing of it.
-fn pointed_at(span: &Span, pieces: &Pieces) -> Option<u32> {
-    let place = span.byte_start..span.byte_end;
-    let about = |own: &Range<usize>| {
-        let overlaps = own.start < place.end && place.start < own.end;
-        let holds = place.start <= own.start && own.end <= place.end;
-        overlaps && (!holds || *own == place)
+fn mutant_at(span: &Span, pieces: &Pieces) -> Option<u32> {
+    let range = span.byte_start..span.byte_end;
+    let implicates = |own: &Range<usize>| {
+        let overlaps = own.start < range.end && range.start < own.end;
+        let covers = range.start <= own.start && own.end <= range.end;
+        overlaps && (!covers || *own == range)
     };
     let file = pieces.get(&span.file_name)?;
-    file.iter().filter(|piece| about(&piece.own)).min_by_key(|piece| piece.own.len()).map(|piece| piece.id)
+    file.iter().filter(|piece| implicates(&piece.added)).min_by_key(|piece| piece.added.len()).map(|piece| piece.id)
 }
 
 /// All mutants of the function in which a span is: that of the nearest piece before it.
-fn in_function(span: &Span, pieces: &Pieces) -> BTreeSet<u32> {
+fn mutants_in_function(span: &Span, pieces: &Pieces) -> BTreeSet<u32> {
     let Some(file) = pieces.get(&span.file_name) else { return BTreeSet::new() };
-    let before = file.iter().filter(|piece| piece.own.start <= span.byte_start).max_by_key(|piece| piece.own.start);
+    let before = file.iter().filter(|piece| piece.added.start <= span.byte_start).max_by_key(|piece| piece.added.start);
     let Some(nearest) = before.or(file.first()) else { return BTreeSet::new() };
     file.iter().filter(|piece| piece.function == nearest.function).map(|piece| piece.id).collect()
 }
@@ -227,14 +228,15 @@ mod tests {
 
     const TEXT: &str = "fn f() -> bool { let a = !(b == c); d(); a }\nfn g() -> impl Sized { e + 1 }";
 
-    fn made() -> (String, Pieces) {
+    fn instrumented_sample() -> (String, Pieces) {
         let sites = generate("a.rs", TEXT).unwrap().sites;
-        let new = Source { file: "a.rs".into(), text: TEXT.into(), sites, first: 1 }.instrument(&BTreeSet::new());
-        (new.text, Pieces::from([("a.rs".into(), new.pieces)]))
+        let instrumented =
+            Source { file: "a.rs".into(), text: TEXT.into(), sites, first: 1 }.instrument(&BTreeSet::new());
+        (instrumented.text, Pieces::from([("a.rs".into(), instrumented.pieces)]))
     }
 
     fn blamed(points_at: &[(&str, bool)]) -> Vec<u32> {
-        let (text, pieces) = made();
+        let (text, pieces) = instrumented_sample();
         let spans = points_at.iter().map(|(part, is_primary)| {
             let byte_start = text.find(part).unwrap_or_else(|| panic!("{part} in {text}"));
             Span { file_name: "a.rs".into(), byte_start, byte_end: byte_start + part.len(), is_primary: *is_primary }
@@ -245,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_laid_to_the_mutant_whose_text_it_is_in() {
-        let (text, _) = made();
+    fn error_blames_the_mutant_it_points_at() {
+        let (text, _) = instrumented_sample();
         assert!(text.contains("_ => { (b == c) }") && text.contains("_ => { (b) != (c) }"), "{text}");
         assert_eq!(blamed(&[("return true", true)]), [1]);
         assert_eq!(blamed(&[("(b) != (c)", true)]), [4]);
@@ -256,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn an_error_beside_the_mutants_is_laid_to_the_innermost_place_or_the_function() {
+    fn other_errors_blame_the_innermost_site_or_the_function() {
         assert_eq!(blamed(&[("{ b == c }", true)]), [4]);
         assert_eq!(blamed(&[(" a }", true)]), [1, 2, 3, 4, 5]);
         assert_eq!(blamed(&[("e + 1", true)]), [6, 7]);
     }
 
     #[test]
-    fn what_did_not_compile_is_remembered_by_name() {
+    fn unviable_mutants_are_cached_by_key() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("unviable.json");
         let source = |text: &str| {
@@ -275,7 +277,7 @@ mod tests {
             }]
         };
         let before = source(TEXT);
-        copy::write_whole(&file, &serde_json::to_string(&keys(&before, &[4, 6].into())).unwrap()).unwrap();
+        copy::write_atomically(&file, &serde_json::to_string(&keys(&before, &[4, 6].into())).unwrap()).unwrap();
         assert_eq!(read_unviable(&file, &before).unwrap(), [4, 6].into());
         let after = source(&format!("fn new() -> bool {{ true }} {TEXT}"));
         assert_eq!(read_unviable(&file, &after).unwrap(), [5, 7].into());

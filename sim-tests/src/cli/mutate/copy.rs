@@ -10,7 +10,7 @@ use super::instrument::SWITCH;
 use crate::cli::output::write_file;
 
 /// Where the switch goes.
-const HOME: &str = "model/src/lib.rs";
+const SWITCH_FILE: &str = "model/src/lib.rs";
 
 pub struct Tree {
     pub folder: PathBuf,
@@ -19,7 +19,7 @@ pub struct Tree {
 }
 
 /// Makes `folder` a copy of `tree`, with the switch in it. `keep` says which files are written later.
-pub fn copy(tree: &Path, folder: &Path, keep: impl Fn(&str) -> bool) -> Result<Tree> {
+pub fn copy(tree: &Path, folder: &Path, skip: impl Fn(&str) -> bool) -> Result<Tree> {
     let mut files = BTreeSet::new();
     list(tree, "", &mut files)?;
     let mut hash = Xxh3::new();
@@ -28,11 +28,11 @@ pub fn copy(tree: &Path, folder: &Path, keep: impl Fn(&str) -> bool) -> Result<T
         hash.update(file.as_bytes());
         hash.update(&bytes.len().to_le_bytes());
         hash.update(&bytes);
-        if file == HOME {
+        if file == SWITCH_FILE {
             bytes.extend_from_slice(SWITCH.as_bytes());
         }
-        if !keep(file) {
-            write_if_other(&folder.join(file), &bytes)?;
+        if !skip(file) {
+            write_if_changed(&folder.join(file), &bytes)?;
         }
     }
     if folder.exists() {
@@ -45,32 +45,32 @@ pub fn copy(tree: &Path, folder: &Path, keep: impl Fn(&str) -> bool) -> Result<T
     Ok(Tree { folder: folder.to_owned(), fingerprint: format!("{:016x}", hash.digest()) })
 }
 
-pub fn write_if_other(path: &Path, bytes: &[u8]) -> Result<()> {
-    if std::fs::read(path).is_ok_and(|there| there == bytes) {
+pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<()> {
+    if std::fs::read(path).is_ok_and(|existing| existing == bytes) {
         return Ok(());
     }
-    let why = || format!("cannot write {}", path.display());
+    let context = || format!("cannot write {}", path.display());
     if let Some(parent) = path.parent() {
-        std::fs::create_dir_all(parent).with_context(why)?;
+        std::fs::create_dir_all(parent).with_context(context)?;
     }
-    std::fs::write(path, bytes).with_context(why)
+    std::fs::write(path, bytes).with_context(context)
 }
 
 /// All files but what is hidden and what was built.
-fn list(top: &Path, part: &str, files: &mut BTreeSet<String>) -> Result<()> {
-    let folder = top.join(part);
-    let why = || format!("cannot read {}", folder.display());
-    for entry in std::fs::read_dir(&folder).with_context(why)? {
-        let entry = entry.with_context(why)?;
+fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()> {
+    let folder = root.join(relative);
+    let context = || format!("cannot read {}", folder.display());
+    for entry in std::fs::read_dir(&folder).with_context(context)? {
+        let entry = entry.with_context(context)?;
         let name = entry.file_name();
         let name = name.to_str().with_context(|| format!("a file of {} whose name is no text", folder.display()))?;
         if name.starts_with('.') || name == "target" {
             continue;
         }
-        let path = if part.is_empty() { name.to_owned() } else { format!("{part}/{name}") };
-        let kind = entry.file_type().with_context(why)?;
+        let path = if relative.is_empty() { name.to_owned() } else { format!("{relative}/{name}") };
+        let kind = entry.file_type().with_context(context)?;
         if kind.is_dir() {
-            list(top, &path, files)?;
+            list(root, &path, files)?;
         } else if kind.is_file() {
             files.insert(path);
         }
@@ -79,11 +79,11 @@ fn list(top: &Path, part: &str, files: &mut BTreeSet<String>) -> Result<()> {
 }
 
 /// Something small to go on from, whole or not at all.
-pub fn write_whole(file: &Path, text: &str) -> Result<()> {
-    let mut new = file.as_os_str().to_owned();
-    new.push(".new");
-    write_file(Path::new(&new), text)?;
-    std::fs::rename(&new, file).with_context(|| format!("cannot write {}", file.display()))
+pub fn write_atomically(file: &Path, text: &str) -> Result<()> {
+    let mut temporary = file.as_os_str().to_owned();
+    temporary.push(".new");
+    write_file(Path::new(&temporary), text)?;
+    std::fs::rename(&temporary, file).with_context(|| format!("cannot write {}", file.display()))
 }
 
 #[cfg(test)]
@@ -91,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_the_switch_and_nothing_old_and_leaves_what_is_the_same() {
+    fn copy_adds_switch_removes_stale_and_skips_unchanged_files() {
         let home = tempfile::tempdir().unwrap();
         let (tree, folder) = (home.path().join("tree"), home.path().join("copy"));
         for file in ["model/src/lib.rs", "a/b.rs", "a/later.rs", "target/x", ".git/y"] {
-            write_if_other(&tree.join(file), b"// text").unwrap();
+            write_if_changed(&tree.join(file), b"// text").unwrap();
         }
         let first = copy(&tree, &folder, |file| file == "a/later.rs").unwrap();
         let read = |file: &str| std::fs::read_to_string(folder.join(file)).ok();

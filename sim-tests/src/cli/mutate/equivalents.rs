@@ -13,7 +13,7 @@ pub const FILE: &str = "sim-tests/equivalent-mutants.toml";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Listed {
+struct EquivalentsFile {
     #[serde(default)]
     equivalent: Vec<Entry>,
 }
@@ -33,7 +33,7 @@ pub fn read(tree: &Path, sources: &[Source]) -> Result<BTreeMap<Key, String>> {
 }
 
 fn parse(text: &str, sources: &[Source]) -> Result<BTreeMap<Key, String>> {
-    let listed: Listed = toml::from_str(text)?;
+    let listed: EquivalentsFile = toml::from_str(text)?;
     let mut reasons = BTreeMap::new();
     for Entry { key, reason } in listed.equivalent {
         let known = sources.iter().flat_map(Source::mutants).any(|(_, mutant)| mutant.key == key);
@@ -55,7 +55,7 @@ mod tests {
     use super::super::generate::generate;
     use super::*;
 
-    fn listed(entries: &str) -> Result<usize> {
+    fn count_entries(entries: &str) -> Result<usize> {
         let text = "fn f() -> impl Sized { g(a == b); h(a == b) }";
         let sites = generate("a.rs", text).unwrap().sites;
         let source = Source { file: "a.rs".into(), text: text.into(), sites, first: 1 };
@@ -72,21 +72,21 @@ mod tests {
     #[test]
     fn each_entry_names_a_mutant_and_a_reason() {
         let good = |nth| entry("replace == with !=", nth, "both are always the same");
-        assert_eq!(listed("").unwrap(), 0);
-        assert_eq!(listed(&(good(1) + &good(2))).unwrap(), 2);
-        for (bad, why) in [
+        assert_eq!(count_entries("").unwrap(), 0);
+        assert_eq!(count_entries(&(good(1) + &good(2))).unwrap(), 2);
+        for (bad, expected) in [
             (good(3), "no such mutant"),
             (entry("replace == with <", 1, "both are always the same"), "no such mutant"),
             (entry("replace == with !=", 1, " "), "no reason"),
             (good(1) + &good(1), "twice"),
         ] {
-            let error = listed(&bad).unwrap_err().to_string();
-            assert!(error.contains(why), "{error}");
+            let error = count_entries(&bad).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn the_list_is_of_mutants_that_there_are() {
+    fn checked_in_list_names_existing_mutants() {
         let tree = Path::new("..");
         read(tree, &super::super::scope::sources(tree).unwrap()).unwrap();
     }

@@ -34,7 +34,7 @@ pub struct Key {
 
 impl Key {
     /// Without the file.
-    pub fn what(&self) -> String {
+    pub fn describe(&self) -> String {
         let Self { function, change, text, nth, .. } = self;
         let text = if text.is_empty() { String::new() } else { format!(": `{text}`") };
         let nth = if *nth == 1 { String::new() } else { format!(" ({nth}.)") };
@@ -44,7 +44,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.file, self.what())
+        write!(f, "{}: {}", self.file, self.describe())
     }
 }
 
@@ -61,7 +61,7 @@ pub struct Mutant {
     pub key: Key,
     pub line: usize,
     /// What takes its place; what that means is for the site to say.
-    pub instead: String,
+    pub replacement: String,
 }
 
 /// How mutants are put into a place.
@@ -83,7 +83,7 @@ pub enum Form {
 #[derive(Clone, Debug)]
 pub struct Site {
     /// In bytes of the file.
-    pub place: Range<usize>,
+    pub range: Range<usize>,
     pub form: Form,
     /// The function around it, in bytes of the file.
     pub function: Range<usize>,
@@ -91,32 +91,32 @@ pub struct Site {
 }
 
 /// A file's sites, outer ones before inner ones.
-pub struct Generated {
+pub struct FileSites {
     pub sites: Vec<Site>,
     /// Modules that are declared to be of tests or of one build only: by name, or by file where `#[path]` says it.
-    pub not_product: Vec<String>,
+    pub cfg_modules: Vec<String>,
 }
 
-pub fn generate(file: &str, text: &str) -> Result<Generated> {
+pub fn generate(file: &str, text: &str) -> Result<FileSites> {
     let parsed = syn::parse_file(text).with_context(|| format!("cannot parse {file}"))?;
-    let mut finder = Finder {
+    let mut finder = SiteFinder {
         file,
         text,
         names: Vec::new(),
         function: 0..0,
-        sabotaged: Vec::new(),
+        planted_ranges: Vec::new(),
         sites: Vec::new(),
         not_product: Vec::new(),
     };
     finder.visit_file(&parsed);
-    let Finder { mut sites, not_product, .. } = finder;
+    let SiteFinder { mut sites, not_product: cfg_modules, .. } = finder;
     // A place without extent comes before what begins there, as the text it adds does.
-    sites.sort_by_key(|site| (site.place.start, !site.place.is_empty(), usize::MAX - site.place.end));
-    number(&mut sites);
-    Ok(Generated { sites, not_product })
+    sites.sort_by_key(|site| (site.range.start, !site.range.is_empty(), usize::MAX - site.range.end));
+    number_duplicates(&mut sites);
+    Ok(FileSites { sites, cfg_modules })
 }
 
-fn number(sites: &mut [Site]) {
+fn number_duplicates(sites: &mut [Site]) {
     let mut seen = BTreeMap::new();
     for mutant in sites.iter_mut().flat_map(|site| &mut site.mutants) {
         let count: &mut u32 = seen.entry(mutant.key.clone()).or_default();
@@ -125,35 +125,36 @@ fn number(sites: &mut [Site]) {
     }
 }
 
-struct Finder<'t> {
+struct SiteFinder<'t> {
     file: &'t str,
     text: &'t str,
     /// Of the types and functions around.
     names: Vec<String>,
     function: Range<usize>,
     /// What is reached only while a sabotage is switched on.
-    sabotaged: Vec<Range<usize>>,
+    planted_ranges: Vec<Range<usize>>,
     sites: Vec<Site>,
     not_product: Vec<String>,
 }
 
-impl Finder<'_> {
+impl SiteFinder<'_> {
     /// Notes what an expression does only under a sabotage, before its parts are visited.
-    fn note_sabotages(&mut self, expression: &Expr) {
-        let wants = |text: &str| text.contains("planted!(") && !text.contains("!planted!(") && !text.starts_with('!');
+    fn record_planted_ranges(&mut self, expression: &Expr) {
+        let needs_planted_bug =
+            |text: &str| text.contains("planted!(") && !text.contains("!planted!(") && !text.starts_with('!');
         match expression {
-            Expr::If(made) if wants(self.text(&made.cond)) => {
-                self.sabotaged.push(made.then_branch.span().byte_range());
+            Expr::If(node) if needs_planted_bug(self.text(&node.cond)) => {
+                self.planted_ranges.push(node.then_branch.span().byte_range());
             }
-            Expr::Binary(made)
-                if matches!(made.op, syn::BinOp::And(_)) && self.text(&made.left).starts_with("planted!(") =>
+            Expr::Binary(node)
+                if matches!(node.op, syn::BinOp::And(_)) && self.text(&node.left).starts_with("planted!(") =>
             {
-                self.sabotaged.push(made.right.span().byte_range());
+                self.planted_ranges.push(node.right.span().byte_range());
             }
-            Expr::Match(made) => {
-                for arm in &made.arms {
-                    if arm.guard.as_ref().is_some_and(|(_, guard)| wants(self.text(&**guard))) {
-                        self.sabotaged.push(arm.body.span().byte_range());
+            Expr::Match(node) => {
+                for arm in &node.arms {
+                    if arm.guard.as_ref().is_some_and(|(_, guard)| needs_planted_bug(self.text(&**guard))) {
+                        self.planted_ranges.push(arm.body.span().byte_range());
                     }
                 }
             }
@@ -161,11 +162,11 @@ impl Finder<'_> {
         }
     }
 
-    fn text(&self, of: &impl Spanned) -> &str {
-        &self.text[of.span().byte_range()]
+    fn text(&self, node: &impl Spanned) -> &str {
+        &self.text[node.span().byte_range()]
     }
 
-    fn mutant(&self, place: &Range<usize>, change: String, text: &str, instead: String) -> Mutant {
+    fn mutant(&self, range: &Range<usize>, change: String, text: &str, replacement: String) -> Mutant {
         let key = Key {
             file: self.file.into(),
             function: self.names.join("::"),
@@ -173,24 +174,26 @@ impl Finder<'_> {
             text: text.split_whitespace().collect::<Vec<_>>().join(" "),
             nth: 1,
         };
-        let line = 1 + self.text[..place.start].matches('\n').count();
-        Mutant { key, line, instead }
+        let line = 1 + self.text[..range.start].matches('\n').count();
+        Mutant { key, line, replacement }
     }
 
-    fn site(&mut self, place: Range<usize>, form: Form, mutants: Vec<Mutant>) {
-        let is_sabotaged = self.sabotaged.iter().any(|range| range.contains(&place.start));
-        if !self.function.is_empty() && !is_sabotaged && !mutants.is_empty() {
-            self.sites.push(Site { place, form, function: self.function.clone(), mutants });
+    fn add_site(&mut self, place: Range<usize>, form: Form, mutants: Vec<Mutant>) {
+        let is_planted = self.planted_ranges.iter().any(|range| range.contains(&place.start));
+        if !self.function.is_empty() && !is_planted && !mutants.is_empty() {
+            self.sites.push(Site { range: place, form, function: self.function.clone(), mutants });
         }
     }
 
     /// An expression with what may stand in its place, each with its name.
-    fn value(&mut self, expression: &Expr, alternatives: Vec<(String, String)>) {
-        let place = expression.span().byte_range();
-        let text = &self.text[place.clone()];
-        let mutants =
-            alternatives.into_iter().map(|(change, instead)| self.mutant(&place, change, text, instead)).collect();
-        self.site(place, Form::Value, mutants);
+    fn add_value_site(&mut self, expression: &Expr, alternatives: Vec<(String, String)>) {
+        let range = expression.span().byte_range();
+        let text = &self.text[range.clone()];
+        let mutants = alternatives
+            .into_iter()
+            .map(|(change, replacement)| self.mutant(&range, change, text, replacement))
+            .collect();
+        self.add_site(range, Form::Value, mutants);
     }
 
     fn binary(&mut self, expression: &Expr, binary: &syn::ExprBinary) {
@@ -200,11 +203,11 @@ impl Finder<'_> {
         let op = self.text(&binary.op);
         // Brackets, because another operator may bind otherwise.
         let (left, right) = (self.text(&binary.left), self.text(&binary.right));
-        let alternatives = operators::swapped(&binary.op)
+        let alternatives = operators::replacements(&binary.op)
             .iter()
             .map(|other| (format!("replace {op} with {other}"), format!("({left}) {other} ({right})")))
             .collect();
-        self.value(expression, alternatives);
+        self.add_value_site(expression, alternatives);
     }
 
     fn condition(&mut self, condition: &Expr) {
@@ -214,8 +217,8 @@ impl Finder<'_> {
             _ => false,
         };
         if !covered && !operators::binds(condition) && !operators::is_macro(condition) {
-            let instead = format!("!({})", self.text(condition));
-            self.value(condition, vec![("negate the condition".into(), instead)]);
+            let replacement = format!("!({})", self.text(condition));
+            self.add_value_site(condition, vec![("negate the condition".into(), replacement)]);
         }
     }
 
@@ -230,7 +233,7 @@ impl Finder<'_> {
         };
         let has_rest = matched.arms.iter().any(catches_all);
         for arm in &matched.arms {
-            if is_of_one_build(&arm.attrs) {
+            if has_cfg(&arm.attrs) {
                 continue;
             }
             let pattern = arm.pat.span().byte_range();
@@ -243,15 +246,15 @@ impl Finder<'_> {
                 Some((_, guard)) => {
                     if deleted {
                         let mutants = delete(self);
-                        self.site(guard.span().byte_range(), Form::GuardedArm, mutants);
+                        self.add_site(guard.span().byte_range(), Form::GuardedArm, mutants);
                     }
                     let fixed =
                         ["true", "false"].map(|value| (format!("replace the guard with {value}"), value.to_owned()));
-                    self.value(guard, fixed.into());
+                    self.add_value_site(guard, fixed.into());
                 }
                 None if deleted => {
                     let mutants = delete(self);
-                    self.site(pattern.end..pattern.end, Form::Arm, mutants);
+                    self.add_site(pattern.end..pattern.end, Form::Arm, mutants);
                 }
                 None => {}
             }
@@ -259,22 +262,22 @@ impl Finder<'_> {
     }
 
     /// Fields beside a base (`..base`) are left to the base.
-    fn fields(&mut self, expression: &Expr, made: &syn::ExprStruct) {
-        if made.rest.is_none() {
+    fn fields(&mut self, expression: &Expr, node: &syn::ExprStruct) {
+        if node.rest.is_none() {
             return;
         }
         let whole = expression.span().byte_range();
         let without = |field: &syn::FieldValue| {
-            let place = field.span().byte_range();
-            let after = self.text[place.end..].find(',').map_or(place.end, |comma| place.end + comma + 1);
-            format!("{}{}", &self.text[whole.start..place.start], &self.text[after..whole.end])
+            let range = field.span().byte_range();
+            let after = self.text[range.end..].find(',').map_or(range.end, |comma| range.end + comma + 1);
+            format!("{}{}", &self.text[whole.start..range.start], &self.text[after..whole.end])
         };
-        let alternatives = made
+        let alternatives = node
             .fields
             .iter()
             .map(|field| (format!("delete the field {}", self.text(&field.member)), without(field)))
             .collect();
-        self.value(expression, alternatives);
+        self.add_value_site(expression, alternatives);
     }
 
     fn function(
@@ -284,19 +287,19 @@ impl Finder<'_> {
         block: &Block,
         visit: impl FnOnce(&mut Self),
     ) {
-        let left_alone = signature.constness.is_some() || signature.unsafety.is_some() || is_test(attributes);
-        if left_alone || is_of_one_build(attributes) {
+        let skipped = signature.constness.is_some() || signature.unsafety.is_some() || is_test(attributes);
+        if skipped || has_cfg(attributes) {
             return;
         }
         let outer = std::mem::replace(&mut self.function, block.span().byte_range());
         self.names.push(signature.ident.to_string());
-        self.entry(signature, block);
+        self.early_returns(signature, block);
         visit(self);
         self.names.pop();
         self.function = outer;
     }
 
-    fn entry(&mut self, signature: &Signature, block: &Block) {
+    fn early_returns(&mut self, signature: &Signature, block: &Block) {
         let open = block.brace_token.span.open().byte_range().end;
         let body = self.text[open..block.span().byte_range().end - 1].trim();
         let makes_default = signature.ident == "default" && signature.inputs.is_empty();
@@ -305,21 +308,21 @@ impl Finder<'_> {
         if makes_default || body == "true" || body == "false" {
             return;
         }
-        let answers = operators::answers(&signature.output).into_iter().filter(|value| !same(value));
-        let mutants = answers.map(|value| self.mutant(&(open..open), format!("return {value}"), "", value)).collect();
-        self.site(open..open, Form::Entry, mutants);
+        let values = operators::return_values(&signature.output).into_iter().filter(|value| !same(value));
+        let mutants = values.map(|value| self.mutant(&(open..open), format!("return {value}"), "", value)).collect();
+        self.add_site(open..open, Form::Entry, mutants);
     }
 }
 
 /// Whether it is of tests, or of either the real or the simulated build.
-fn is_of_one_build(attributes: &[Attribute]) -> bool {
+fn has_cfg(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg"))
 }
 
 /// What `#[path]` says of a module.
-fn file_of(attributes: &[Attribute]) -> Option<String> {
-    let said = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
-    match &said.meta.require_name_value().ok()?.value {
+fn path_attribute(attributes: &[Attribute]) -> Option<String> {
+    let path_attr = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
+    match &path_attr.meta.require_name_value().ok()?.value {
         Expr::Lit(syn::ExprLit { lit: Lit::Str(file), .. }) => Some(file.value()),
         _ => None,
     }
@@ -333,7 +336,7 @@ fn starts_lower(name: &str) -> bool {
     name.starts_with(|c: char| c.is_lowercase() || c == '_')
 }
 
-impl<'t> Visit<'t> for Finder<'_> {
+impl<'t> Visit<'t> for SiteFinder<'_> {
     fn visit_item_fn(&mut self, item: &'t syn::ItemFn) {
         self.function(&item.attrs, &item.sig, &item.block, |finder| visit::visit_item_fn(finder, item));
     }
@@ -353,7 +356,7 @@ impl<'t> Visit<'t> for Finder<'_> {
             .trait_
             .as_ref()
             .is_some_and(|(_, path, _)| path.segments.last().is_some_and(|last| last.ident == "Debug"));
-        if is_of_one_build(&item.attrs) || is_debug {
+        if has_cfg(&item.attrs) || is_debug {
             return;
         }
         let name = match &*item.self_ty {
@@ -373,8 +376,8 @@ impl<'t> Visit<'t> for Finder<'_> {
     }
 
     fn visit_item_mod(&mut self, item: &'t syn::ItemMod) {
-        if is_of_one_build(&item.attrs) {
-            self.not_product.push(file_of(&item.attrs).unwrap_or_else(|| item.ident.to_string()));
+        if has_cfg(&item.attrs) {
+            self.not_product.push(path_attribute(&item.attrs).unwrap_or_else(|| item.ident.to_string()));
         } else if item.content.is_some() {
             self.names.push(item.ident.to_string());
             visit::visit_item_mod(self, item);
@@ -385,22 +388,22 @@ impl<'t> Visit<'t> for Finder<'_> {
     fn visit_stmt(&mut self, statement: &'t Stmt) {
         let attributes: &[Attribute] = match statement {
             Stmt::Local(local) => &local.attrs,
-            Stmt::Macro(of) => &of.attrs,
+            Stmt::Macro(node) => &node.attrs,
             Stmt::Expr(expression, _) => attributes_of(expression),
             Stmt::Item(_) => &[],
         };
-        if is_of_one_build(attributes) {
+        if has_cfg(attributes) {
             return;
         }
         if operators::is_deletable(statement) {
-            let place = statement.span().byte_range();
-            let text = &self.text[place.clone()];
-            let alone = self.text[self.function.clone()].trim_matches(|c: char| "{}".contains(c) || c.is_whitespace());
+            let range = statement.span().byte_range();
+            let text = &self.text[range.clone()];
+            let body = self.text[self.function.clone()].trim_matches(|c: char| "{}".contains(c) || c.is_whitespace());
             // What is only counted for people is not judged; and a function without its one statement is one that
             // returns at once.
-            if !text.contains("metrics") && alone != text {
-                let mutant = self.mutant(&place, "delete the statement".into(), text, String::new());
-                self.site(place, Form::Statement, vec![mutant]);
+            if !text.contains("metrics") && body != text {
+                let mutant = self.mutant(&range, "delete the statement".into(), text, String::new());
+                self.add_site(range, Form::Statement, vec![mutant]);
             } else if text.contains("metrics") {
                 return;
             }
@@ -409,10 +412,10 @@ impl<'t> Visit<'t> for Finder<'_> {
     }
 
     fn visit_expr(&mut self, expression: &'t Expr) {
-        if is_of_one_build(attributes_of(expression)) {
+        if has_cfg(attributes_of(expression)) {
             return;
         }
-        self.note_sabotages(expression);
+        self.record_planted_ranges(expression);
         match expression {
             Expr::Binary(binary) => self.binary(expression, binary),
             Expr::Unary(unary) if operators::is_macro(&unary.expr) => {}
@@ -424,16 +427,19 @@ impl<'t> Visit<'t> for Finder<'_> {
                 };
                 if let Some(op) = op {
                     let operand = self.text(&unary.expr).to_owned();
-                    self.value(expression, vec![(format!("delete {op}"), operand)]);
+                    self.add_value_site(expression, vec![(format!("delete {op}"), operand)]);
                 }
             }
-            Expr::If(of) => self.condition(&of.cond),
-            Expr::While(of) => self.condition(&of.cond),
-            Expr::Match(of) => self.arms(of),
-            Expr::Struct(of) => self.fields(expression, of),
+            Expr::If(node) => self.condition(&node.cond),
+            Expr::While(node) => self.condition(&node.cond),
+            Expr::Match(node) => self.arms(node),
+            Expr::Struct(node) => self.fields(expression, node),
             Expr::Lit(syn::ExprLit { lit: Lit::Bool(value), .. }) => {
                 let other = !value.value;
-                self.value(expression, vec![(format!("replace {} with {other}", value.value), other.to_string())]);
+                self.add_value_site(
+                    expression,
+                    vec![(format!("replace {} with {other}", value.value), other.to_string())],
+                );
             }
             _ => {}
         }
@@ -441,13 +447,13 @@ impl<'t> Visit<'t> for Finder<'_> {
     }
 
     fn visit_arm(&mut self, arm: &'t syn::Arm) {
-        if !is_of_one_build(&arm.attrs) {
+        if !has_cfg(&arm.attrs) {
             visit::visit_arm(self, arm);
         }
     }
 
     fn visit_field_value(&mut self, field: &'t syn::FieldValue) {
-        if !is_of_one_build(&field.attrs) && field.colon_token.is_some() {
+        if !has_cfg(&field.attrs) && field.colon_token.is_some() {
             visit::visit_field_value(self, field);
         }
     }
@@ -472,18 +478,18 @@ impl<'t> Visit<'t> for Finder<'_> {
 
 fn attributes_of(expression: &Expr) -> &[Attribute] {
     match expression {
-        Expr::Assign(of) => &of.attrs,
-        Expr::Await(of) => &of.attrs,
-        Expr::Block(of) => &of.attrs,
-        Expr::Call(of) => &of.attrs,
-        Expr::ForLoop(of) => &of.attrs,
-        Expr::If(of) => &of.attrs,
-        Expr::Loop(of) => &of.attrs,
-        Expr::Match(of) => &of.attrs,
-        Expr::MethodCall(of) => &of.attrs,
-        Expr::Return(of) => &of.attrs,
-        Expr::Try(of) => &of.attrs,
-        Expr::While(of) => &of.attrs,
+        Expr::Assign(node) => &node.attrs,
+        Expr::Await(node) => &node.attrs,
+        Expr::Block(node) => &node.attrs,
+        Expr::Call(node) => &node.attrs,
+        Expr::ForLoop(node) => &node.attrs,
+        Expr::If(node) => &node.attrs,
+        Expr::Loop(node) => &node.attrs,
+        Expr::Match(node) => &node.attrs,
+        Expr::MethodCall(node) => &node.attrs,
+        Expr::Return(node) => &node.attrs,
+        Expr::Try(node) => &node.attrs,
+        Expr::While(node) => &node.attrs,
         _ => &[],
     }
 }
@@ -494,17 +500,17 @@ mod tests {
 
     /// Of a function body, each mutant as its change and what is changed.
     fn changes(body: &str) -> Vec<String> {
-        of(&format!("fn f() -> impl Sized {{ {body} }}"))
+        file_changes(&format!("fn f() -> impl Sized {{ {body} }}"))
     }
 
-    fn of(text: &str) -> Vec<String> {
+    fn file_changes(text: &str) -> Vec<String> {
         let sites = generate("a.rs", text).unwrap().sites;
         let mutants = sites.into_iter().flat_map(|site| site.mutants);
         mutants.map(|mutant| format!("{}: {}", mutant.key.change, mutant.key.text)).collect()
     }
 
     #[test]
-    fn operators_are_swapped_with_brackets_around_what_they_join() {
+    fn swapped_operators_parenthesize_their_operands() {
         assert_eq!(
             changes("a - b < c"),
             [
@@ -516,8 +522,8 @@ mod tests {
             ]
         );
         let sites = generate("a.rs", "fn f() { let x = a - b + c; }").unwrap().sites;
-        let instead: Vec<_> = sites[1].mutants.iter().map(|mutant| mutant.instead.as_str()).collect();
-        assert_eq!(instead, ["(a - b) - (c)", "(a - b) * (c)"]);
+        let replacement: Vec<_> = sites[1].mutants.iter().map(|mutant| mutant.replacement.as_str()).collect();
+        assert_eq!(replacement, ["(a - b) - (c)", "(a - b) * (c)"]);
         assert_eq!(
             changes("x += 1; y"),
             ["delete the statement: x += 1;", "replace += with -=: x += 1", "replace += with *=: x += 1"]
@@ -537,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn arms_go_where_another_takes_what_they_took() {
+    fn arms_are_deleted_only_if_there_is_a_catch_all() {
         assert_eq!(
             changes("match a { A => 1, B if b => 2, _ => 3 }"),
             [
@@ -552,30 +558,30 @@ mod tests {
     }
 
     #[test]
-    fn a_function_answers_at_once_and_a_lone_statement_is_not_left_out_too() {
-        assert_eq!(of("fn f(&self) -> bool { self.a }"), ["return true: ", "return false: "]);
-        assert_eq!(of("fn f() { g(); }"), ["return (): "]);
+    fn functions_return_early_and_a_lone_statement_is_not_deleted() {
+        assert_eq!(file_changes("fn f(&self) -> bool { self.a }"), ["return true: ", "return false: "]);
+        assert_eq!(file_changes("fn f() { g(); }"), ["return (): "]);
         assert_eq!(
-            of("fn f() { g(); h(); }"),
+            file_changes("fn f() { g(); h(); }"),
             ["return (): ", "delete the statement: g();", "delete the statement: h();"]
         );
-        assert_eq!(of("fn f() -> bool { true }"), ["replace true with false: true"]);
-        assert!(of("fn f() {}").is_empty());
+        assert_eq!(file_changes("fn f() -> bool { true }"), ["replace true with false: true"]);
+        assert!(file_changes("fn f() {}").is_empty());
     }
 
     #[test]
-    fn fields_are_left_to_their_base() {
+    fn struct_fields_fall_back_to_the_base() {
         assert_eq!(
             changes("let a = A { b: 1, c, ..d };")[..],
             ["delete the field b: A { b: 1, c, ..d }", "delete the field c: A { b: 1, c, ..d }"]
         );
         let sites = generate("a.rs", "fn f() { let a = A { b: 1, c, ..d }; }").unwrap().sites;
-        let instead: Vec<_> = sites[1].mutants.iter().map(|mutant| mutant.instead.as_str()).collect();
-        assert_eq!(instead, ["A {  c, ..d }", "A { b: 1,  ..d }"]);
+        let replacement: Vec<_> = sites[1].mutants.iter().map(|mutant| mutant.replacement.as_str()).collect();
+        assert_eq!(replacement, ["A {  c, ..d }", "A { b: 1,  ..d }"]);
     }
 
     #[test]
-    fn what_is_not_the_products_doing_is_left_alone() {
+    fn tests_constants_macros_and_metrics_are_not_mutated() {
         for text in [
             "#[cfg(test)] mod tests { fn f() -> bool { a == b } }",
             "#[test] fn f() { g(); h(); }",
@@ -590,20 +596,20 @@ mod tests {
             "fn f() -> impl Sized { [0; A + 1] }",
             "fn f() -> impl Sized { let A { b: true, .. } = c else { return; }; }",
         ] {
-            assert_eq!(of(text), Vec::<String>::new(), "{text}");
+            assert_eq!(file_changes(text), Vec::<String>::new(), "{text}");
         }
         let declared = "#[cfg(test)] mod testing; mod b; #[cfg(test)] #[path = \"a_tests.rs\"] mod tests;";
-        assert_eq!(generate("a.rs", declared).unwrap().not_product, ["testing", "a_tests.rs"]);
+        assert_eq!(generate("a.rs", declared).unwrap().cfg_modules, ["testing", "a_tests.rs"]);
     }
 
     #[test]
-    fn a_mutant_is_named_by_where_it_is_and_not_by_its_line() {
+    fn key_uses_function_and_ordinal_instead_of_line() {
         let sites =
             generate("a.rs", "impl A {\n fn f() -> impl Sized {\n  g(a == b);\n  h(a == b);\n  h(a\n  == b)\n }\n}")
                 .unwrap()
                 .sites;
         let mutants: Vec<_> = sites.iter().flat_map(|site| &site.mutants).filter(|m| m.key.text == "a == b").collect();
-        let told: Vec<_> = mutants.iter().map(|m| (m.line, m.key.function.as_str(), m.key.nth)).collect();
-        assert_eq!(told, [(3, "A::f", 1), (4, "A::f", 2), (5, "A::f", 3)]);
+        let found: Vec<_> = mutants.iter().map(|m| (m.line, m.key.function.as_str(), m.key.nth)).collect();
+        assert_eq!(found, [(3, "A::f", 1), (4, "A::f", 2), (5, "A::f", 3)]);
     }
 }

@@ -55,8 +55,8 @@ pub mod mutant {
 "#;
 
 /// The variables it reads. Not `CAMPANILE_*`: those are settings of the product.
-pub const CHOSEN: &str = "MUTANT";
-pub const REACHED: &str = "MUTANTS_REACHED";
+pub const MUTANT_VAR: &str = "MUTANT";
+pub const REACHED_VAR: &str = "MUTANTS_REACHED";
 
 /// A file of the product with numbered mutants.
 pub struct Source {
@@ -72,7 +72,7 @@ pub struct Source {
 pub struct Piece {
     pub id: u32,
     /// What is only there because of it.
-    pub own: Range<usize>,
+    pub added: Range<usize>,
     /// The whole place, with what was there before.
     pub site: Range<usize>,
     /// Of the old text: the function around.
@@ -90,8 +90,8 @@ impl Source {
         (self.first..).zip(self.sites.iter().flat_map(|site| &site.mutants))
     }
 
-    pub fn instrument(&self, without: &BTreeSet<u32>) -> Instrumented {
-        let mut writer = Writer { source: self, without, out: String::new(), pieces: Vec::new() };
+    pub fn instrument(&self, excluded: &BTreeSet<u32>) -> Instrumented {
+        let mut writer = Writer { source: self, excluded, out: String::new(), pieces: Vec::new() };
         let mut id = self.first;
         let numbered: Vec<(u32, &Site)> = self
             .sites
@@ -109,7 +109,7 @@ impl Source {
 
 struct Writer<'s> {
     source: &'s Source,
-    without: &'s BTreeSet<u32>,
+    excluded: &'s BTreeSet<u32>,
     out: String,
     pieces: Vec<Piece>,
 }
@@ -120,30 +120,30 @@ impl Writer<'_> {
         let mut at = part.start;
         while let [(first, site), rest @ ..] = sites {
             let within =
-                rest.iter().take_while(|(_, inner)| inner.place.end <= site.place.end && !site.place.is_empty());
+                rest.iter().take_while(|(_, inner)| inner.range.end <= site.range.end && !site.range.is_empty());
             let (inner, after) = rest.split_at(within.count());
-            self.out += &self.source.text[at..site.place.start];
-            self.site(*first, site, inner);
-            at = site.place.end;
+            self.out += &self.source.text[at..site.range.start];
+            self.write_site(*first, site, inner);
+            at = site.range.end;
             sites = after;
         }
         self.out += &self.source.text[at..part.end];
     }
 
-    fn site(&mut self, first: u32, site: &Site, inner: &[(u32, &Site)]) {
+    fn write_site(&mut self, first: u32, site: &Site, inner: &[(u32, &Site)]) {
         let mutants: Vec<(u32, &str)> = (first..)
-            .zip(site.mutants.iter().map(|mutant| mutant.instead.as_str()))
-            .filter(|(id, _)| !self.without.contains(id))
+            .zip(site.mutants.iter().map(|mutant| mutant.replacement.as_str()))
+            .filter(|(id, _)| !self.excluded.contains(id))
             .collect();
         if mutants.is_empty() {
-            return self.write(site.place.clone(), inner);
+            return self.write(site.range.clone(), inner);
         }
-        let (begin, known) = (self.out.len(), self.pieces.len());
-        let own = |writer: &mut Self, id: u32, text: String| {
+        let (begin, first_piece) = (self.out.len(), self.pieces.len());
+        let add_piece = |writer: &mut Self, id: u32, text: String| {
             let from = writer.out.len();
             writer.out += &text;
             let function = site.function.clone();
-            writer.pieces.push(Piece { id, own: from..writer.out.len(), site: 0..0, function });
+            writer.pieces.push(Piece { id, added: from..writer.out.len(), site: 0..0, function });
         };
         let on = |id: u32| format!("::campanile_model::mutant::on({id})");
         match site.form {
@@ -151,37 +151,37 @@ impl Writer<'_> {
                 // What was there comes first, so that the others must be of its type and not the other way round.
                 let last = mutants[mutants.len() - 1].0;
                 self.out += &format!("(match ::campanile_model::mutant::at({}, {last}) {{ 0 => {{ ", mutants[0].0);
-                self.write(site.place.clone(), inner);
+                self.write(site.range.clone(), inner);
                 self.out += " }";
-                for (id, instead) in &mutants {
+                for (id, replacement) in &mutants {
                     let pattern = if *id == last { String::from("_") } else { id.to_string() };
-                    own(self, *id, format!(" {pattern} => {{ {instead} }}"));
+                    add_piece(self, *id, format!(" {pattern} => {{ {replacement} }}"));
                 }
                 self.out += " })";
             }
             Form::Statement => {
-                own(self, mutants[0].0, format!("if !{} ", on(mutants[0].0)));
+                add_piece(self, mutants[0].0, format!("if !{} ", on(mutants[0].0)));
                 self.out += "{ ";
-                self.write(site.place.clone(), inner);
+                self.write(site.range.clone(), inner);
                 self.out += " }";
                 // Where it stands is all that an error says of a value that is missing later.
-                self.pieces[known].own.end = self.out.len();
+                self.pieces[first_piece].added.end = self.out.len();
             }
             Form::Entry => {
-                for (id, instead) in &mutants {
-                    own(self, *id, format!(" if {} {{ return {instead}; }}", on(*id)));
+                for (id, replacement) in &mutants {
+                    add_piece(self, *id, format!(" if {} {{ return {replacement}; }}", on(*id)));
                 }
             }
-            Form::Arm => own(self, mutants[0].0, format!(" if !{}", on(mutants[0].0))),
+            Form::Arm => add_piece(self, mutants[0].0, format!(" if !{}", on(mutants[0].0))),
             Form::GuardedArm => {
-                own(self, mutants[0].0, format!("!{} && ", on(mutants[0].0)));
+                add_piece(self, mutants[0].0, format!("!{} && ", on(mutants[0].0)));
                 self.out += "(";
-                self.write(site.place.clone(), inner);
+                self.write(site.range.clone(), inner);
                 self.out += ")";
             }
         }
         let end = self.out.len();
-        for piece in self.pieces[known..].iter_mut().filter(|piece| piece.site.is_empty()) {
+        for piece in self.pieces[first_piece..].iter_mut().filter(|piece| piece.site.is_empty()) {
             piece.site = begin..end;
         }
     }
@@ -196,22 +196,22 @@ mod tests {
         Source { file: "a.rs".into(), text: text.into(), sites: generate("a.rs", text).unwrap().sites, first: 1 }
     }
 
-    fn with(text: &str) -> String {
+    fn instrumented_text(text: &str) -> String {
         source(text).instrument(&BTreeSet::new()).text.replace("::campanile_model::mutant::", "")
     }
 
     #[test]
-    fn a_mutant_stands_beside_what_was_there() {
+    fn mutant_is_inserted_next_to_the_original() {
         assert_eq!(
-            with("fn f() -> impl Sized { a == b }"),
+            instrumented_text("fn f() -> impl Sized { a == b }"),
             "fn f() -> impl Sized { (match at(1, 1) { 0 => { a == b } _ => { (a) != (b) } }) }"
         );
         assert_eq!(
-            with("fn f() -> bool { a.b(); c }"),
+            instrumented_text("fn f() -> bool { a.b(); c }"),
             "fn f() -> bool { if on(1) { return true; } if on(2) { return false; } if !on(3) { a.b(); } c }"
         );
         assert_eq!(
-            with("fn f() -> impl Sized { match a { A => 1, B if b => 2, _ => 3 } }"),
+            instrumented_text("fn f() -> impl Sized { match a { A => 1, B if b => 2, _ => 3 } }"),
             "fn f() -> impl Sized { match a { A if !on(1) => 1, \
              B if !on(2) && ((match at(3, 4) { 0 => { b } 3 => { true } _ => { false } })) => 2, _ => 3 } }"
         );
@@ -219,46 +219,46 @@ mod tests {
 
     /// Only one is on at a time, so that a mutant's own text holds no other, and the new text stays short.
     #[test]
-    fn inner_mutants_are_only_in_what_was_there() {
+    fn nested_mutants_appear_only_in_the_original_branch() {
         assert_eq!(
-            with("fn f() -> impl Sized { !(a == b) }"),
+            instrumented_text("fn f() -> impl Sized { !(a == b) }"),
             "fn f() -> impl Sized { (match at(1, 1) \
              { 0 => { !((match at(2, 2) { 0 => { a == b } _ => { (a) != (b) } })) } _ => { (a == b) } }) }"
         );
     }
 
     #[test]
-    fn what_does_not_compile_is_left_out_and_the_others_keep_their_numbers() {
+    fn excluding_a_mutant_keeps_the_other_ids() {
         let source = source("fn f() -> impl Sized { a + b }");
         assert_eq!(source.mutants().map(|(id, _)| id).collect::<Vec<_>>(), [1, 2]);
-        let text = |without: &[u32]| source.instrument(&without.iter().copied().collect()).text;
+        let text = |excluded: &[u32]| source.instrument(&excluded.iter().copied().collect()).text;
         assert!(text(&[1]).contains("at(2, 2)") && text(&[2]).contains("at(1, 1)"));
         assert_eq!(text(&[1, 2]), source.text);
     }
 
     #[test]
-    fn pieces_say_what_is_of_which_mutant() {
+    fn pieces_locate_each_mutant() {
         let source = source("fn f() -> impl Sized { !(a == b) }");
-        let new = source.instrument(&BTreeSet::new());
-        for piece in &new.pieces {
-            assert!(new.text[piece.own.clone()].starts_with(" _ => {"));
-            assert!(new.text[piece.site.clone()].contains(&format!("at({0}, {0})", piece.id)));
+        let instrumented = source.instrument(&BTreeSet::new());
+        for piece in &instrumented.pieces {
+            assert!(instrumented.text[piece.added.clone()].starts_with(" _ => {"));
+            assert!(instrumented.text[piece.site.clone()].contains(&format!("at({0}, {0})", piece.id)));
         }
         // The inner one ends first.
-        let [inner, outer] = &new.pieces[..] else { panic!("{:?}", new.pieces) };
+        let [inner, outer] = &instrumented.pieces[..] else { panic!("{:?}", instrumented.pieces) };
         assert!(outer.site.start < inner.site.start && inner.site.end < outer.site.end);
     }
 
     /// The product itself: what is written can be read again, and without mutants it is what it was.
     #[test]
-    fn the_products_files_can_be_read_with_all_their_mutants() {
+    fn instrumented_product_files_parse() {
         let mut count = 0;
         for source in super::super::scope::sources(std::path::Path::new("..")).unwrap() {
-            let new = source.instrument(&BTreeSet::new());
-            assert!(syn::parse_file(&new.text).is_ok(), "{}", source.file);
+            let instrumented = source.instrument(&BTreeSet::new());
+            assert!(syn::parse_file(&instrumented.text).is_ok(), "{}", source.file);
             let all: BTreeSet<u32> = source.mutants().map(|(id, _)| id).collect();
             assert_eq!(source.instrument(&all).text, source.text);
-            assert_eq!(new.pieces.len(), all.len());
+            assert_eq!(instrumented.pieces.len(), all.len());
             count += all.len();
         }
         assert!(count > 1000, "{count} mutants");

@@ -28,20 +28,20 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::End;
+use super::ExitOutcome;
 use super::child::Simulator;
 use super::output::{Output, write_file};
-use build::{Built, Recipe};
+use build::{BuildConfig, BuildOutput};
 use generate::{Key, Mutant};
 use instrument::Source;
-use report::{Fate, Line, Report};
+use report::{Fate, MutantResult, Report};
 use state::{Record, State};
-use trial::{Reach, Tests, Trials};
+use trial::{Baseline, Tests, Trials};
 
 /// A wave goes on to this many times the seeds of the one before it.
-const WAVE: u64 = 4;
+const WAVE_GROWTH: u64 = 4;
 /// For a sample so many times as many are built, because not all of them compile.
-const BUILT_FOR_SAMPLE: usize = 2;
+const OVERSAMPLING: usize = 2;
 
 #[derive(Args)]
 pub struct Mutate {
@@ -82,38 +82,38 @@ pub struct Mutate {
 
 /// A mutant that is tried.
 #[derive(Clone)]
-struct Wanted {
+struct Candidate {
     id: u32,
     mutant: Mutant,
 }
 
 impl Mutate {
-    pub fn execute(self, out: Output) -> Result<End> {
+    pub fn execute(self, out: Output) -> Result<ExitOutcome> {
         let tree = self.tree.canonicalize().with_context(|| format!("cannot find {}", self.tree.display()))?;
         let sources = scope::sources(&tree)?;
         let reasons = equivalents::read(&tree, &sources)?;
         if self.list {
-            let mut wanted = self.wanted(&sources, &BTreeSet::new())?;
-            wanted.sort_by_key(|wanted| wanted.id);
-            let keys: Vec<&Key> = wanted.iter().map(|wanted| &wanted.mutant.key).collect();
+            let mut candidates = self.candidates(&sources, &BTreeSet::new())?;
+            candidates.sort_by_key(|candidates| candidates.id);
+            let keys: Vec<&Key> = candidates.iter().map(|candidates| &candidates.mutant.key).collect();
             out.print(&keys, |keys| keys.iter().map(|key| format!("{key}\n")).collect())?;
-            return Ok(End::Held);
+            return Ok(ExitOutcome::Passed);
         }
         let work = self.work.clone().unwrap_or_else(|| tree.join("target/mutate"));
         std::fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
         let work = work.canonicalize().with_context(|| format!("cannot find {}", work.display()))?;
 
         let folder = work.join("sim");
-        let recipe = Recipe {
+        let config = BuildConfig {
             name: "simulator",
             arguments: &["build", "--release", "-p", "campanile-sim-tests"],
-            flags: Some("--cfg madsim"),
+            rustflags: Some("--cfg madsim"),
             folder: &folder,
         };
-        let (built, fingerprint) = self.build(&tree, &sources, &recipe, out)?;
+        let (built, fingerprint) = self.build(&tree, &sources, &config, out)?;
         let program = built.programs.iter().find(|program| program.target == "campanile-sim");
         let simulator = Simulator::new(Some(program.context("cargo built no simulator")?.path.clone()))?;
-        let mut wanted = self.wanted(&sources, &built.unviable)?;
+        let mut candidates = self.candidates(&sources, &built.unviable)?;
         let mut state = match &self.resume {
             Some(file) if file.exists() => State::read(file, fingerprint.clone())?,
             _ => State::new(fingerprint.clone()),
@@ -123,18 +123,19 @@ impl Mutate {
         std::fs::create_dir_all(&reached).with_context(|| format!("cannot make {}", reached.display()))?;
         let trials = Trials { simulator: &simulator, folder: reached };
         // What is known to change nothing is not waited for.
-        let tried: Vec<Wanted> = wanted.iter().filter(|mutant| !reasons.contains_key(mutant.key())).cloned().collect();
-        let broken_seeds = self.sweep(&trials, &tried, &mut state, out)?;
+        let to_try: Vec<Candidate> =
+            candidates.iter().filter(|mutant| !reasons.contains_key(mutant.key())).cloned().collect();
+        let broken_seeds = self.sweep(&trials, &to_try, &mut state, out)?;
         if self.tests {
-            self.test(&tree, &work, &sources, &tried, &mut state, out)?;
+            self.run_tests(&tree, &work, &sources, &to_try, &mut state, out)?;
         }
         self.save(&state)?;
 
-        let unknown = Record::default();
-        wanted.sort_by_key(|wanted| wanted.id);
-        let lines = wanted.into_iter().map(|Wanted { mutant: Mutant { key, line, .. }, .. }| {
-            let fate = Fate::of(state.records.get(&key).unwrap_or(&unknown), reasons.get(&key));
-            Line { key, line, fate }
+        let untried = Record::default();
+        candidates.sort_by_key(|candidates| candidates.id);
+        let lines = candidates.into_iter().map(|Candidate { mutant: Mutant { key, line, .. }, .. }| {
+            let fate = Fate::from_record(state.records.get(&key).unwrap_or(&untried), reasons.get(&key));
+            MutantResult { key, line, fate }
         });
         let report = Report::new(self.seeds, self.tests, built.unviable.len(), broken_seeds, lines.collect());
         if let Some(file) = &self.out {
@@ -143,44 +144,57 @@ impl Mutate {
         }
         out.progress("");
         out.print(&report, Report::markdown)?;
-        Ok(End::held(report.all.missed == 0))
+        Ok(ExitOutcome::from_passed(report.all.missed == 0))
     }
 
     /// Copies the tree and builds it, with what identifies the two.
-    fn build(&self, tree: &Path, sources: &[Source], recipe: &Recipe<'_>, out: Output) -> Result<(Built, String)> {
+    fn build(
+        &self,
+        tree: &Path,
+        sources: &[Source],
+        config: &BuildConfig<'_>,
+        out: Output,
+    ) -> Result<(BuildOutput, String)> {
         let files: BTreeSet<&str> = sources.iter().map(|source| source.file.as_str()).collect();
-        let copied = copy::copy(tree, &recipe.folder.join("tree"), |file| files.contains(file))?;
-        let meant: BTreeSet<u32> = self.meant(sources)?.iter().map(|meant| meant.id).collect();
-        let built = build::build(&copied, sources, &meant, recipe, out)?;
-        let there: Vec<u8> = meant.difference(&built.unviable).flat_map(|id| id.to_le_bytes()).collect();
-        let fingerprint = format!("{}-{:016x}", copied.fingerprint, xxh3_64(&there));
-        out.note(&format!("{}: {} mutants, {} of them do not compile", recipe.name, meant.len(), built.unviable.len()));
+        let copied = copy::copy(tree, &config.folder.join("tree"), |file| files.contains(file))?;
+        let selected: BTreeSet<u32> = self.select(sources)?.iter().map(|selected| selected.id).collect();
+        let built = build::build(&copied, sources, &selected, config, out)?;
+        let viable_ids: Vec<u8> = selected.difference(&built.unviable).flat_map(|id| id.to_le_bytes()).collect();
+        let fingerprint = format!("{}-{:016x}", copied.fingerprint, xxh3_64(&viable_ids));
+        out.note(&format!(
+            "{}: {} mutants, {} of them do not compile",
+            config.name,
+            selected.len(),
+            built.unviable.len()
+        ));
         Ok((built, fingerprint))
     }
 
     /// Those that are built, in an order of their own. The fewer, the sooner that is done, and the faster they run.
-    fn meant(&self, sources: &[Source]) -> Result<Vec<Wanted>> {
-        let is_meant = |file: &str| self.file.is_empty() || self.file.iter().any(|it| scope::matches(it, file));
-        let mutants = sources.iter().filter(|source| is_meant(&source.file)).flat_map(Source::mutants);
-        let mut meant: Vec<Wanted> = mutants.map(|(id, mutant)| Wanted { id, mutant: mutant.clone() }).collect();
-        if meant.is_empty() {
+    fn select(&self, sources: &[Source]) -> Result<Vec<Candidate>> {
+        let is_selected =
+            |file: &str| self.file.is_empty() || self.file.iter().any(|pattern| scope::matches(pattern, file));
+        let mutants = sources.iter().filter(|source| is_selected(&source.file)).flat_map(Source::mutants);
+        let mut selected: Vec<Candidate> =
+            mutants.map(|(id, mutant)| Candidate { id, mutant: mutant.clone() }).collect();
+        if selected.is_empty() {
             bail!("no mutant is meant by --file {}", self.file.join(" --file "));
         }
         // By name, so that a change of one file does not draw others in the next; and shuffled, so that a wave that is
         // interrupted has tried some of every file.
-        meant.sort_by_cached_key(|meant| xxh3_64_with_seed(meant.key().to_string().as_bytes(), self.draw));
-        meant.truncate(self.sample.map_or(usize::MAX, |sample| sample.saturating_mul(BUILT_FOR_SAMPLE)));
-        Ok(meant)
+        selected.sort_by_cached_key(|candidate| xxh3_64_with_seed(candidate.key().to_string().as_bytes(), self.draw));
+        selected.truncate(self.sample.map_or(usize::MAX, |sample| sample.saturating_mul(OVERSAMPLING)));
+        Ok(selected)
     }
 
     /// Those of them that are tried.
-    fn wanted(&self, sources: &[Source], unviable: &BTreeSet<u32>) -> Result<Vec<Wanted>> {
-        let viable = self.meant(sources)?.into_iter().filter(|meant| !unviable.contains(&meant.id));
-        let wanted: Vec<Wanted> = viable.take(self.sample.unwrap_or(usize::MAX)).collect();
-        if wanted.is_empty() {
+    fn candidates(&self, sources: &[Source], unviable: &BTreeSet<u32>) -> Result<Vec<Candidate>> {
+        let viable = self.select(sources)?.into_iter().filter(|candidate| !unviable.contains(&candidate.id));
+        let candidates: Vec<Candidate> = viable.take(self.sample.unwrap_or(usize::MAX)).collect();
+        if candidates.is_empty() {
             bail!("none of the mutants that are meant compiles");
         }
-        Ok(wanted)
+        Ok(candidates)
     }
 
     fn jobs(&self) -> usize {
@@ -191,58 +205,58 @@ impl Mutate {
     fn sweep(
         &self,
         trials: &Trials<'_>,
-        wanted: &[Wanted],
+        candidates: &[Candidate],
         state: &mut State,
         out: Output,
     ) -> Result<BTreeMap<u64, String>> {
         let mut broken = BTreeMap::new();
-        let mut reaches: BTreeMap<u64, Reach> = BTreeMap::new();
+        let mut baselines: BTreeMap<u64, Baseline> = BTreeMap::new();
         let (mut slowest, mut saved) = (Duration::ZERO, Instant::now());
         let mut until = 0;
         while until < self.seeds {
             let from = until + 1;
-            until = (until.max(1) * if from == 1 { 1 } else { WAVE }).min(self.seeds);
-            trial::each(
+            until = (until.max(1) * if from == 1 { 1 } else { WAVE_GROWTH }).min(self.seeds);
+            trial::for_each_parallel(
                 from..=until,
                 self.jobs(),
-                |seed| Ok((seed, trials.reach(seed)?)),
-                |(seed, reach)| {
+                |seed| Ok((seed, trials.baseline(seed)?)),
+                |(seed, baseline)| {
                     out.progress(&format!("seed {seed} without a mutant"));
-                    slowest = slowest.max(Duration::from_millis(reach.cpu_ms));
-                    if let Some(why) = reach.broken {
-                        out.note(&format!("seed {seed} does not hold without a mutant: {why}"));
-                        broken.insert(seed, why);
+                    slowest = slowest.max(Duration::from_millis(baseline.cpu_ms));
+                    if let Some(failure) = baseline.broken {
+                        out.note(&format!("seed {seed} does not hold without a mutant: {failure}"));
+                        broken.insert(seed, failure);
                     } else {
-                        reaches.insert(seed, reach);
+                        baselines.insert(seed, baseline);
                     }
                     Ok(())
                 },
             )?;
-            if reaches.is_empty() {
+            if baselines.is_empty() {
                 bail!("no seed holds without a mutant");
             }
             let limits = trial::limits(slowest);
-            let todo: Vec<(&Wanted, Vec<u64>)> = wanted
+            let todo: Vec<(&Candidate, Vec<u64>)> = candidates
                 .iter()
                 .filter_map(|mutant| {
                     let record = state.records.entry(mutant.key().clone()).or_default();
-                    let open = record.caught.is_none() && record.tried < until;
-                    let seeds = reaches.range(record.tried + 1..=until.max(record.tried + 1));
-                    let seeds = seeds.filter(|(_, reach)| reach.ids.contains(&mutant.id)).map(|(seed, _)| *seed);
-                    open.then(|| (mutant, seeds.collect()))
+                    let pending = record.caught.is_none() && record.tried < until;
+                    let seeds = baselines.range(record.tried + 1..=until.max(record.tried + 1));
+                    let seeds = seeds.filter(|(_, baseline)| baseline.ids.contains(&mutant.id)).map(|(seed, _)| *seed);
+                    pending.then(|| (mutant, seeds.collect()))
                 })
                 .collect();
-            let (all, mut done) = (todo.len(), 0);
-            let one = |(mutant, seeds): (&Wanted, Vec<u64>)| {
+            let (total, mut done) = (todo.len(), 0);
+            let run_one = |(mutant, seeds): (&Candidate, Vec<u64>)| {
                 Ok((mutant.key().clone(), seeds.len() as u64, trials.sweep(mutant.id, &seeds, limits)?))
             };
-            trial::each(todo, self.jobs(), one, |(key, reached, caught)| {
+            trial::for_each_parallel(todo, self.jobs(), run_one, |(key, reached, caught)| {
                 done += 1;
                 let record = state.records.entry(key).or_default();
                 record.tried = until;
                 record.reached += reached;
                 record.caught = caught;
-                out.progress(&format!("seeds {from} to {until}: {done} of {all} mutants"));
+                out.progress(&format!("seeds {from} to {until}: {done} of {total} mutants"));
                 if saved.elapsed() > Duration::from_secs(5) {
                     self.save(state)?;
                     saved = Instant::now();
@@ -250,19 +264,19 @@ impl Mutate {
                 Ok(())
             })?;
             self.save(state)?;
-            let known = wanted.iter().filter(|mutant| state.records[mutant.key()].caught.is_some()).count();
-            out.note(&format!("seeds 1 to {until}: {known} of {} caught", wanted.len()));
+            let caught_count = candidates.iter().filter(|mutant| state.records[mutant.key()].caught.is_some()).count();
+            out.note(&format!("seeds 1 to {until}: {caught_count} of {} caught", candidates.len()));
         }
         Ok(broken)
     }
 
     /// Asks the tests about those that no seed has shown.
-    fn test(
+    fn run_tests(
         &self,
         tree: &Path,
         work: &Path,
         sources: &[Source],
-        wanted: &[Wanted],
+        candidates: &[Candidate],
         state: &mut State,
         out: Output,
     ) -> Result<()> {
@@ -272,11 +286,12 @@ impl Mutate {
         // Of the simulated build: without RocksDB, and with most of what was built for the simulator.
         let arguments: Vec<&str> = ["test", "--release", "--no-run", "--lib"].into_iter().chain(packages).collect();
         let folder = work.join("sim");
-        let recipe = Recipe { name: "tests", arguments: &arguments, flags: Some("--cfg madsim"), folder: &folder };
-        let (built, _) = self.build(tree, sources, &recipe, out)?;
+        let config =
+            BuildConfig { name: "tests", arguments: &arguments, rustflags: Some("--cfg madsim"), folder: &folder };
+        let (built, _) = self.build(tree, sources, &config, out)?;
         let programs = built.programs.into_iter().filter(|program| crates.contains(program.package.as_str()));
         let tests = Tests::new(programs.collect(), &folder.join("tree"), |text| out.note(text))?;
-        let todo: Vec<&Wanted> = wanted
+        let todo: Vec<&Candidate> = candidates
             .iter()
             .filter(|mutant| !built.unviable.contains(&mutant.id))
             .filter(|mutant| {
@@ -284,11 +299,12 @@ impl Mutate {
                 record.caught.is_none() && record.tested.is_none()
             })
             .collect();
-        let (all, mut done) = (todo.len(), 0);
-        let one = |mutant: &Wanted| Ok((mutant.key().clone(), tests.test(package(&mutant.key().file), mutant.id)?));
-        trial::each(todo, self.jobs(), one, |(key, tested)| {
+        let (total, mut done) = (todo.len(), 0);
+        let run_one =
+            |mutant: &Candidate| Ok((mutant.key().clone(), tests.test(package(&mutant.key().file), mutant.id)?));
+        trial::for_each_parallel(todo, self.jobs(), run_one, |(key, tested)| {
             done += 1;
-            out.progress(&format!("tests: {done} of {all} mutants"));
+            out.progress(&format!("tests: {done} of {total} mutants"));
             state.records.entry(key).or_default().tested = Some(tested);
             self.save(state)
         })
@@ -299,7 +315,7 @@ impl Mutate {
     }
 }
 
-impl Wanted {
+impl Candidate {
     fn key(&self) -> &Key {
         &self.mutant.key
     }

@@ -3,10 +3,10 @@
 use syn::{BinOp, Expr, GenericArgument, PathArguments, ReturnType, Stmt, Type, UnOp};
 
 /// At most so many values of a tuple are tried.
-const MOST_VALUES: usize = 4;
+const MAX_TUPLE_VALUES: usize = 4;
 
 /// What an operator is replaced with, as it is written.
-pub fn swapped(op: &BinOp) -> &'static [&'static str] {
+pub fn replacements(op: &BinOp) -> &'static [&'static str] {
     match op {
         BinOp::Eq(_) => &["!="],
         BinOp::Ne(_) => &["=="],
@@ -62,67 +62,70 @@ pub fn is_assignment(op: &BinOp) -> bool {
 }
 
 /// What a function may answer without doing anything. Those that are not of its type do not compile, and go.
-pub fn answers(output: &ReturnType) -> Vec<String> {
+pub fn return_values(output: &ReturnType) -> Vec<String> {
     match output {
         ReturnType::Default => vec!["()".into()],
-        ReturnType::Type(_, of) => values(of),
+        ReturnType::Type(_, ty) => values(ty),
     }
 }
 
-fn values(of: &Type) -> Vec<String> {
-    match of {
-        Type::Path(path) => path.path.segments.last().map_or_else(Vec::new, named),
+fn values(ty: &Type) -> Vec<String> {
+    match ty {
+        Type::Path(path) => path.path.segments.last().map_or_else(Vec::new, values_of_named_type),
         Type::Tuple(tuple) => tuples(&tuple.elems.iter().map(values).collect::<Vec<_>>()),
         Type::Reference(reference) if reference.mutability.is_none() => match &*reference.elem {
-            Type::Path(path) if path.path.is_ident("str") => words(&[r#""""#, r#""xyzzy""#]),
-            Type::Slice(_) => words(&["&[]"]),
-            of => values(of).into_iter().map(|value| format!("Box::leak(Box::new({value}))")).collect(),
+            Type::Path(path) if path.path.is_ident("str") => strings(&[r#""""#, r#""xyzzy""#]),
+            Type::Slice(_) => strings(&["&[]"]),
+            ty => values(ty).into_iter().map(|value| format!("Box::leak(Box::new({value}))")).collect(),
         },
         Type::Paren(paren) => values(&paren.elem),
-        Type::Array(_) => words(&["Default::default()"]),
+        Type::Array(_) => strings(&["Default::default()"]),
         _ => Vec::new(),
     }
 }
 
-fn named(segment: &syn::PathSegment) -> Vec<String> {
-    let of = || match &segment.arguments {
+fn values_of_named_type(segment: &syn::PathSegment) -> Vec<String> {
+    let ty = || match &segment.arguments {
         PathArguments::AngleBracketed(arguments) => arguments.args.iter().find_map(|argument| match argument {
-            GenericArgument::Type(of) => Some(values(of)),
+            GenericArgument::Type(ty) => Some(values(ty)),
             _ => None,
         }),
         _ => None,
     };
     let name = segment.ident.to_string();
-    let within = |around: &dyn Fn(&str) -> String| {
-        let values = of().unwrap_or_else(|| words(&["Default::default()"]));
-        values.iter().map(|value| around(value)).collect::<Vec<_>>()
+    let wrapped = |wrap: &dyn Fn(&str) -> String| {
+        let values = ty().unwrap_or_else(|| strings(&["Default::default()"]));
+        values.iter().map(|value| wrap(value)).collect::<Vec<_>>()
     };
     match name.as_str() {
-        "bool" => words(&["true", "false"]),
-        "u8" | "u16" | "u32" | "u64" | "u128" | "usize" => words(&["0", "1"]),
-        "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => words(&["0", "1", "-1"]),
-        "f32" | "f64" => words(&["0.0", "1.0", "-1.0"]),
-        "String" => words(&["String::new()", r#""xyzzy".into()"#]),
-        "Option" => [vec!["None".into()], within(&|value| format!("Some({value})"))].concat(),
+        "bool" => strings(&["true", "false"]),
+        "u8" | "u16" | "u32" | "u64" | "u128" | "usize" => strings(&["0", "1"]),
+        "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => strings(&["0", "1", "-1"]),
+        "f32" | "f64" => strings(&["0.0", "1.0", "-1.0"]),
+        "String" => strings(&["String::new()", r#""xyzzy".into()"#]),
+        "Option" => [vec!["None".into()], wrapped(&|value| format!("Some({value})"))].concat(),
         // `Answer` is what a handler of `apply` returns.
-        name if name.ends_with("Result") || name == "Answer" => within(&|value| format!("Ok({value})")),
-        "Vec" => [vec!["Vec::new()".into()], within(&|value| format!("vec![{value}]"))].concat(),
-        "Box" | "Arc" | "Rc" | "Cell" | "RefCell" | "Mutex" => within(&|value| format!("{name}::new({value})")),
-        _ => words(&["Default::default()"]),
+        name if name.ends_with("Result") || name == "Answer" => wrapped(&|value| format!("Ok({value})")),
+        "Vec" => [vec!["Vec::new()".into()], wrapped(&|value| format!("vec![{value}]"))].concat(),
+        "Box" | "Arc" | "Rc" | "Cell" | "RefCell" | "Mutex" => wrapped(&|value| format!("{name}::new({value})")),
+        _ => strings(&["Default::default()"]),
     }
 }
 
 fn tuples(parts: &[Vec<String>]) -> Vec<String> {
-    let mut made = vec![String::new()];
+    let mut tuples_so_far = vec![String::new()];
     for values in parts {
-        made = made.iter().flat_map(|made| values.iter().map(move |value| format!("{made}{value}, "))).collect();
-        made.truncate(MOST_VALUES);
+        tuples_so_far = tuples_so_far
+            .iter()
+            .flat_map(|tuples_so_far| values.iter().map(move |value| format!("{tuples_so_far}{value}, ")))
+            .collect();
+        tuples_so_far.truncate(MAX_TUPLE_VALUES);
     }
-    made.iter().map(|made| format!("({})", made.trim_end())).collect()
+    tuples_so_far.iter().map(|tuples_so_far| format!("({})", tuples_so_far.trim_end())).collect()
 }
 
-fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn strings(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|word| (*word).to_owned()).collect()
 }
 
 /// Whether a statement is a call or an assignment, which can be left out.
@@ -131,12 +134,12 @@ pub fn is_deletable(statement: &Stmt) -> bool {
     let mut inner = expression;
     loop {
         inner = match inner {
-            Expr::Try(of) => &of.expr,
-            Expr::Await(of) => &of.base,
-            Expr::Binary(of) => return is_assignment(&of.op),
-            Expr::Call(of) => return of.attrs.is_empty(),
-            Expr::MethodCall(of) => return of.attrs.is_empty(),
-            Expr::Assign(of) => return of.attrs.is_empty(),
+            Expr::Try(node) => &node.expr,
+            Expr::Await(node) => &node.base,
+            Expr::Binary(node) => return is_assignment(&node.op),
+            Expr::Call(node) => return node.attrs.is_empty(),
+            Expr::MethodCall(node) => return node.attrs.is_empty(),
+            Expr::Assign(node) => return node.attrs.is_empty(),
             _ => return false,
         };
     }
@@ -164,26 +167,30 @@ pub fn is_macro(expression: &Expr) -> bool {
 mod tests {
     use super::*;
 
-    fn of(output: &str) -> Vec<String> {
-        answers(&syn::parse_str(output).unwrap())
+    fn values_for(output: &str) -> Vec<String> {
+        return_values(&syn::parse_str(output).unwrap())
     }
 
     #[test]
-    fn a_function_answers_values_of_its_type() {
-        assert_eq!(of(""), ["()"]);
-        assert_eq!(of("-> bool"), ["true", "false"]);
-        assert_eq!(of("-> Result<bool, Error>"), ["Ok(true)", "Ok(false)"]);
-        assert_eq!(of("-> Answer"), ["Ok(Default::default())"]);
-        assert_eq!(of("-> StoreResult<()>"), ["Ok(())"]);
-        assert_eq!(of("-> Option<u32>"), ["None", "Some(0)", "Some(1)"]);
-        assert_eq!(of("-> (bool, Timestamp)"), ["(true, Default::default(),)", "(false, Default::default(),)"]);
-        assert_eq!(of("-> Vec<String>"), ["Vec::new()", "vec![String::new()]", r#"vec!["xyzzy".into()]"#]);
-        assert_eq!(of("-> &str"), [r#""""#, r#""xyzzy""#]);
-        assert!(of("-> impl Iterator<Item = u8>").is_empty() && of("-> &mut u8").is_empty() && of("-> !").is_empty());
+    fn return_values_match_the_return_type() {
+        assert_eq!(values_for(""), ["()"]);
+        assert_eq!(values_for("-> bool"), ["true", "false"]);
+        assert_eq!(values_for("-> Result<bool, Error>"), ["Ok(true)", "Ok(false)"]);
+        assert_eq!(values_for("-> Answer"), ["Ok(Default::default())"]);
+        assert_eq!(values_for("-> StoreResult<()>"), ["Ok(())"]);
+        assert_eq!(values_for("-> Option<u32>"), ["None", "Some(0)", "Some(1)"]);
+        assert_eq!(values_for("-> (bool, Timestamp)"), ["(true, Default::default(),)", "(false, Default::default(),)"]);
+        assert_eq!(values_for("-> Vec<String>"), ["Vec::new()", "vec![String::new()]", r#"vec!["xyzzy".into()]"#]);
+        assert_eq!(values_for("-> &str"), [r#""""#, r#""xyzzy""#]);
+        assert!(
+            values_for("-> impl Iterator<Item = u8>").is_empty()
+                && values_for("-> &mut u8").is_empty()
+                && values_for("-> !").is_empty()
+        );
     }
 
     #[test]
-    fn calls_and_assignments_can_be_left_out() {
+    fn calls_and_assignments_are_deletable() {
         let block: syn::Block =
             syn::parse_str("{ f(); a.b()?; a.b().await?; x = 1; x += 1; return; x + 1; let y = 1; m!(); if a {} f() }")
                 .unwrap();

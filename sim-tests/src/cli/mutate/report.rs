@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::generate::Key;
-use super::state::{Caught, Record};
+use super::state::{Catch, Record};
 
 #[derive(Serialize)]
 pub struct Report {
@@ -19,7 +19,7 @@ pub struct Report {
     pub broken_seeds: BTreeMap<u64, String>,
     pub files: Vec<Row>,
     pub all: Row,
-    pub mutants: Vec<Line>,
+    pub mutants: Vec<MutantResult>,
 }
 
 #[derive(Clone, Default, Serialize)]
@@ -35,7 +35,7 @@ pub struct Row {
 }
 
 #[derive(Serialize)]
-pub struct Line {
+pub struct MutantResult {
     #[serde(flatten)]
     pub key: Key,
     pub line: usize,
@@ -46,7 +46,7 @@ pub struct Line {
 #[derive(Serialize)]
 #[serde(tag = "fate", rename_all = "snake_case")]
 pub enum Fate {
-    Swept(Caught),
+    Swept(Catch),
     Tested {
         by: String,
     },
@@ -60,7 +60,7 @@ pub enum Fate {
 }
 
 impl Fate {
-    pub fn of(record: &Record, reason: Option<&String>) -> Self {
+    pub fn from_record(record: &Record, reason: Option<&String>) -> Self {
         if let Some(caught) = &record.caught {
             return Self::Swept(caught.clone());
         }
@@ -89,10 +89,10 @@ impl Row {
     }
 
     /// Per cent of those that somebody could notice.
-    fn score(&self, noticed: usize) -> String {
+    fn score(&self, caught: usize) -> String {
         match self.mutants - self.equivalent {
             0 => "-".into(),
-            all => format!("{:.1} %", noticed as f64 * 100.0 / all as f64),
+            all => format!("{:.1} %", caught as f64 * 100.0 / all as f64),
         }
     }
 }
@@ -103,7 +103,7 @@ impl Report {
         tests: bool,
         unviable: usize,
         broken_seeds: BTreeMap<u64, String>,
-        mutants: Vec<Line>,
+        mutants: Vec<MutantResult>,
     ) -> Self {
         let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
         let mut all = Row { file: "all".into(), ..Row::default() };
@@ -120,48 +120,48 @@ impl Report {
             "| File | Mutants | Caught by the sweep | By tests only | Equivalent | Missed | Never reached | Sweep alone | Both |\n\
              |---|---:|---:|---:|---:|---:|---:|---:|---:|\n",
         );
-        let mut say = |line: String| text += &(line + "\n");
+        let mut push_line = |line: String| text += &(line + "\n");
         for row in self.files.iter().chain([&self.all]) {
             let Row { file, mutants, swept, tested, equivalent, missed, unreached } = row;
             let both = if self.tests { row.score(swept + tested) } else { "-".into() };
-            let alone = row.score(*swept);
-            say(format!(
-                "| {file} | {mutants} | {swept} | {tested} | {equivalent} | {missed} | {unreached} | {alone} | {both} |"
+            let sweep_only = row.score(*swept);
+            push_line(format!(
+                "| {file} | {mutants} | {swept} | {tested} | {equivalent} | {missed} | {unreached} | {sweep_only} | {both} |"
             ));
         }
-        say(format!("\nSeeds 1 to {}; {} more mutants do not compile.", self.seeds, self.unviable));
+        push_line(format!("\nSeeds 1 to {}; {} more mutants do not compile.", self.seeds, self.unviable));
         for (seed, why) in &self.broken_seeds {
-            say(format!("Seed {seed} does not hold without a mutant and was left out: {why}"));
+            push_line(format!("Seed {seed} does not hold without a mutant and was left out: {why}"));
         }
-        self.seeds_needed(&mut say);
-        say("\n## Missed\n".into());
-        for Line { key, line, fate } in &self.mutants {
+        self.seeds_needed(&mut push_line);
+        push_line("\n## Missed\n".into());
+        for MutantResult { key, line, fate } in &self.mutants {
             if let Fate::Missed { reached } = fate {
                 let reached =
                     if *reached == 0 { "never reached".into() } else { format!("reached by {reached} seeds") };
-                say(format!("- `{}:{line}` {reached}: {}", key.file, key.what()));
+                push_line(format!("- `{}:{line}` {reached}: {}", key.file, key.describe()));
             }
         }
         text
     }
 
-    fn seeds_needed(&self, say: &mut impl FnMut(String)) {
+    fn seeds_needed(&self, push_line: &mut impl FnMut(String)) {
         let mut seeds: Vec<u64> = self.mutants.iter().filter_map(|line| line.fate.seed()).collect();
         seeds.sort_unstable();
         let mut by: BTreeMap<&str, usize> = BTreeMap::new();
         for line in &self.mutants {
-            if let Fate::Swept(Caught { by: names, .. }) = &line.fate {
+            if let Fate::Swept(Catch { by: names, .. }) = &line.fate {
                 names.iter().for_each(|name| *by.entry(name).or_default() += 1);
             }
         }
         if let Some(median) = seeds.get(seeds.len().saturating_sub(1) / 2) {
-            say(format!("Median seed {median}, highest {}.", seeds[seeds.len() - 1]));
+            push_line(format!("Median seed {median}, highest {}.", seeds[seeds.len() - 1]));
         }
         let mut by: Vec<_> = by.into_iter().collect();
         by.sort_by_key(|(name, count)| (usize::MAX - count, *name));
         let by: Vec<String> = by.iter().map(|(name, count)| format!("{name} {count}")).collect();
         if !by.is_empty() {
-            say(format!("Caught by: {}.", by.join(", ")));
+            push_line(format!("Caught by: {}.", by.join(", ")));
         }
     }
 }
@@ -178,17 +178,17 @@ impl Fate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::mutate::state::Tested;
+    use crate::cli::mutate::state::TestResult;
 
-    fn line(file: &str, record: Record, reason: Option<&str>) -> Line {
+    fn line(file: &str, record: Record, reason: Option<&str>) -> MutantResult {
         let key = Key { file: file.into(), function: "f".into(), change: "delete !".into(), text: "!a".into(), nth: 1 };
-        Line { key, line: 7, fate: Fate::of(&record, reason.map(String::from).as_ref()) }
+        MutantResult { key, line: 7, fate: Fate::from_record(&record, reason.map(String::from).as_ref()) }
     }
 
     #[test]
-    fn scores_are_of_what_somebody_could_notice() {
+    fn scores_exclude_equivalent_mutants() {
         let record = |reached| Record { tried: 4, reached, ..Record::default() };
-        let caught = |seed| Some(Caught { seed, by: vec!["finality".into()], why: String::new() });
+        let caught = |seed| Some(Catch { seed, by: vec!["finality".into()], why: String::new() });
         let report = Report::new(
             4,
             true,
@@ -196,7 +196,7 @@ mod tests {
             BTreeMap::from([(3, "late".into())]),
             vec![
                 line("a.rs", Record { caught: caught(2), ..record(1) }, None),
-                line("a.rs", Record { tested: Some(Tested { by: Some("t".into()) }), ..record(3) }, None),
+                line("a.rs", Record { tested: Some(TestResult { by: Some("t".into()) }), ..record(3) }, None),
                 line("a.rs", record(3), Some("it is the same")),
                 line("a.rs", record(3), None),
                 line("b.rs", record(0), None),

@@ -20,15 +20,15 @@ pub fn sources(tree: &Path) -> Result<Vec<Source>> {
     }
     files.sort();
     let mut sources = Vec::new();
-    let mut not_product = BTreeSet::new();
+    let mut cfg_files = BTreeSet::new();
     for file in files {
         let text = std::fs::read_to_string(tree.join(&file)).with_context(|| format!("cannot read {file}"))?;
         let generated = generate(&file, &text)?;
-        not_product.extend(generated.not_product.iter().flat_map(|module| paths(&file, module)));
+        cfg_files.extend(generated.cfg_modules.iter().flat_map(|module| module_paths(&file, module)));
         sources.push(Source { file, text, sites: generated.sites, first: 0 });
     }
     // What is only counted for people is not judged.
-    sources.retain(|source| !not_product.contains(&source.file) && !source.file.ends_with("/metrics.rs"));
+    sources.retain(|source| !cfg_files.contains(&source.file) && !source.file.ends_with("/metrics.rs"));
     let mut next = 1;
     for source in &mut sources {
         source.first = next;
@@ -42,15 +42,15 @@ pub fn sources(tree: &Path) -> Result<Vec<Source>> {
 
 fn list(tree: &Path, part: &str, files: &mut Vec<String>) -> Result<()> {
     let path = tree.join(part);
-    let why = || format!("{} is not the top of the project: cannot read {part}", tree.display());
+    let context = || format!("{} is not the top of the project: cannot read {part}", tree.display());
     if path.is_file() {
         if part.ends_with(".rs") {
             files.push(part.to_owned());
         }
         return Ok(());
     }
-    for entry in std::fs::read_dir(&path).with_context(why)? {
-        let name = entry.with_context(why)?.file_name();
+    for entry in std::fs::read_dir(&path).with_context(context)? {
+        let name = entry.with_context(context)?.file_name();
         let name = name.to_str().with_context(|| format!("{part} has a file whose name is no text"))?;
         list(tree, &format!("{part}/{name}"), files)?;
     }
@@ -58,7 +58,7 @@ fn list(tree: &Path, part: &str, files: &mut Vec<String>) -> Result<()> {
 }
 
 /// Where a module that is declared in a file may be: by its name, or by what `#[path]` says.
-fn paths(file: &str, module: &str) -> Vec<String> {
+fn module_paths(file: &str, module: &str) -> Vec<String> {
     let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
     if module.ends_with(".rs") {
         return vec![format!("{folder}/{module}")];
@@ -91,9 +91,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_meant_by_a_part_or_a_pattern() {
+    fn files_match_by_substring_or_wildcard() {
         let file = "store/src/apply/fire.rs";
-        for (pattern, meant) in [
+        for (pattern, expected) in [
             ("apply", true),
             ("store/*/fire.rs", true),
             ("*fire.rs", true),
@@ -103,12 +103,12 @@ mod tests {
             ("fire*", false),
             ("store/*/put.rs", false),
         ] {
-            assert_eq!(matches(pattern, file), meant, "{pattern}");
+            assert_eq!(matches(pattern, file), expected, "{pattern}");
         }
     }
 
     #[test]
-    fn tests_and_metrics_are_not_of_the_product() {
+    fn tests_and_metrics_are_out_of_scope() {
         let sources = sources(Path::new("..")).unwrap();
         let has = |file: &str| sources.iter().any(|source| source.file == file);
         assert!(

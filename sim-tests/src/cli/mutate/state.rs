@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::copy::write_whole;
+use super::copy::write_atomically;
 use super::generate::Key;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,14 +16,14 @@ pub struct Record {
     /// Seeds that reach it, of those.
     pub reached: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub caught: Option<Caught>,
+    pub caught: Option<Catch>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tested: Option<Tested>,
+    pub tested: Option<TestResult>,
 }
 
 /// By the lowest seed that shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Caught {
+pub struct Catch {
     pub seed: u64,
     /// The invariants, expectations or the crash.
     pub by: Vec<String>,
@@ -32,7 +32,7 @@ pub struct Caught {
 
 /// What the tests of its crate say.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Tested {
+pub struct TestResult {
     /// The test that fails, if one does.
     pub by: Option<String>,
 }
@@ -44,13 +44,13 @@ pub struct State {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StateFile {
     fingerprint: String,
-    records: Vec<Line>,
+    records: Vec<StoredRecord>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct StoredRecord {
     #[serde(flatten)]
     key: Key,
     #[serde(flatten)]
@@ -65,7 +65,7 @@ impl State {
     /// Refuses what was begun with another tree.
     pub fn read(file: &Path, fingerprint: String) -> Result<Self> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let stored: Stored =
+        let stored: StateFile =
             serde_json::from_str(&text).with_context(|| format!("{} is not of mutants", file.display()))?;
         if stored.fingerprint != fingerprint {
             bail!("{} was begun with another tree; remove it to begin anew", file.display());
@@ -75,10 +75,10 @@ impl State {
     }
 
     pub fn write(&self, file: &Path) -> Result<()> {
-        let line = |(key, record): (&Key, &Record)| Line { key: key.clone(), record: record.clone() };
+        let line = |(key, record): (&Key, &Record)| StoredRecord { key: key.clone(), record: record.clone() };
         let records = self.records.iter().map(line).collect();
-        let stored = Stored { fingerprint: self.fingerprint.clone(), records };
-        write_whole(file, &serde_json::to_string_pretty(&stored)?)
+        let stored = StateFile { fingerprint: self.fingerprint.clone(), records };
+        write_atomically(file, &serde_json::to_string_pretty(&stored)?)
     }
 }
 
@@ -87,15 +87,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_known_is_read_again_and_not_for_another_tree() {
+    fn state_round_trips_and_is_refused_for_another_tree() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("state.json");
         let key =
             |nth| Key { file: "a.rs".into(), function: "f".into(), change: "delete !".into(), text: "!a".into(), nth };
         let mut state = State::new("a".into());
-        let caught = Caught { seed: 3, by: vec!["crash".into()], why: "crash".into() };
+        let caught = Catch { seed: 3, by: vec!["crash".into()], why: "crash".into() };
         state.records.insert(key(1), Record { tried: 4, reached: 2, caught: Some(caught), tested: None });
-        let tested = Some(Tested { by: None });
+        let tested = Some(TestResult { by: None });
         state.records.insert(key(2), Record { tried: 4, reached: 0, caught: None, tested });
         state.write(&file).unwrap();
         assert_eq!(State::read(&file, "a".into()).unwrap().records, state.records);

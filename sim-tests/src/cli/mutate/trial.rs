@@ -11,20 +11,20 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::build::Program;
-use super::copy::write_whole;
-use super::instrument::{CHOSEN, REACHED};
-use super::state::{Caught, Tested};
-use crate::cli::child::{Ended, Limits, Process, Simulator, Trial};
+use super::copy::write_atomically;
+use super::instrument::{MUTANT_VAR, REACHED_VAR};
+use super::state::{Catch, TestResult};
+use crate::cli::child::{Limits, Process, Simulator, Trial, TrialResult};
 
 /// A mutant that computes this many times as long as the slowest seed without one has no end.
-const ENDLESS: u32 = 10;
-const ENDLESS_AT_LEAST: Duration = Duration::from_secs(20);
+const CPU_LIMIT_FACTOR: u32 = 10;
+const MIN_CPU_LIMIT: Duration = Duration::from_secs(20);
 /// Of address space: one that takes more would take everything.
-const MEMORY: u64 = 6 << 30;
+const MEMORY_LIMIT: u64 = 6 << 30;
 
 /// What a seed does without a mutant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Reach {
+pub struct Baseline {
     pub cpu_ms: u64,
     /// Why the seed does not hold, if it does not: then it says nothing of mutants.
     pub broken: Option<String>,
@@ -40,38 +40,43 @@ pub struct Trials<'t> {
 
 impl Trials<'_> {
     /// Runs a seed without a mutant, unless that has been done.
-    pub fn reach(&self, seed: u64) -> Result<Reach> {
-        let kept = self.folder.join(format!("seed-{seed}.json"));
-        if kept.exists() {
-            let text = std::fs::read_to_string(&kept).with_context(|| format!("cannot read {}", kept.display()))?;
-            return serde_json::from_str(&text).with_context(|| format!("cannot read {}", kept.display()));
+    pub fn baseline(&self, seed: u64) -> Result<Baseline> {
+        let cache_file = self.folder.join(format!("seed-{seed}.json"));
+        if cache_file.exists() {
+            let text = std::fs::read_to_string(&cache_file)
+                .with_context(|| format!("cannot read {}", cache_file.display()))?;
+            return serde_json::from_str(&text).with_context(|| format!("cannot read {}", cache_file.display()));
         }
-        let noted = self.folder.join(format!("seed-{seed}.noted"));
-        if noted.exists() {
-            std::fs::remove_file(&noted).with_context(|| format!("cannot remove {}", noted.display()))?;
+        let reached_file = self.folder.join(format!("seed-{seed}.noted"));
+        if reached_file.exists() {
+            std::fs::remove_file(&reached_file).with_context(|| format!("cannot remove {}", reached_file.display()))?;
         }
-        let ended =
-            self.simulator.run(&Trial { seed, environment: &[(REACHED, noted.as_os_str())], ..Trial::default() })?;
-        let cpu_ms = match &ended {
-            Ended::Judged(summary) => summary.facts.cpu_ms.context("a verdict without its processor time")?,
+        let result = self.simulator.run(&Trial {
+            seed,
+            environment: &[(REACHED_VAR, reached_file.as_os_str())],
+            ..Trial::default()
+        })?;
+        let cpu_ms = match &result {
+            TrialResult::Completed(summary) => summary.facts.cpu_ms.context("a verdict without its processor time")?,
             _ => 0,
         };
-        let text = std::fs::read_to_string(&noted).with_context(|| format!("seed {seed} came to no mutant at all"))?;
+        let text =
+            std::fs::read_to_string(&reached_file).with_context(|| format!("seed {seed} came to no mutant at all"))?;
         let ids = text.lines().map(str::parse).collect::<Result<_, _>>().context("what a seed reaches")?;
-        let reach = Reach { cpu_ms, broken: (!ended.held()).then(|| ended.why()), ids };
-        write_whole(&kept, &serde_json::to_string(&reach)?)?;
-        Ok(reach)
+        let baseline = Baseline { cpu_ms, broken: (!result.passed()).then(|| result.describe()), ids };
+        write_atomically(&cache_file, &serde_json::to_string(&baseline)?)?;
+        Ok(baseline)
     }
 
     /// The first of these seeds that shows the mutant.
-    pub fn sweep(&self, id: u32, seeds: &[u64], limits: Limits) -> Result<Option<Caught>> {
+    pub fn sweep(&self, id: u32, seeds: &[u64], limits: Limits) -> Result<Option<Catch>> {
         let chosen = id.to_string();
         for seed in seeds {
-            let environment = [(CHOSEN, chosen.as_ref())];
+            let environment = [(MUTANT_VAR, chosen.as_ref())];
             let trial = Trial { seed: *seed, environment: &environment, limits: Some(limits), ..Trial::default() };
-            let ended = self.simulator.run(&trial)?;
-            if !ended.held() {
-                return Ok(Some(Caught { seed: *seed, by: ended.broken(), why: ended.why() }));
+            let result = self.simulator.run(&trial)?;
+            if !result.passed() {
+                return Ok(Some(Catch { seed: *seed, by: result.failed_checks(), why: result.describe() }));
             }
         }
         Ok(None)
@@ -80,7 +85,7 @@ impl Trials<'_> {
 
 /// What a mutant may take, after what seeds take without one.
 pub fn limits(slowest: Duration) -> Limits {
-    Limits { computing: (slowest * ENDLESS).max(ENDLESS_AT_LEAST), memory: Some(MEMORY) }
+    Limits { cpu_time: (slowest * CPU_LIMIT_FACTOR).max(MIN_CPU_LIMIT), memory: Some(MEMORY_LIMIT) }
 }
 
 /// The tests of the product's crates, built from the copy.
@@ -94,85 +99,85 @@ pub struct Tests {
 struct Suite {
     program: Program,
     /// Tests that fail without a mutant: they say nothing of one.
-    left_out: Vec<String>,
-    took: Duration,
+    skipped: Vec<String>,
+    duration: Duration,
 }
 
 impl Tests {
     /// Those that pass without a mutant, and what is to be said of the others.
-    pub fn new(programs: Vec<Program>, tree: &Path, mut note: impl FnMut(&str)) -> Result<Self> {
+    pub fn new(programs: Vec<Program>, tree: &Path, mut log: impl FnMut(&str)) -> Result<Self> {
         let mut tests = Self { suites: BTreeMap::new(), tree: tree.to_owned() };
-        let limits = Limits { computing: Duration::from_secs(600), memory: None };
+        let limits = Limits { cpu_time: Duration::from_secs(600), memory: None };
         for program in programs {
-            note(&format!("{} of {}", program.target, program.package));
-            let mut suite = Suite { program, left_out: Vec::new(), took: Duration::ZERO };
+            log(&format!("{} of {}", program.target, program.package));
+            let mut suite = Suite { program, skipped: Vec::new(), duration: Duration::ZERO };
             // Once more without those that fail by themselves. If there is more to it, nothing of it says anything.
             for _ in 0..2 {
                 let started = Instant::now();
-                let failed = tests.failed(&suite, 0, limits)?;
+                let failed = tests.failing_tests(&suite, 0, limits)?;
                 if failed.is_empty() {
-                    suite.took = started.elapsed();
+                    suite.duration = started.elapsed();
                     tests.suites.entry(suite.program.package.clone()).or_default().push(suite);
                     break;
                 }
-                note(&format!("left out of {}, failed without a mutant: {}", suite.program.target, failed.join(", ")));
-                suite.left_out.extend(failed);
+                log(&format!("left out of {}, failed without a mutant: {}", suite.program.target, failed.join(", ")));
+                suite.skipped.extend(failed);
             }
         }
         for suites in tests.suites.values_mut() {
-            suites.sort_by_key(|suite| (!suite.program.is_library, suite.took));
+            suites.sort_by_key(|suite| (!suite.program.is_library, suite.duration));
         }
         Ok(tests)
     }
 
     /// Runs the tests of a crate until one fails. It must fail twice: some tests go by real time.
-    pub fn test(&self, package: &str, id: u32) -> Result<Tested> {
+    pub fn test(&self, package: &str, id: u32) -> Result<TestResult> {
         for suite in self.suites.get(package).into_iter().flatten() {
-            let limits = Limits { memory: None, ..limits(suite.took) };
-            if let Some(first) = self.failed(suite, id, limits)?.first()
-                && !self.failed(suite, id, limits)?.is_empty()
+            let limits = Limits { memory: None, ..limits(suite.duration) };
+            if let Some(first) = self.failing_tests(suite, id, limits)?.first()
+                && !self.failing_tests(suite, id, limits)?.is_empty()
             {
-                return Ok(Tested { by: Some(format!("{}: {first}", suite.program.target)) });
+                return Ok(TestResult { by: Some(format!("{}: {first}", suite.program.target)) });
             }
         }
-        Ok(Tested { by: None })
+        Ok(TestResult { by: None })
     }
 
     /// The tests that fail, or how the program ended.
-    fn failed(&self, suite: &Suite, id: u32, limits: Limits) -> Result<Vec<String>> {
-        let Suite { program, left_out, .. } = suite;
+    fn failing_tests(&self, suite: &Suite, id: u32, limits: Limits) -> Result<Vec<String>> {
+        let Suite { program, skipped, .. } = suite;
         let mut command = Command::new(&program.path);
-        command.current_dir(self.tree.join(&program.package)).env(CHOSEN, id.to_string());
-        command.arg("--exact").args(left_out.iter().flat_map(|test| ["--skip", test]));
+        command.current_dir(self.tree.join(&program.package)).env(MUTANT_VAR, id.to_string());
+        command.arg("--exact").args(skipped.iter().flat_map(|test| ["--skip", test]));
         let (status, stdout, _) = Process::start(command, Some(limits))?.wait()?;
         let Some(status) = status else { return Ok(vec!["endless".into()]) };
         if status.success() {
             return Ok(Vec::new());
         }
-        let said = String::from_utf8_lossy(&stdout);
-        let failed = said.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+        let output = String::from_utf8_lossy(&stdout);
+        let failed = output.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
         let failed: Vec<String> = failed.map(|test| test.trim_end_matches(" - should panic").to_owned()).collect();
         Ok(if failed.is_empty() { vec![status.to_string()] } else { failed })
     }
 }
 
 /// Does each piece of work on one of several threads, and tells of each as it is done.
-pub fn each<T: Send, R: Send>(
+pub fn for_each_parallel<T: Send, R: Send>(
     work: impl IntoIterator<Item = T>,
     jobs: usize,
-    one: impl Fn(T) -> Result<R> + Sync,
-    mut listener: impl FnMut(R) -> Result<()>,
+    run: impl Fn(T) -> Result<R> + Sync,
+    mut on_result: impl FnMut(R) -> Result<()>,
 ) -> Result<()> {
     let queue: Mutex<VecDeque<T>> = Mutex::new(work.into_iter().collect());
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, queue, one) = (sender.clone(), &queue, &one);
+            let (sender, queue, run) = (sender.clone(), &queue, &run);
             scope.spawn(move || {
                 let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                 while let Some(work) = next() {
                     // Nobody listens any more once one has failed.
-                    if sender.send(one(work)).is_err() {
+                    if sender.send(run(work)).is_err() {
                         break;
                     }
                 }
@@ -180,7 +185,7 @@ pub fn each<T: Send, R: Send>(
         }
         drop(sender);
         for done in &receiver {
-            if let Err(error) = done.and_then(&mut listener) {
+            if let Err(error) = done.and_then(&mut on_result) {
                 queue.lock().unwrap_or_else(PoisonError::into_inner).clear();
                 return Err(error);
             }
@@ -194,9 +199,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_piece_of_work_is_done_once_and_an_error_ends_it() {
+    fn each_item_runs_once_and_an_error_stops_the_rest() {
         let mut sum = 0;
-        each(
+        for_each_parallel(
             1..=100,
             3,
             |n| Ok(n * 2),
@@ -209,16 +214,16 @@ mod tests {
         assert_eq!(sum, 10_100);
         let mut done = 0;
         let failing = |n| if n == 5 { anyhow::bail!("five") } else { Ok(n) };
-        let ended = each(1..=1_000_000, 1, failing, |_: u64| {
+        let result = for_each_parallel(1..=1_000_000, 1, failing, |_: u64| {
             done += 1;
             Ok(())
         });
-        assert_eq!((ended.unwrap_err().to_string().as_str(), done), ("five", 4));
+        assert_eq!((result.unwrap_err().to_string().as_str(), done), ("five", 4));
     }
 
     #[test]
-    fn the_limit_is_a_multiple_of_what_it_takes_without() {
-        assert_eq!(limits(Duration::from_secs(1)).computing, ENDLESS_AT_LEAST);
-        assert_eq!(limits(Duration::from_secs(30)).computing, Duration::from_secs(300));
+    fn cpu_limit_is_a_multiple_of_the_baseline() {
+        assert_eq!(limits(Duration::from_secs(1)).cpu_time, MIN_CPU_LIMIT);
+        assert_eq!(limits(Duration::from_secs(30)).cpu_time, Duration::from_secs(300));
     }
 }

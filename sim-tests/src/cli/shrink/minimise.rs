@@ -6,18 +6,18 @@ use anyhow::Result;
 /// answers honestly. It is also told how many such questions there are: few as long as large pieces are left out. `all`
 /// itself is taken to fail.
 pub fn minimise<T: Clone>(all: &[T], mut fails: impl FnMut(&[T], usize) -> Result<bool>) -> Result<Vec<T>> {
-    let mut left = all.to_vec();
+    let mut remaining = all.to_vec();
     // Often nothing of a kind is needed.
-    if !left.is_empty() && fails(&[], 1)? {
+    if !remaining.is_empty() && fails(&[], 1)? {
         return Ok(Vec::new());
     }
     let mut pieces = 2;
-    while left.len() > 1 {
-        let size = left.len().div_ceil(pieces.min(left.len()));
+    while remaining.len() > 1 {
+        let size = remaining.len().div_ceil(pieces.min(remaining.len()));
         let mut smaller = None;
-        for from in (0..left.len()).step_by(size) {
-            let to = (from + size).min(left.len());
-            let without: Vec<T> = left[..from].iter().chain(&left[to..]).cloned().collect();
+        for from in (0..remaining.len()).step_by(size) {
+            let to = (from + size).min(remaining.len());
+            let without: Vec<T> = remaining[..from].iter().chain(&remaining[to..]).cloned().collect();
             if !without.is_empty() && fails(&without, pieces)? {
                 smaller = Some(without);
                 break;
@@ -25,38 +25,38 @@ pub fn minimise<T: Clone>(all: &[T], mut fails: impl FnMut(&[T], usize) -> Resul
         }
         match smaller {
             Some(without) => {
-                left = without;
+                remaining = without;
                 pieces = (pieces - 1).max(2);
             }
             None if size == 1 => break,
             None => pieces *= 2,
         }
     }
-    Ok(left)
+    Ok(remaining)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn needing(all: u32, needed: &[u32]) -> (Vec<u32>, u32) {
+    fn minimise_with_needed(all: u32, needed: &[u32]) -> (Vec<u32>, u32) {
         let mut trials = 0;
         let list: Vec<u32> = (0..all).collect();
-        let left = minimise(&list, |part, _| {
+        let remaining = minimise(&list, |part, _| {
             trials += 1;
             Ok(needed.iter().all(|n| part.contains(n)))
         });
-        (left.unwrap(), trials)
+        (remaining.unwrap(), trials)
     }
 
     #[test]
-    fn what_is_needed_is_left() {
+    fn only_needed_elements_remain() {
         for needed in [&[][..], &[0], &[99], &[3, 4], &[0, 50, 99], &[10, 20, 30, 40, 50]] {
-            let (left, trials) = needing(100, needed);
-            assert_eq!(left, needed);
+            let (remaining, trials) = minimise_with_needed(100, needed);
+            assert_eq!(remaining, needed);
             assert!(trials < 200, "{needed:?} took {trials} trials");
         }
-        assert_eq!(needing(1, &[0]).0, [0]);
-        assert!(needing(0, &[]).0.is_empty());
+        assert_eq!(minimise_with_needed(1, &[0]).0, [0]);
+        assert!(minimise_with_needed(0, &[]).0.is_empty());
     }
 }

@@ -26,32 +26,32 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
-use super::child::{Ended, Simulator, Trial};
+use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
-use super::{Case, End, quoted};
-use crate::drive::draw;
+use super::{Case, ExitOutcome, shell_quote};
 use crate::plan::{PlannedFault, PlannedOperation};
-use crate::scenario::{self, Pace, Scenario};
+use crate::scenario::{self, Scenario, TimeScale};
+use crate::workload::generate;
 use minimise::minimise;
 
 /// Trials that the candidates of one step of the search share at first: many seeds for each while they are few.
-const SHARED: u64 = 32;
+const TRIALS_PER_ROUND: u64 = 32;
 /// Where that leaves out nothing more, each candidate is tried under so many seeds before it counts as holding.
-const SEEDS: u64 = 12;
-/// And where that does not either and more events than `LARGE` are left, under so many.
-const MORE_SEEDS: u64 = 60;
-const LARGE: usize = 20;
+const STUCK_SEEDS: u64 = 12;
+/// And where that does not either and more events than `LARGE_CASE_EVENTS` are left, under so many.
+const STILL_STUCK_SEEDS: u64 = 60;
+const LARGE_CASE_EVENTS: usize = 20;
 /// The task that is tried in the place of many operations, and how often it fires: what clients do at most, in a
 /// coarse pace more seldom by as much as everything else.
-const STANDING: &str = "standing-load";
-const STANDING_EVERY: &str = "100ms";
-const STANDING_EVERY_COARSE: &str = "6m";
-/// The faults of so many other seeds are tried with that task, if more than `LARGE` events are left when operations have
+const LOAD_TASK: &str = "standing-load";
+const LOAD_INTERVAL: &str = "100ms";
+const LOAD_INTERVAL_COARSE: &str = "6m";
+/// The faults of so many other seeds are tried with that task, if more than `LARGE_CASE_EVENTS` events are left when operations have
 /// been left out in pieces of this part of all.
 const OTHER_SEEDS: u64 = 200;
-const COARSE: usize = 64;
+const FIRST_PASS_CHUNKS: usize = 64;
 /// So few events are small enough: nothing more is tried for them.
-const FEW: usize = 3;
+const SMALL_CASE_EVENTS: usize = 3;
 
 #[derive(Args)]
 pub struct Shrink {
@@ -69,7 +69,7 @@ pub struct Shrink {
 }
 
 #[derive(Serialize)]
-struct Shrunk {
+struct ShrinkResult {
     /// Under which what is left fails; it may be another than the one that was given.
     seed: u64,
     broken: Vec<String>,
@@ -83,12 +83,12 @@ struct Shrunk {
 }
 
 impl Shrink {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
         let scenario = self.case.read()?;
-        let (seed, most) = (self.seed, self.max_trials);
+        let (seed, max_trials) = (self.seed, self.max_trials);
         out.note(&format!(
-            "Simulating seed {seed}, and then smaller and smaller cases of it: {most} simulations at most"
+            "Simulating seed {seed}, and then smaller and smaller cases of it: {max_trials} simulations at most"
         ));
         let mut search = Search {
             simulator,
@@ -96,45 +96,45 @@ impl Shrink {
             seed: self.seed,
             planted: self.case.planted.as_deref(),
             file: folder.path().join("trial.toml"),
-            wanted: BTreeSet::new(),
+            target_checks: BTreeSet::new(),
             seeds: None,
             jobs: thread::available_parallelism().map_or(1, NonZero::get) as u64,
             trials: 0,
-            most: self.max_trials,
-            last: None,
+            max_trials: self.max_trials,
+            last_failure: None,
         };
-        let ended = search.run(self.case.scenario.as_deref(), self.seed)?;
-        if ended.held() {
+        let result = search.run(self.case.scenario.as_deref(), self.seed)?;
+        if result.passed() {
             bail!("seed {} holds: there is nothing to shrink", self.seed);
         }
-        search.wanted = ended.broken().into_iter().collect();
-        let small = search.written_out(&scenario)?;
-        let events_before = small.events();
-        let small = search.smallest(small, |small, trials| {
-            out.progress(&format!("{} events of {events_before} after {trials} trials", small.events()));
+        search.target_checks = result.failed_checks().into_iter().collect();
+        let candidate = search.expand(&scenario)?;
+        let events_before = candidate.events();
+        let candidate = search.shrink(candidate, |candidate, trials| {
+            out.progress(&format!("{} events of {events_before} after {trials} trials", candidate.events()));
         })?;
         out.progress("");
 
-        let Some(last) = search.last else { bail!("no trial failed") };
-        let scenario = Scenario { seed: Some(search.seed), ..small.scenario() }.text()?;
+        let Some(last) = search.last_failure else { bail!("no trial failed") };
+        let scenario = Scenario { seed: Some(search.seed), ..candidate.scenario() }.text()?;
         let file = self.out.as_ref().map_or_else(|| "smallest.toml".into(), |file| file.display().to_string());
         let smallest = Case { scenario: Some(PathBuf::from(&file)), planted: self.case.planted.clone() };
-        let shrunk = Shrunk {
+        let shrunk = ShrinkResult {
             seed: search.seed,
-            broken: last.broken(),
-            why: last.why(),
+            broken: last.failed_checks(),
+            why: last.describe(),
             events_before,
-            events: small.events(),
+            events: candidate.events(),
             trials: search.trials,
             scenario,
-            replay: smallest.replay_line(search.seed),
+            replay: smallest.replay_command(search.seed),
         };
         if let Some(file) = &self.out {
             write_file(file, &shrunk.scenario)?;
         }
         out.print(&shrunk, |shrunk| {
             let head = match &self.out {
-                Some(file) => format!("# Written to {}", quoted(&file.display().to_string())),
+                Some(file) => format!("# Written to {}", shell_quote(&file.display().to_string())),
                 None => shrunk.scenario.clone(),
             };
             format!(
@@ -143,17 +143,17 @@ impl Shrink {
                 shrunk.events_before,
                 shrunk.trials,
                 shrunk.why,
-                quoted(&file),
+                shell_quote(&file),
                 shrunk.replay,
             )
         })?;
-        Ok(End::Held)
+        Ok(ExitOutcome::Passed)
     }
 }
 
 /// A case with nothing to draw, in parts that can be left out.
 #[derive(Clone)]
-struct Small {
+struct Candidate {
     base: Scenario,
     faults: Vec<PlannedFault>,
     operations: Vec<PlannedOperation>,
@@ -163,7 +163,7 @@ struct Small {
     span: Millis,
 }
 
-impl Small {
+impl Candidate {
     fn new(base: Scenario) -> Self {
         Self {
             faults: base.faults.clone(),
@@ -190,31 +190,32 @@ impl Small {
     }
 
     /// With a task that fires often instead of the operations.
-    fn standing(&self) -> Self {
-        let mut small = Self { base: standing(&self.base), operations: Vec::new(), ..self.clone() };
-        if !small.tasks.iter().any(|name| name == STANDING) {
-            small.tasks.push(STANDING.to_owned());
+    fn with_load_task(&self) -> Self {
+        let mut candidate =
+            Self { base: replace_operations_with_load(&self.base), operations: Vec::new(), ..self.clone() };
+        if !candidate.tasks.iter().any(|name| name == LOAD_TASK) {
+            candidate.tasks.push(LOAD_TASK.to_owned());
         }
-        small
+        candidate
     }
 
     /// Without what begins after a shorter span.
-    fn cut(&self, span: Millis) -> Self {
-        let mut small = Self { span, ..self.clone() };
-        small.faults.retain(|fault| fault.at < span);
-        small.operations.retain(|operation| operation.at < span);
-        small
+    fn with_span(&self, span: Millis) -> Self {
+        let mut candidate = Self { span, ..self.clone() };
+        candidate.faults.retain(|fault| fault.at < span);
+        candidate.operations.retain(|operation| operation.at < span);
+        candidate
     }
 }
 
 /// A scenario with a task that fires often instead of operations, written out or to be drawn.
-fn standing(scenario: &Scenario) -> Scenario {
-    let every = if scenario.pace == Pace::Coarse { STANDING_EVERY_COARSE } else { STANDING_EVERY };
-    let url = format!("http://receiver/{STANDING}");
+fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
+    let every = if scenario.pace == TimeScale::Coarse { LOAD_INTERVAL_COARSE } else { LOAD_INTERVAL };
+    let url = format!("http://receiver/{LOAD_TASK}");
     let spec = json!({"schedules": [{"every": every}], "target": {"http": {"url": url}}});
     let spec = serde_json::from_value(spec).expect("a definition is well formed");
     let mut scenario = scenario.clone();
-    scenario.workload.tasks.insert(STANDING.to_owned(), spec);
+    scenario.workload.tasks.insert(LOAD_TASK.to_owned(), spec);
     scenario.workload.operations.clear();
     (scenario.workload.clients, scenario.workload.operations_per_second) = (0, 0);
     scenario
@@ -229,113 +230,114 @@ struct Search<'s> {
     planted: Option<&'s str>,
     file: PathBuf,
     /// What was broken at first; one of it must be broken still.
-    wanted: BTreeSet<String>,
+    target_checks: BTreeSet<String>,
     /// Under how many seeds every case is tried; none while it depends on how much is left out.
     seeds: Option<u64>,
     /// Processes at a time.
     jobs: u64,
     trials: u64,
-    most: u64,
+    max_trials: u64,
     /// The last trial that failed: always that of the smallest case.
-    last: Option<Ended>,
+    last_failure: Option<TrialResult>,
 }
 
 impl Search<'_> {
-    fn smallest(&mut self, mut small: Small, mut progress: impl FnMut(&Small, u64)) -> Result<Small> {
-        let mut first = true;
+    fn shrink(&mut self, mut candidate: Candidate, mut progress: impl FnMut(&Candidate, u64)) -> Result<Candidate> {
+        let mut first_pass = true;
         loop {
-            let before = (small.events(), small.span);
+            let before = (candidate.events(), candidate.span);
             // A shorter span makes every later trial cheaper.
-            small = self.shorter(small)?;
-            progress(&small, self.trials);
+            candidate = self.shorten_span(candidate)?;
+            progress(&candidate, self.trials);
             // Before anything is left out one by one: what only needs the log to grow may need hundreds of operations.
-            if small.events() > LARGE && !small.operations.is_empty() {
-                let standing = small.standing();
-                if self.fails(&standing, self.seeds.unwrap_or(SHARED))? {
-                    small = standing;
-                    progress(&small, self.trials);
+            if candidate.events() > LARGE_CASE_EVENTS && !candidate.operations.is_empty() {
+                let with_load = candidate.with_load_task();
+                if self.fails(&with_load, self.seeds.unwrap_or(TRIALS_PER_ROUND))? {
+                    candidate = with_load;
+                    progress(&candidate, self.trials);
                 }
             }
-            let whole = small.clone();
-            small.faults = minimise(&whole.faults, |faults, of| {
-                self.tries(&Small { faults: faults.to_vec(), ..whole.clone() }, of)
+            let current = candidate.clone();
+            candidate.faults = minimise(&current.faults, |faults, chunks| {
+                self.fails_in_round(&Candidate { faults: faults.to_vec(), ..current.clone() }, chunks)
             })?;
-            progress(&small, self.trials);
-            let whole = small.clone();
-            small.operations = minimise(&whole.operations, |operations, of| {
-                let case = || Small { operations: operations.to_vec(), ..whole.clone() };
-                Ok((!first || of <= COARSE) && self.tries(&case(), of)?)
+            progress(&candidate, self.trials);
+            let current = candidate.clone();
+            candidate.operations = minimise(&current.operations, |operations, chunks| {
+                let case = || Candidate { operations: operations.to_vec(), ..current.clone() };
+                Ok((!first_pass || chunks <= FIRST_PASS_CHUNKS) && self.fails_in_round(&case(), chunks)?)
             })?;
-            progress(&small, self.trials);
-            if first
-                && small.events() > LARGE
-                && let Some(other) = self.other()?
+            progress(&candidate, self.trials);
+            if first_pass
+                && candidate.events() > LARGE_CASE_EVENTS
+                && let Some(other) = self.try_other_seeds()?
             {
-                small = other;
-                progress(&small, self.trials);
+                candidate = other;
+                progress(&candidate, self.trials);
             }
-            let whole = small.clone();
-            small.tasks =
-                minimise(&whole.tasks, |tasks, of| self.tries(&Small { tasks: tasks.to_vec(), ..whole.clone() }, of))?;
-            progress(&small, self.trials);
-            let whole = small.clone();
-            small.bounds = minimise(&whole.bounds, |bounds, of| {
-                self.tries(&Small { bounds: bounds.to_vec(), ..whole.clone() }, of)
+            let current = candidate.clone();
+            candidate.tasks = minimise(&current.tasks, |tasks, chunks| {
+                self.fails_in_round(&Candidate { tasks: tasks.to_vec(), ..current.clone() }, chunks)
             })?;
-            let stuck = (small.events(), small.span) == before;
+            progress(&candidate, self.trials);
+            let current = candidate.clone();
+            candidate.bounds = minimise(&current.bounds, |bounds, chunks| {
+                self.fails_in_round(&Candidate { bounds: bounds.to_vec(), ..current.clone() }, chunks)
+            })?;
+            let stuck = (candidate.events(), candidate.span) == before;
             self.seeds = match self.seeds {
-                _ if self.trials >= self.most => return Ok(small),
-                _ if !stuck || first => None,
-                None if small.events() > FEW => Some(SEEDS),
-                Some(SEEDS) if small.events() > LARGE => Some(MORE_SEEDS),
-                _ => return Ok(small),
+                _ if self.trials >= self.max_trials => return Ok(candidate),
+                _ if !stuck || first_pass => None,
+                None if candidate.events() > SMALL_CASE_EVENTS => Some(STUCK_SEEDS),
+                Some(STUCK_SEEDS) if candidate.events() > LARGE_CASE_EVENTS => Some(STILL_STUCK_SEEDS),
+                _ => return Ok(candidate),
             };
-            first = false;
+            first_pass = false;
         }
     }
 
     /// What the seed draws, written out: it must fail as it did when it was drawn.
-    fn written_out(&mut self, scenario: &Scenario) -> Result<Small> {
-        let small = Small::new(draw::written_out(scenario, self.seed));
-        if !self.fails(&small, 1)? {
+    fn expand(&mut self, scenario: &Scenario) -> Result<Candidate> {
+        let candidate = Candidate::new(generate::expand_scenario(scenario, self.seed));
+        if !self.fails(&candidate, 1)? {
             bail!("seed {} does not fail with what it draws written out: please report it", self.seed);
         }
-        Ok(small)
+        Ok(candidate)
     }
 
     /// What another seed draws, with a task that fires often instead of operations, if one is broken as the whole was.
-    fn other(&mut self) -> Result<Option<Small>> {
-        let scenario = standing(self.scenario);
+    fn try_other_seeds(&mut self) -> Result<Option<Candidate>> {
+        let scenario = replace_operations_with_load(self.scenario);
         if !self.scenario_fails(&scenario, OTHER_SEEDS)? {
             return Ok(None);
         }
-        self.written_out(&scenario).map(Some)
+        self.expand(&scenario).map(Some)
     }
 
     /// Cuts the span as far as it goes, to the second.
-    fn shorter(&mut self, mut small: Small) -> Result<Small> {
+    fn shorten_span(&mut self, mut candidate: Candidate) -> Result<Candidate> {
         const STEP: u64 = 1000;
-        let (mut holds, mut fails) = (0, small.span.0.div_ceil(STEP));
-        while fails - holds > 1 {
-            let middle = holds + (fails - holds) / 2;
-            let cut = small.cut(Millis(middle * STEP));
-            if self.tries(&cut, 8)? {
-                (small, fails) = (cut, middle);
+        let (mut passing, mut failing) = (0, candidate.span.0.div_ceil(STEP));
+        while failing - passing > 1 {
+            let middle = passing + (failing - passing) / 2;
+            let cut = candidate.with_span(Millis(middle * STEP));
+            if self.fails_in_round(&cut, 8)? {
+                (candidate, failing) = (cut, middle);
             } else {
-                holds = middle;
+                passing = middle;
             }
         }
-        Ok(small)
+        Ok(candidate)
     }
 
     /// Whether one of so many cases is broken as the whole was, under a fair number of seeds.
-    fn tries(&mut self, small: &Small, of: usize) -> Result<bool> {
-        self.fails(small, self.seeds.unwrap_or((SHARED / of as u64).clamp(1, SEEDS)))
+    fn fails_in_round(&mut self, candidate: &Candidate, chunks: usize) -> Result<bool> {
+        self.fails(candidate, self.seeds.unwrap_or((TRIALS_PER_ROUND / chunks as u64).clamp(1, STUCK_SEEDS)))
     }
 
     /// Whether a case is broken as the whole was.
-    fn fails(&mut self, small: &Small, seeds: u64) -> Result<bool> {
-        self.scenario_fails(&small.scenario(), seeds)
+    fn fails(&mut self, candidate: &Candidate, seeds: u64) -> Result<bool> {
+        self.scenario_fails(&candidate.scenario(), seeds)
     }
 
     /// The same of a scenario. One that nobody could write counts as holding.
@@ -345,14 +347,14 @@ impl Search<'_> {
             return Ok(false);
         }
         write_file(&self.file, &text)?;
-        let count = seeds.min(self.most - self.trials);
+        let count = seeds.min(self.max_trials - self.trials);
         let seeds: Vec<u64> = (0..count).map(|i| self.seed.wrapping_add(i)).collect();
         for seeds in seeds.chunks(self.jobs as usize) {
             self.trials += seeds.len() as u64;
-            for (seed, ended) in seeds.iter().zip(self.run_all(seeds)) {
-                let ended = ended?;
-                if ended.broken().iter().any(|name| self.wanted.contains(name)) {
-                    (self.seed, self.last) = (*seed, Some(ended));
+            for (seed, result) in seeds.iter().zip(self.run_all(seeds)) {
+                let result = result?;
+                if result.failed_checks().iter().any(|name| self.target_checks.contains(name)) {
+                    (self.seed, self.last_failure) = (*seed, Some(result));
                     return Ok(true);
                 }
             }
@@ -361,14 +363,14 @@ impl Search<'_> {
     }
 
     /// The case that was written, under these seeds at a time.
-    fn run_all(&self, seeds: &[u64]) -> Vec<Result<Ended>> {
+    fn run_all(&self, seeds: &[u64]) -> Vec<Result<TrialResult>> {
         thread::scope(|scope| {
             let running: Vec<_> = seeds.iter().map(|seed| scope.spawn(|| self.run(Some(&self.file), *seed))).collect();
             running.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
         })
     }
 
-    fn run(&self, scenario: Option<&Path>, seed: u64) -> Result<Ended> {
+    fn run(&self, scenario: Option<&Path>, seed: u64) -> Result<TrialResult> {
         let trial = Trial { scenario, seed, planted: self.planted, ..Trial::default() };
         self.simulator.run(&trial)
     }

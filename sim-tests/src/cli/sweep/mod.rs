@@ -15,9 +15,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::child::Simulator;
 use super::corpus::Corpus;
 use super::output::{Output, write_file};
-use super::{Case, End, commit, names};
+use super::{Case, ExitOutcome, commit, names};
 use crate::report;
-use pool::{Done, Pool};
+use pool::{Pool, SeedResult};
 use state::{Failure, Identity, State};
 
 #[derive(Args)]
@@ -81,7 +81,7 @@ impl FromStr for Seeds {
 }
 
 impl Sweep {
-    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<End> {
+    pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         let scenario = self.case.read()?;
         let known_marks = simulator.names("marks")?;
         if let Some(planted) = &self.case.planted {
@@ -107,12 +107,13 @@ impl Sweep {
 
         let started = Instant::now();
         let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
-        let first =
+        let corpus_seeds =
             self.corpus.as_deref().map(Corpus::read).transpose()?.map_or_else(Vec::new, |corpus| corpus.seeds());
-        state.reached.is_varied(&first);
-        let others = (self.seeds.first..self.seeds.end).filter(|seed| !first.contains(seed));
-        let todo: VecDeque<u64> = first.iter().copied().chain(others).filter(|seed| !state.is_done(*seed)).collect();
-        let mut all = state.count() + todo.len() as u64;
+        state.reached.set_varied(&corpus_seeds);
+        let others = (self.seeds.first..self.seeds.end).filter(|seed| !corpus_seeds.contains(seed));
+        let todo: VecDeque<u64> =
+            corpus_seeds.iter().copied().chain(others).filter(|seed| !state.is_done(*seed)).collect();
+        let mut total = state.count() + todo.len() as u64;
         let scratch = tempfile::tempdir().context("cannot make a temporary directory")?;
         let pool = Pool {
             simulator,
@@ -122,20 +123,20 @@ impl Sweep {
             recheck: self.recheck,
             keep: self.keep.as_deref(),
         };
-        let before = state.seconds;
-        let mut here = 0;
+        let earlier_seconds = state.seconds;
+        let mut done_this_run = 0;
         let mut saved = Instant::now();
-        pool.run(todo, jobs, |seed, done| {
-            here += 1;
-            let more = self.note(&mut state, seed, done, out);
-            all += more.len() as u64;
-            state.seconds = before + started.elapsed().as_secs_f64();
-            out.progress(&progress(&state, here, all, started));
+        pool.run(todo, jobs, |seed, seed_result| {
+            done_this_run += 1;
+            let follow_ups = self.record(&mut state, seed, seed_result, out);
+            total += follow_ups.len() as u64;
+            state.seconds = earlier_seconds + started.elapsed().as_secs_f64();
+            out.progress(&progress(&state, done_this_run, total, started));
             if let Some(file) = self.resume.as_ref().filter(|_| saved.elapsed().as_secs() >= 1) {
                 state.write(file)?;
                 saved = Instant::now();
             }
-            Ok(self.stop_after.is_none_or(|most| state.failures.len() < most).then_some(more))
+            Ok(self.stop_after.is_none_or(|limit| state.failures.len() < limit).then_some(follow_ups))
         })?;
         if let Some(file) = &self.resume {
             state.write(file)?;
@@ -144,33 +145,36 @@ impl Sweep {
             state.reached.corpus().write(file)?;
         }
         if let Some(file) = &self.junit {
-            write_file(file, &report::junit(&format!("sweep of {}", scenario.name), &self.cases(&state)))?;
+            write_file(file, &report::junit(&format!("sweep of {}", scenario.name), &self.junit_cases(&state)))?;
         }
         out.progress("");
         out.print(&state, |state| self.text(state))?;
         let has_missed = state.never_hit().chain(state.never_written()).next().is_some();
         let marks_missed = self.require_marks && has_missed;
         // A bug may well keep checkers from what they look at.
-        let idle = self.case.planted.is_none() && scenario.closing && state.idle().next().is_some();
-        Ok(End::held(state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !idle))
+        let has_idle_checker =
+            self.case.planted.is_none() && scenario.closing && state.idle_checkers().next().is_some();
+        Ok(ExitOutcome::from_passed(
+            state.failures.is_empty() && state.differing.is_empty() && !marks_missed && !has_idle_checker,
+        ))
     }
 
     /// What is to be run next because of this seed. A failure is said at once: the rest of the sweep may take hours.
-    fn note(&self, state: &mut State, seed: u64, done: Done, out: Output) -> Vec<u64> {
-        let Done { ended, again, kept } = done;
+    fn record(&self, state: &mut State, seed: u64, seed_result: SeedResult, out: Output) -> Vec<u64> {
+        let SeedResult { result, rerun, timeline } = seed_result;
         state.add(seed);
-        state.rechecked += u64::from(again.is_some());
-        if let Some(again) = again.filter(|again| !again.same) {
+        state.rechecked += u64::from(rerun.is_some());
+        if let Some(rerun) = rerun.filter(|rerun| !rerun.same) {
             state.differing.push(seed);
             out.note(&format!(
                 "seed {seed}: NOT DETERMINISTIC: {}\n  {}",
-                again.difference,
-                self.case.replay_line(seed)
+                rerun.difference,
+                self.case.replay_command(seed)
             ));
         }
         let mut next = Vec::new();
-        if let super::child::Ended::Judged(summary) = &ended {
-            state.looked(&summary.findings);
+        if let super::child::TrialResult::Completed(summary) = &result {
+            state.record_checked(&summary.findings);
             state.simulated_ms += summary.facts.simulated_ms.unwrap_or(0);
             for (mark, count) in &summary.marks {
                 *state.marks.entry(mark.clone()).or_default() += count;
@@ -179,55 +183,55 @@ impl Sweep {
                 *state.commands.entry(command.clone()).or_default() += count;
             }
             let marks = summary.marks.iter().filter(|(_, count)| **count > 0).map(|(mark, _)| mark.as_str());
-            next = state.reached.note(seed, marks);
+            next = state.reached.record(seed, marks);
             next.retain(|seed| !state.is_done(*seed));
         }
-        if !ended.held() {
-            let (why, replay) = (ended.why(), self.case.replay_line(seed));
-            let kept = kept.map_or_else(String::new, |file| format!("\n  {}", file.display()));
-            out.note(&format!("seed {seed}: {why}\n  {replay}{kept}"));
-            state.failures.push(Failure { seed, broken: ended.broken(), why, replay });
+        if !result.passed() {
+            let (why, replay) = (result.describe(), self.case.replay_command(seed));
+            let timeline = timeline.map_or_else(String::new, |file| format!("\n  {}", file.display()));
+            out.note(&format!("seed {seed}: {why}\n  {replay}{timeline}"));
+            state.failures.push(Failure { seed, broken: result.failed_checks(), why, replay });
         }
         next
     }
 
     fn text(&self, state: &State) -> String {
         let mut text = String::new();
-        let mut say = |line: String| text += &(line + "\n");
+        let mut push_line = |line: String| text += &(line + "\n");
         let (count, seconds) = (state.count(), state.seconds.max(0.001));
-        say(format!(
+        push_line(format!(
             "{count} seeds in {seconds:.0} s: {:.0} a minute, {:.0} simulated seconds a second",
             count as f64 * 60.0 / seconds,
             state.simulated_ms as f64 / 1000.0 / seconds
         ));
-        say(format!("{} run twice: {} differed", state.rechecked, state.differing.len()));
+        push_line(format!("{} run twice: {} differed", state.rechecked, state.differing.len()));
         for seed in &state.differing {
-            say(format!("  seed {seed}: {}", self.case.replay_line(*seed)));
+            push_line(format!("  seed {seed}: {}", self.case.replay_command(*seed)));
         }
-        say(format!("{} failed", state.failures.len()));
+        push_line(format!("{} failed", state.failures.len()));
         for failure in &state.failures {
-            say(format!("  seed {}: {}\n    {}", failure.seed, failure.why, failure.replay));
+            push_line(format!("  seed {}: {}\n    {}", failure.seed, failure.why, failure.replay));
         }
         let hit = state.marks.values().filter(|count| **count > 0).count();
-        say(format!("{hit} of {} marks hit", state.marks.len()));
+        push_line(format!("{hit} of {} marks hit", state.marks.len()));
         for mark in state.never_hit() {
-            say(format!("  never: {mark}"));
+            push_line(format!("  never: {mark}"));
         }
         for command in state.never_written() {
-            say(format!("  never written to the log: {command}"));
+            push_line(format!("  never written to the log: {command}"));
         }
         for (mark, seeds) in state.reached.rare_marks() {
-            say(format!("  rare: {mark}, by {seeds}"));
+            push_line(format!("  rare: {mark}, by {seeds}"));
         }
-        let looked: Vec<String> = state.checked.iter().map(|(name, checked)| format!("{name} {checked}")).collect();
-        say(format!("Looked at: {}", looked.join(", ")));
-        for name in state.idle() {
-            say(format!("  nothing: {name}"));
+        let counts: Vec<String> = state.checked.iter().map(|(name, checked)| format!("{name} {checked}")).collect();
+        push_line(format!("Looked at: {}", counts.join(", ")));
+        for name in state.idle_checkers() {
+            push_line(format!("  nothing: {name}"));
         }
         text
     }
 
-    fn cases(&self, state: &State) -> Vec<report::Case> {
+    fn junit_cases(&self, state: &State) -> Vec<report::Case> {
         let failed = |name: String, why: &str, replay: &str| report::Case {
             name,
             failure: Some((why.into(), format!("{why}\n{replay}"))),
@@ -243,7 +247,7 @@ impl Sweep {
                 .map(|failure| failed(format!("seed {}", failure.seed), &failure.why, &failure.replay)),
         );
         cases.extend(state.differing.iter().map(|seed| {
-            failed(format!("seed {seed} runs the same again"), "the traces differ", &self.case.replay_line(*seed))
+            failed(format!("seed {seed} runs the same again"), "the traces differ", &self.case.replay_command(*seed))
         }));
         if self.require_marks {
             cases.extend(state.never_hit().map(|mark| failed(format!("mark {mark}"), "never hit", "")));
@@ -253,10 +257,10 @@ impl Sweep {
     }
 }
 
-fn progress(state: &State, here: u64, all: u64, started: Instant) -> String {
-    let rate = here as f64 * 60.0 / started.elapsed().as_secs_f64().max(0.001);
+fn progress(state: &State, done_this_run: u64, total: u64, started: Instant) -> String {
+    let rate = done_this_run as f64 * 60.0 / started.elapsed().as_secs_f64().max(0.001);
     let (count, failures) = (state.count(), state.failures.len());
-    format!("{count} of {all} seeds, {rate:.0} a minute, {failures} failing")
+    format!("{count} of {total} seeds, {rate:.0} a minute, {failures} failing")
 }
 
 #[cfg(test)]

@@ -8,10 +8,10 @@ use std::thread;
 use anyhow::Result;
 
 use crate::cli::Case;
-use crate::cli::child::{Ended, Simulator, Trial};
+use crate::cli::child::{Simulator, Trial, TrialResult};
 use crate::cli::output::write_file;
-use crate::drive::draw;
 use crate::scenario::Scenario;
+use crate::workload::generate;
 
 pub struct Pool<'p> {
     pub simulator: &'p Simulator,
@@ -25,15 +25,15 @@ pub struct Pool<'p> {
 }
 
 /// A seed's result.
-pub struct Done {
-    pub ended: Ended,
+pub struct SeedResult {
+    pub result: TrialResult,
     /// The comparison with a second run, if there was one.
-    pub again: Option<Again>,
+    pub rerun: Option<Rerun>,
     /// The timeline of a failing seed.
-    pub kept: Option<PathBuf>,
+    pub timeline: Option<PathBuf>,
 }
 
-pub struct Again {
+pub struct Rerun {
     pub same: bool,
     pub difference: String,
 }
@@ -45,13 +45,13 @@ impl Pool<'_> {
         &self,
         seeds: VecDeque<u64>,
         jobs: usize,
-        mut listener: impl FnMut(u64, Done) -> Result<Option<Vec<u64>>>,
+        mut on_result: impl FnMut(u64, SeedResult) -> Result<Option<Vec<u64>>>,
     ) -> Result<()> {
         let queue = Mutex::new(seeds);
-        let mut enough = false;
+        let mut stopped = false;
         // Those who run them go when the queue is empty: what the last seeds have led to comes after that.
-        while !enough && !lock(&queue).is_empty() {
-            enough = self.run_all(&queue, jobs, &mut listener)?;
+        while !stopped && !lock(&queue).is_empty() {
+            stopped = self.run_all(&queue, jobs, &mut on_result)?;
         }
         Ok(())
     }
@@ -61,7 +61,7 @@ impl Pool<'_> {
         &self,
         queue: &Mutex<VecDeque<u64>>,
         jobs: usize,
-        listener: &mut impl FnMut(u64, Done) -> Result<Option<Vec<u64>>>,
+        on_result: &mut impl FnMut(u64, SeedResult) -> Result<Option<Vec<u64>>>,
     ) -> Result<bool> {
         let next = || lock(queue).pop_front();
         let (sender, receiver) = mpsc::channel();
@@ -72,20 +72,22 @@ impl Pool<'_> {
                     let sender = sender;
                     while let Some(seed) = next() {
                         // Nobody listens any more once the sweep is over.
-                        if sender.send((seed, self.one(seed))).is_err() {
+                        if sender.send((seed, self.run_seed(seed))).is_err() {
                             break;
                         }
                     }
                 });
             }
             drop(sender);
-            let mut enough = false;
+            let mut stopped = false;
             for (seed, done) in &receiver {
-                match done.and_then(|done| listener(seed, done)) {
-                    Ok(Some(first)) if !enough => first.into_iter().rev().for_each(|seed| lock(queue).push_front(seed)),
+                match done.and_then(|done| on_result(seed, done)) {
+                    Ok(Some(follow_ups)) if !stopped => {
+                        follow_ups.into_iter().rev().for_each(|seed| lock(queue).push_front(seed))
+                    }
                     // What runs already is waited for and counted as well.
                     Ok(_) => {
-                        enough = true;
+                        stopped = true;
                         lock(queue).clear();
                     }
                     Err(error) => {
@@ -94,37 +96,38 @@ impl Pool<'_> {
                     }
                 }
             }
-            Ok(enough)
+            Ok(stopped)
         })
     }
 
-    fn one(&self, seed: u64) -> Result<Done> {
+    fn run_seed(&self, seed: u64) -> Result<SeedResult> {
         let trial = Trial {
             scenario: self.case.scenario.as_deref(),
             seed,
             planted: self.case.planted.as_deref(),
             ..Trial::default()
         };
-        let ended = self.simulator.run(&trial)?;
-        if ended.held() && !sampled(seed, self.recheck) {
-            return Ok(Done { ended, again: None, kept: None });
+        let result = self.simulator.run(&trial)?;
+        if result.passed() && !is_sampled(seed, self.recheck) {
+            return Ok(SeedResult { result, rerun: None, timeline: None });
         }
-        let keep = self.keep.filter(|_| !ended.held());
+        let keep = self.keep.filter(|_| !result.passed());
         let files =
             keep.map(|folder| (folder.join(format!("seed-{seed}.jsonl")), folder.join(format!("seed-{seed}.html"))));
         // The second time with what the seed draws written out, which must not make a difference either.
-        let written = self.scratch.join(format!("seed-{seed}.toml"));
-        write_file(&written, &draw::written_out(self.scenario, seed).text()?)?;
+        let expanded = self.scratch.join(format!("seed-{seed}.toml"));
+        write_file(&expanded, &generate::expand_scenario(self.scenario, seed).text()?)?;
         let second = self.simulator.run(&Trial {
-            scenario: Some(&written),
+            scenario: Some(&expanded),
             history: files.as_ref().map(|(history, _)| history.as_path()),
             report: files.as_ref().map(|(_, report)| report.as_path()),
             ..trial
         })?;
-        let same = ended.trace() == second.trace() && ended.broken() == second.broken();
-        let said = |ended: &Ended| format!("trace {}, {}", ended.trace().unwrap_or("none"), ended.why());
-        let again = Again { same, difference: format!("{}; then {}", said(&ended), said(&second)) };
-        Ok(Done { ended, again: Some(again), kept: files.map(|(_, report)| report) })
+        let same = result.trace_hash() == second.trace_hash() && result.failed_checks() == second.failed_checks();
+        let describe =
+            |result: &TrialResult| format!("trace {}, {}", result.trace_hash().unwrap_or("none"), result.describe());
+        let rerun = Rerun { same, difference: format!("{}; then {}", describe(&result), describe(&second)) };
+        Ok(SeedResult { result, rerun: Some(rerun), timeline: files.map(|(_, report)| report) })
     }
 }
 
@@ -133,6 +136,6 @@ fn lock(queue: &Mutex<VecDeque<u64>>) -> MutexGuard<'_, VecDeque<u64>> {
 }
 
 /// Whether a seed is of the sample: by its value, so that a sweep that goes on takes the same ones.
-fn sampled(seed: u64, per_cent: u64) -> bool {
-    seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32 & 0xffff < per_cent * 0x10000 / 100
+fn is_sampled(seed: u64, percent: u64) -> bool {
+    seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32 & 0xffff < percent * 0x10000 / 100
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::corpus::Reached;
+use crate::cli::corpus::Coverage;
 use crate::cli::output::write_file;
 use crate::report::{FindingLine, Judgement};
 
@@ -24,7 +24,7 @@ const NEVER_WRITTEN: [(&str, &str); 6] = [
 const NEVER_HIT: [(&str, &str); 1] = [("nobodys_attempt", "clients come when there are nodes")];
 
 /// After so many seeds every checker has had something to look at, or is blind.
-const BUSY_AFTER: u64 = 40;
+const IDLE_THRESHOLD_SEEDS: u64 = 40;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct State {
@@ -49,7 +49,7 @@ pub struct State {
     pub checked: BTreeMap<String, u64>,
     /// By which seeds.
     #[serde(default)]
-    pub reached: Reached,
+    pub reached: Coverage,
     pub simulated_ms: u64,
     pub seconds: f64,
 }
@@ -85,7 +85,7 @@ impl State {
             marks: BTreeMap::new(),
             commands: BTreeMap::new(),
             checked: BTreeMap::new(),
-            reached: Reached::default(),
+            reached: Coverage::default(),
             simulated_ms: 0,
             seconds: 0.0,
         }
@@ -109,10 +109,10 @@ impl State {
 
     /// Whole or not at all: a sweep may be ended at any moment.
     pub fn write(&self, file: &Path) -> Result<()> {
-        let mut new = file.as_os_str().to_owned();
-        new.push(".new");
-        write_file(Path::new(&new), &serde_json::to_string_pretty(self)?)?;
-        std::fs::rename(&new, file).with_context(|| format!("cannot write {}", file.display()))
+        let mut temporary = file.as_os_str().to_owned();
+        temporary.push(".new");
+        write_file(Path::new(&temporary), &serde_json::to_string_pretty(self)?)?;
+        std::fs::rename(&temporary, file).with_context(|| format!("cannot write {}", file.display()))
     }
 
     pub fn is_done(&self, seed: u64) -> bool {
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Notes how much each checker looked at under one seed.
-    pub fn looked(&mut self, findings: &[FindingLine]) {
+    pub fn record_checked(&mut self, findings: &[FindingLine]) {
         for line in findings {
             let more = match &line.judgement {
                 Judgement::Held { checked } => *checked,
@@ -144,23 +144,23 @@ impl State {
     }
 
     /// Checkers that have looked at nothing, when that is no accident any more.
-    pub fn idle(&self) -> impl Iterator<Item = &str> {
-        let many = self.count() >= BUSY_AFTER;
-        self.checked.iter().filter(move |(_, checked)| many && **checked == 0).map(|(name, _)| name.as_str())
+    pub fn idle_checkers(&self) -> impl Iterator<Item = &str> {
+        let enough_seeds = self.count() >= IDLE_THRESHOLD_SEEDS;
+        self.checked.iter().filter(move |(_, checked)| enough_seeds && **checked == 0).map(|(name, _)| name.as_str())
     }
 
     /// Marks that no seed has hit, though some might.
     pub fn never_hit(&self) -> impl Iterator<Item = &str> {
         let is_excepted = |mark: &str| NEVER_HIT.iter().any(|(name, _)| *name == mark);
-        let none = self.marks.iter().filter(|(_, count)| **count == 0).map(|(mark, _)| mark.as_str());
-        none.filter(move |mark| !is_excepted(mark))
+        let missing = self.marks.iter().filter(|(_, count)| **count == 0).map(|(mark, _)| mark.as_str());
+        missing.filter(move |mark| !is_excepted(mark))
     }
 
     /// Commands that no seed has written to the log, though some might.
     pub fn never_written(&self) -> impl Iterator<Item = &str> {
         let is_excepted = |command: &str| NEVER_WRITTEN.iter().any(|(name, _)| *name == command);
-        let none = self.commands.iter().filter(|(_, count)| **count == 0).map(|(command, _)| command.as_str());
-        none.filter(move |command| !is_excepted(command))
+        let missing = self.commands.iter().filter(|(_, count)| **count == 0).map(|(command, _)| command.as_str());
+        missing.filter(move |command| !is_excepted(command))
     }
 }
 
@@ -186,23 +186,23 @@ mod tests {
     }
 
     #[test]
-    fn a_checker_that_never_looked_at_anything_is_told() {
+    fn idle_checker_is_reported() {
         let line = |name: &str, judgement| FindingLine { name: name.into(), judgement };
         let mut state = State::new(identity("a"), 1);
-        state.looked(&[
+        state.record_checked(&[
             line("busy", Judgement::Held { checked: 3 }),
             line("idle", Judgement::Held { checked: 0 }),
             line("blind", Judgement::NotApplicable { needs: "a log".into() }),
         ]);
-        assert_eq!(state.idle().count(), 0, "one seed proves nothing");
-        (1..=BUSY_AFTER).for_each(|seed| state.add(seed));
-        assert_eq!(state.idle().collect::<Vec<_>>(), ["blind", "idle"]);
-        state.looked(&[line("idle", Judgement::Held { checked: 1 })]);
-        assert_eq!(state.idle().collect::<Vec<_>>(), ["blind"]);
+        assert_eq!(state.idle_checkers().count(), 0, "one seed proves nothing");
+        (1..=IDLE_THRESHOLD_SEEDS).for_each(|seed| state.add(seed));
+        assert_eq!(state.idle_checkers().collect::<Vec<_>>(), ["blind", "idle"]);
+        state.record_checked(&[line("idle", Judgement::Held { checked: 1 })]);
+        assert_eq!(state.idle_checkers().collect::<Vec<_>>(), ["blind"]);
     }
 
     #[test]
-    fn a_command_that_is_never_written_is_told() {
+    fn unwritten_command_is_reported() {
         let mut state = State::new(identity("a"), 1);
         let counts = [("Fire", 7), ("PutTask", 0), ("DeleteRole", 0)];
         state.commands.extend(counts.map(|(name, count)| (name.to_owned(), count)));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_is_never_hit_is_told() {
+    fn missed_mark_is_reported() {
         let mut state = State::new(identity("a"), 1);
         let counts = [("buffer_full", 0), ("lane_full", 1), ("nobodys_attempt", 0)];
         state.marks.extend(counts.map(|(name, count)| (name.to_owned(), count)));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_another_sweep_is_refused() {
+    fn resume_file_of_another_sweep_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("state.json");
         let mut state = State::new(identity("a"), 1);

@@ -6,16 +6,16 @@
 use campanile_model::api::{Change, TaskWritten};
 use campanile_model::{OnFinish, TaskId, TaskSpec, TaskStatus};
 
-use crate::drive::draw::HIDDEN_HEADER;
-use crate::expect::may_run_out;
 use crate::history::{Action, Outcome};
+use crate::oracle::may_run_out;
+use crate::workload::generate::HIDDEN_HEADER;
 
 /// Refusals that say something of the task.
-pub const TELLING: [&str; 4] = ["task_not_found", "task_exists", "version_mismatch", "task_finished"];
+pub const STATE_ERRORS: [&str; 4] = ["task_not_found", "task_exists", "version_mismatch", "task_finished"];
 
 pub struct Model {
     /// Receivers have answered 410, which pauses a task.
-    pub gone: bool,
+    pub saw_410: bool,
     /// It lasts long enough for finished tasks to be removed.
     pub expires: bool,
 }
@@ -24,11 +24,11 @@ pub struct Model {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct State {
     /// The statuses it may have, as bits.
-    may_be: u8,
+    statuses: u8,
     /// The id of the task that bears the name; `None` if no answer has told it yet.
     id: Option<u64>,
     /// Ids rise with the log: that of the next task is above this.
-    above: u64,
+    id_floor: u64,
     version: u32,
     /// Its definition, as a place in the list of all that are put.
     spec: usize,
@@ -52,30 +52,30 @@ fn bit(status: TaskStatus) -> u8 {
 
 impl State {
     pub fn absent() -> Self {
-        Self { may_be: ABSENT, id: None, above: 0, version: 0, spec: 0, triggers: 0 }
+        Self { statuses: ABSENT, id: None, id_floor: 0, version: 0, spec: 0, triggers: 0 }
     }
 
     /// As it is, if it can be one of these.
-    fn only(&self, statuses: u8) -> Option<Self> {
-        let may_be = self.may_be & statuses;
-        let narrowed = Self { may_be, ..self.clone() };
-        match may_be {
+    fn narrow(&self, statuses: u8) -> Option<Self> {
+        let possible = self.statuses & statuses;
+        let narrowed = Self { statuses: possible, ..self.clone() };
+        match possible {
             0 => None,
-            ABSENT => Some(narrowed.gone()),
+            ABSENT => Some(narrowed.removed()),
             _ => Some(narrowed),
         }
     }
 
     /// The name is free.
-    fn gone(&self) -> Self {
-        Self { above: self.id.unwrap_or(self.above), ..Self::absent() }
+    fn removed(&self) -> Self {
+        Self { id_floor: self.id.unwrap_or(self.id_floor), ..Self::absent() }
     }
 
     /// As it is, if its task can have this id.
-    fn named(mut self, id: u64) -> Option<Self> {
+    fn with_id(mut self, id: u64) -> Option<Self> {
         match self.id {
             Some(known) => (known == id).then_some(self),
-            None if id > self.above => {
+            None if id > self.id_floor => {
                 self.id = Some(id);
                 Some(self)
             }
@@ -88,7 +88,7 @@ impl Model {
     /// The states after a request that got this answer; none if it cannot have got it here. Without an answer, the
     /// states if it took effect.
     pub fn step(&self, state: &State, action: &Action, outcome: Option<&Outcome>, specs: &[&TaskSpec]) -> Vec<State> {
-        let state = self.by_itself(state, specs);
+        let state = self.add_spontaneous(state, specs);
         match outcome {
             None if matches!(action, Action::Put { .. }) => put_unanswered(&state, action, specs),
             None => verb_unanswered(&state, action).into_iter().collect(),
@@ -97,18 +97,18 @@ impl Model {
     }
 
     /// With all that the task may have become without anybody asking.
-    fn by_itself(&self, state: &State, specs: &[&TaskSpec]) -> State {
+    fn add_spontaneous(&self, state: &State, specs: &[&TaskSpec]) -> State {
         let mut state = state.clone();
-        let Some(spec) = specs.get(state.spec).filter(|_| state.may_be & PRESENT != 0) else { return state };
-        if state.may_be & ACTIVE != 0 && (self.gone || spec.pause_on_failure.is_some()) {
-            state.may_be |= PAUSED;
+        let Some(spec) = specs.get(state.spec).filter(|_| state.statuses & PRESENT != 0) else { return state };
+        if state.statuses & ACTIVE != 0 && (self.saw_410 || spec.pause_on_failure.is_some()) {
+            state.statuses |= PAUSED;
         }
-        if state.may_be & (ACTIVE | PAUSED) != 0 && may_run_out(spec) {
-            state.may_be |= FINISHED;
+        if state.statuses & (ACTIVE | PAUSED) != 0 && may_run_out(spec) {
+            state.statuses |= FINISHED;
         }
-        let goes = spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
-        if state.may_be & FINISHED != 0 && self.expires && goes {
-            state.may_be |= ABSENT;
+        let is_removable = spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
+        if state.statuses & FINISHED != 0 && self.expires && is_removable {
+            state.statuses |= ABSENT;
         }
         state
     }
@@ -122,22 +122,22 @@ fn answered(state: &State, action: &Action, outcome: &Outcome, specs: &[&TaskSpe
             _ => verb_answered(state, action, task),
         },
         Outcome::Triggered { triggered } => {
-            let mut after = state.only(PRESENT)?.named(triggered.occurrence_id.task.0)?;
+            let mut after = state.narrow(PRESENT)?.with_id(triggered.occurrence_id.task.0)?;
             after.triggers += 1;
             let manual = campanile_model::Origin::Manual(after.triggers);
             (triggered.occurrence_id.origin == manual).then_some(after)
         }
         Outcome::Read { task } => {
-            let after = state.only(bit(task.state))?.named(task.id.0)?;
+            let after = state.narrow(bit(task.state))?.with_id(task.id.0)?;
             let spec = specs.get(after.spec)?;
             (after.version == task.version && same_spec(spec, &task.spec)).then_some(after)
         }
-        Outcome::Ledger { ledger } => state.only(PRESENT)?.named(ledger.task_id.0),
+        Outcome::Ledger { ledger } => state.narrow(PRESENT)?.with_id(ledger.task_id.0),
         Outcome::Runs { items, .. } => match items.first() {
-            Some(run) => state.only(PRESENT)?.named(run.task_id.0),
-            None => state.only(PRESENT),
+            Some(run) => state.narrow(PRESENT)?.with_id(run.task_id.0),
+            None => state.narrow(PRESENT),
         },
-        Outcome::Preview { .. } => state.only(PRESENT),
+        Outcome::Preview { .. } => state.narrow(PRESENT),
         Outcome::Run { .. } | Outcome::Tasks { .. } | Outcome::Batch { .. } | Outcome::Unknown { .. } => None,
     }
 }
@@ -153,7 +153,7 @@ fn may_create(action: &Action) -> bool {
     matches!(action, Action::Put { name, if_version: None, .. } if name.parse::<TaskId>().is_err())
 }
 
-fn wanted_version(action: &Action) -> Option<u32> {
+fn expected_version(action: &Action) -> Option<u32> {
     match action {
         Action::Put { if_version, .. }
         | Action::Pause { if_version, .. }
@@ -166,42 +166,42 @@ fn wanted_version(action: &Action) -> Option<u32> {
 fn refused(state: &State, action: &Action, code: &str) -> Option<State> {
     match code {
         // What may create finds a free name; what is an id's text is a name that nobody can take.
-        "task_not_found" => state.only(ABSENT).filter(|_| !may_create(action)),
-        "task_exists" => state.only(PRESENT).filter(|_| creates_only(action)),
+        "task_not_found" => state.narrow(ABSENT).filter(|_| !may_create(action)),
+        "task_exists" => state.narrow(PRESENT).filter(|_| creates_only(action)),
         "version_mismatch" => {
-            let wanted = wanted_version(action)?;
-            state.only(PRESENT).filter(|state| state.version != wanted)
+            let expected = expected_version(action)?;
+            state.narrow(PRESENT).filter(|state| state.version != expected)
         }
         "task_finished" => {
-            let stops = matches!(action, Action::Pause { .. } | Action::Resume { .. });
-            state.only(FINISHED).filter(|_| stops)
+            let is_pause_or_resume = matches!(action, Action::Pause { .. } | Action::Resume { .. });
+            state.narrow(FINISHED).filter(|_| is_pause_or_resume)
         }
         _ => None,
     }
 }
 
 fn put_answered(state: &State, action: &Action, task: &TaskWritten, specs: &[&TaskSpec]) -> Option<State> {
-    let Action::Put { spec, begins, .. } = action else { return None };
-    let place = specs.iter().position(|known| **known == **spec)?;
-    let wanted = wanted_version(action);
+    let Action::Put { spec, initial_state: begins, .. } = action else { return None };
+    let index = specs.iter().position(|known| **known == **spec)?;
+    let expected = expected_version(action);
     match task.change {
-        Change::Created if wanted.is_none() && task.version == 1 && task.state == begun(*begins, spec) => {
-            let free = state.only(ABSENT)?;
-            State { may_be: bit(task.state), version: 1, spec: place, ..free }.named(task.id.0)
+        Change::Created if expected.is_none() && task.version == 1 && task.state == initial_status(*begins, spec) => {
+            let free = state.narrow(ABSENT)?;
+            State { statuses: bit(task.state), version: 1, spec: index, ..free }.with_id(task.id.0)
         }
         Change::Updated | Change::Unchanged if creates_only(action) => None,
         Change::Updated => {
-            let before = state.only(PRESENT)?.named(task.id.0)?;
-            let may_become = if before.may_be & (ACTIVE | FINISHED) != 0 { ACTIVE | FINISHED } else { 0 };
-            let fits = wanted.is_none_or(|wanted| wanted == before.version)
+            let before = state.narrow(PRESENT)?.with_id(task.id.0)?;
+            let may_become = if before.statuses & (ACTIVE | FINISHED) != 0 { ACTIVE | FINISHED } else { 0 };
+            let fits = expected.is_none_or(|expected| expected == before.version)
                 && task.version == before.version + 1
-                && bit(task.state) & (may_become | before.may_be & PAUSED) != 0
+                && bit(task.state) & (may_become | before.statuses & PAUSED) != 0
                 && *specs.get(before.spec)? != &**spec;
-            fits.then(|| State { may_be: bit(task.state), version: task.version, spec: place, ..before })
+            fits.then(|| State { statuses: bit(task.state), version: task.version, spec: index, ..before })
         }
         Change::Unchanged => {
-            let before = state.only(bit(task.state))?.named(task.id.0)?;
-            let fits = wanted.is_none_or(|wanted| wanted == before.version)
+            let before = state.narrow(bit(task.state))?.with_id(task.id.0)?;
+            let fits = expected.is_none_or(|expected| expected == before.version)
                 && task.version == before.version
                 && same_spec(specs.get(before.spec)?, spec);
             fits.then_some(before)
@@ -220,54 +220,54 @@ fn verb_answered(state: &State, action: &Action, task: &TaskWritten) -> Option<S
         (Action::Delete { .. }, Change::Deleted) => (PRESENT, ABSENT),
         _ => return None,
     };
-    let before = state.only(from)?.named(task.id.0)?;
-    let may_be = to & bit(task.state);
-    match may_be {
+    let before = state.narrow(from)?.with_id(task.id.0)?;
+    let possible = to & bit(task.state);
+    match possible {
         _ if before.version != task.version => None,
-        _ if wanted_version(action).is_some_and(|wanted| wanted != before.version) => None,
+        _ if expected_version(action).is_some_and(|expected| expected != before.version) => None,
         0 => None,
-        ABSENT => Some(before.gone()),
-        _ => Some(State { may_be, ..before }),
+        ABSENT => Some(before.removed()),
+        _ => Some(State { statuses: possible, ..before }),
     }
 }
 
 /// The state that a task begins in. One that nothing but its triggers fires is never over.
-fn begun(begins: Option<TaskStatus>, spec: &TaskSpec) -> TaskStatus {
+fn initial_status(begins: Option<TaskStatus>, spec: &TaskSpec) -> TaskStatus {
     let begins = begins.filter(|begins| *begins != TaskStatus::Finished || !spec.schedules.is_empty());
     begins.unwrap_or(TaskStatus::Active)
 }
 
 /// The states if a put that got no answer took effect.
 fn put_unanswered(state: &State, action: &Action, specs: &[&TaskSpec]) -> Vec<State> {
-    let Action::Put { spec, begins, .. } = action else { return Vec::new() };
-    let Some(place) = specs.iter().position(|known| **known == **spec) else { return Vec::new() };
-    let wanted = wanted_version(action);
+    let Action::Put { spec, initial_state: begins, .. } = action else { return Vec::new() };
+    let Some(index) = specs.iter().position(|known| **known == **spec) else { return Vec::new() };
+    let expected = expected_version(action);
     let mut after = Vec::new();
-    if let Some(free) = state.only(ABSENT).filter(|_| wanted.is_none()) {
-        after.push(State { may_be: bit(begun(*begins, spec)), version: 1, spec: place, ..free });
+    if let Some(free) = state.narrow(ABSENT).filter(|_| expected.is_none()) {
+        after.push(State { statuses: bit(initial_status(*begins, spec)), version: 1, spec: index, ..free });
     }
-    if let Some(before) = state.only(PRESENT).filter(|_| !creates_only(action))
-        && wanted.is_none_or(|wanted| wanted == before.version)
+    if let Some(before) = state.narrow(PRESENT).filter(|_| !creates_only(action))
+        && expected.is_none_or(|expected| expected == before.version)
         && specs.get(before.spec).is_some_and(|known| *known != &**spec)
     {
-        let running = if before.may_be & (ACTIVE | FINISHED) != 0 { ACTIVE | FINISHED } else { 0 };
-        let may_be = running | before.may_be & PAUSED;
-        after.push(State { may_be, version: before.version + 1, spec: place, ..before });
+        let running = if before.statuses & (ACTIVE | FINISHED) != 0 { ACTIVE | FINISHED } else { 0 };
+        let possible = running | before.statuses & PAUSED;
+        after.push(State { statuses: possible, version: before.version + 1, spec: index, ..before });
     }
     after
 }
 
 /// The state if another request that got no answer took effect.
 fn verb_unanswered(state: &State, action: &Action) -> Option<State> {
-    if wanted_version(action).is_some_and(|wanted| wanted != state.version) {
+    if expected_version(action).is_some_and(|expected| expected != state.version) {
         return None;
     }
     match action {
-        Action::Pause { .. } => Some(State { may_be: PAUSED, ..state.only(ACTIVE)? }),
-        Action::Resume { .. } => Some(State { may_be: ACTIVE | FINISHED, ..state.only(PAUSED)? }),
-        Action::Delete { .. } => Some(state.only(PRESENT)?.gone()),
+        Action::Pause { .. } => Some(State { statuses: PAUSED, ..state.narrow(ACTIVE)? }),
+        Action::Resume { .. } => Some(State { statuses: ACTIVE | FINISHED, ..state.narrow(PAUSED)? }),
+        Action::Delete { .. } => Some(state.narrow(PRESENT)?.removed()),
         Action::Trigger { .. } => {
-            let before = state.only(PRESENT)?;
+            let before = state.narrow(PRESENT)?;
             Some(State { triggers: before.triggers + 1, ..before })
         }
         _ => None,

@@ -3,11 +3,18 @@
 use campanile_model::TaskStatus;
 use campanile_model::api::{Change, TaskView, Warning};
 
-use super::super::minutes::*;
+use super::super::fixtures::*;
 use super::*;
 
 fn put_of(spec: TaskSpec, if_version: Option<u32>, create_only: bool) -> Action {
-    Action::Put { name: "a".into(), spec: Box::new(spec), if_version, create_only, idempotency_key: None, begins: None }
+    Action::Put {
+        name: "a".into(),
+        spec: Box::new(spec),
+        if_version,
+        create_only,
+        idempotency_key: None,
+        initial_state: None,
+    }
 }
 
 fn put(every: &str) -> Action {
@@ -58,7 +65,7 @@ fn read(task: u64, version: u32, every: &str, state: TaskStatus) -> Outcome {
 }
 
 fn holds(operations: &[(u64, u64, Action, Outcome)]) -> bool {
-    match check(&asked(operations)) {
+    match check(&history_of(operations)) {
         Finding::Held { .. } => true,
         Finding::Violated(_) => false,
         other => panic!("{other:?}"),
@@ -68,7 +75,7 @@ fn holds(operations: &[(u64, u64, Action, Outcome)]) -> bool {
 use TaskStatus::{Active, Finished, Paused};
 
 #[test]
-fn a_life_in_order_is_accepted() {
+fn sequential_lifecycle_is_accepted() {
     assert!(holds(&[
         (1, 2, get(), refused(404, "task_not_found")),
         (3, 4, put("1m"), written(7, 1, Change::Created)),
@@ -87,7 +94,7 @@ fn a_life_in_order_is_accepted() {
 }
 
 #[test]
-fn a_stale_read_is_seen() {
+fn stale_read_is_a_violation() {
     let write = [(1, 2, put("1m"), written(7, 1, Change::Created)), (3, 9, put("2m"), written(7, 2, Change::Updated))];
     let with = |at: u64, version, every| {
         let mut all = write.to_vec();
@@ -111,7 +118,7 @@ fn reads_may_not_go_back() {
 }
 
 #[test]
-fn an_unknown_write_permits_and_never_requires() {
+fn unanswered_write_may_or_may_not_take_effect() {
     for (version, every, expected) in [(1, "1m", true), (2, "2m", true), (3, "2m", false)] {
         let found = holds(&[
             (1, 2, put("1m"), written(7, 1, Change::Created)),
@@ -132,7 +139,7 @@ fn an_unknown_write_permits_and_never_requires() {
 }
 
 #[test]
-fn lost_and_doubled_effects_are_seen() {
+fn lost_and_duplicated_effects_are_violations() {
     let created = (1, 2, put("1m"), written(7, 1, Change::Created));
     assert!(!holds(&[created.clone(), (3, 4, get(), refused(404, "task_not_found"))]), "acknowledged and gone");
     assert!(!holds(&[created.clone(), (3, 4, put("2m"), written(7, 3, Change::Updated))]), "a version too many");
@@ -147,7 +154,7 @@ fn lost_and_doubled_effects_are_seen() {
 }
 
 #[test]
-fn a_task_changes_by_itself_where_its_definition_permits() {
+fn task_may_change_on_its_own_if_its_definition_allows() {
     let mut once = spec_every("1m");
     once.remaining = Some(2);
     once.pause_on_failure = Some(1);
@@ -175,10 +182,10 @@ fn repeats_under_a_key_are_one_request() {
 }
 
 #[test]
-fn a_repeat_may_be_warned_of_something_else() {
-    let Action::Put { name, spec, if_version, begins, .. } = put("1m") else { unreachable!() };
+fn replayed_response_may_have_different_warnings() {
+    let Action::Put { name, spec, if_version, initial_state: begins, .. } = put("1m") else { unreachable!() };
     let idempotency_key = Some("k".to_owned());
-    let keyed = Action::Put { name, spec, if_version, create_only: true, idempotency_key, begins };
+    let keyed = Action::Put { name, spec, if_version, create_only: true, idempotency_key, initial_state: begins };
     let warned = |of: Option<&str>| {
         let Outcome::Written { mut task } = written(7, 1, Change::Created) else { unreachable!() };
         let warning = |code: &str| Warning { code: code.into(), message: code.into(), field: None };
@@ -190,12 +197,12 @@ fn a_repeat_may_be_warned_of_something_else() {
 }
 
 #[test]
-fn what_is_too_much_is_said_and_not_passed() {
+fn exhausted_search_is_not_applicable() {
     // Forty updates without an answer, and a read that none of them explains.
     let mut operations = vec![(1, 2, put("1m"), written(7, 1, Change::Created))];
     operations.extend((0..40).map(|n| (3, 4, put(&format!("{}m", n + 2)), unknown())));
     operations.push((5, 6, get(), read(7, 30, "1m", Active)));
-    assert!(matches!(check(&asked(&operations)), Finding::NotApplicable { .. }));
+    assert!(matches!(check(&history_of(&operations)), Finding::NotApplicable { .. }));
 }
 
 #[test]

@@ -6,41 +6,42 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::{NodeId, RunId, TaskId};
 
-use crate::invariants::index::{Facts, Shown, index_of};
+use crate::invariants::index::{Facts, ReplicaEvent, index_of};
+use crate::invariants::latency_bounds::LatencyBounds;
 use crate::invariants::report::Report;
-use crate::invariants::transit::Transit;
 
 /// What a node has applied, its dispatcher hears of after this time at most: states are written in batches.
-const HEARS: u64 = 50_000;
+const DISPATCHER_DELAY: u64 = 50_000;
 
 pub fn check(facts: &Facts, exclusive: &BTreeSet<RunId>, report: &mut Report) {
-    let transit = Transit::new(facts.history);
-    let applied = Applied::new(facts);
-    let mut firsts: BTreeMap<TaskId, Firsts> = BTreeMap::new();
+    let transit = LatencyBounds::new(facts.history);
+    let applied = ApplyProgress::new(facts);
+    let mut first_arrivals: BTreeMap<TaskId, FirstArrivals> = BTreeMap::new();
     for id in exclusive {
         if let Some(first) = facts.runs.get(id).and_then(|run| run.deliveries.first()) {
-            firsts.entry(first.it.task).or_default().0.push((index_of(first.it.token), first.t));
+            first_arrivals.entry(first.event.task).or_default().0.push((index_of(first.event.token), first.t));
         }
     }
-    firsts.values_mut().for_each(Firsts::settle);
+    first_arrivals.values_mut().for_each(FirstArrivals::build_index);
     for (id, run) in &facts.runs {
-        let Some(end) = run.rows.last().filter(|row| row.it.state.is_finished()).map(|row| row.it.index) else {
+        let Some(end) = run.rows.last().filter(|row| row.value.state.is_finished()).map(|row| row.value.index) else {
             continue;
         };
         for delivered in &run.deliveries {
-            let first = firsts.get(&delivered.it.task).and_then(|firsts| firsts.from(end));
+            let first =
+                first_arrivals.get(&delivered.event.task).and_then(|first_arrivals| first_arrivals.earliest_from(end));
             if first.is_none_or(|first| delivered.t <= first) {
                 continue;
             }
-            let node = delivered.it.node;
-            let begun = transit.begun(node, delivered.t);
-            let knew = applied.at(node, end);
-            report.hold(knew.is_none_or(|knew| begun <= knew + HEARS), delivered.t, || {
+            let node = delivered.event.node;
+            let started = transit.earliest_start(node, delivered.t);
+            let applied_at = applied.reached_at(node, end);
+            report.check(applied_at.is_none_or(|applied_at| started <= applied_at + DISPATCHER_DELAY), delivered.t, || {
                 format!(
                     "attempt {} of run {id} came from node {node} beside a later run of its task, {} ms after the node \
                      had applied entry {end}, which ended it",
-                    delivered.it.attempt,
-                    (delivered.t - knew.unwrap_or_default()) / 1000
+                    delivered.event.attempt,
+                    (delivered.t - applied_at.unwrap_or_default()) / 1000
                 )
             });
         }
@@ -49,10 +50,10 @@ pub fn check(facts: &Facts, exclusive: &BTreeSet<RunId>, report: &mut Report) {
 
 /// First requests of a task's runs: the entry that had each sent, and when the first of those from there on arrived.
 #[derive(Default)]
-struct Firsts(Vec<(u64, u64)>);
+struct FirstArrivals(Vec<(u64, u64)>);
 
-impl Firsts {
-    fn settle(&mut self) {
+impl FirstArrivals {
+    fn build_index(&mut self) {
         self.0.sort_unstable();
         let mut earliest = u64::MAX;
         for (_, t) in self.0.iter_mut().rev() {
@@ -62,32 +63,32 @@ impl Firsts {
     }
 
     /// When the first request arrived that entry `index` or a later one had sent.
-    fn from(&self, index: u64) -> Option<u64> {
-        self.0.get(self.0.partition_point(|(of, _)| *of < index)).map(|(_, t)| *t)
+    fn earliest_from(&self, index: u64) -> Option<u64> {
+        self.0.get(self.0.partition_point(|(entry, _)| *entry < index)).map(|(_, t)| *t)
     }
 }
 
 /// When which node had applied how much.
-struct Applied(BTreeMap<NodeId, Vec<(u64, u64)>>);
+struct ApplyProgress(BTreeMap<NodeId, Vec<(u64, u64)>>);
 
-impl Applied {
+impl ApplyProgress {
     fn new(facts: &Facts) -> Self {
         let mut nodes: BTreeMap<NodeId, Vec<(u64, u64)>> = BTreeMap::new();
-        for (node, shown) in &facts.replicas {
-            let most = nodes.entry(*node).or_default();
-            for at in shown {
-                if let Shown::Apply { index, .. } = at.it
-                    && most.last().is_none_or(|(most, _)| *most < index)
+        for (node, observations) in &facts.replicas {
+            let progress = nodes.entry(*node).or_default();
+            for at in observations {
+                if let ReplicaEvent::Apply { index, .. } = at.value
+                    && progress.last().is_none_or(|(reached, _)| *reached < index)
                 {
-                    most.push((index, at.t));
+                    progress.push((index, at.t));
                 }
             }
         }
         Self(nodes)
     }
 
-    fn at(&self, node: NodeId, index: u64) -> Option<u64> {
-        let most = self.0.get(&node)?;
-        most.get(most.partition_point(|(most, _)| *most < index)).map(|(_, t)| *t)
+    fn reached_at(&self, node: NodeId, index: u64) -> Option<u64> {
+        let progress = self.0.get(&node)?;
+        progress.get(progress.partition_point(|(reached, _)| *reached < index)).map(|(_, t)| *t)
     }
 }

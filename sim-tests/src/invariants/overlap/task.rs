@@ -12,16 +12,16 @@ pub struct Live {
 
 /// What becomes of an occurrence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    Now,
+pub enum Decision {
+    Runs,
     Waits,
     Dropped(Reason),
 }
 
-impl Display for Place {
+impl Display for Decision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Now => f.write_str("runs at once"),
+            Self::Runs => f.write_str("runs at once"),
             Self::Waits => f.write_str("waits"),
             Self::Dropped(reason) => write!(f, "is dropped as {reason:?}"),
         }
@@ -77,25 +77,25 @@ impl Model {
 
 /// What the documentation promises for an occurrence that comes while these runs are live (docs/reference/tasks.md). A
 /// trigger goes before `skip`, and where the buffer is full it is refused, which leaves no row.
-pub fn place_of(policy: Overlap, scheduled: bool, live: &[Live], most_waiting: usize) -> Place {
+pub fn decide(policy: Overlap, scheduled: bool, live: &[Live], buffer_limit: usize) -> Decision {
     let waiting = live.iter().filter(|live| live.state == RunState::Pending).count();
     match policy {
-        _ if live.is_empty() => Place::Now,
-        Overlap::Allow | Overlap::CancelOther => Place::Now,
-        Overlap::Skip if scheduled => Place::Dropped(Reason::Overlap),
-        Overlap::Skip => Place::Now,
-        Overlap::BufferOne => Place::Waits,
-        Overlap::BufferAll if waiting >= most_waiting => Place::Dropped(Reason::BufferFull),
-        Overlap::BufferAll => Place::Waits,
+        _ if live.is_empty() => Decision::Runs,
+        Overlap::Allow | Overlap::CancelOther => Decision::Runs,
+        Overlap::Skip if scheduled => Decision::Dropped(Reason::Overlap),
+        Overlap::Skip => Decision::Runs,
+        Overlap::BufferOne => Decision::Waits,
+        Overlap::BufferAll if waiting >= buffer_limit => Decision::Dropped(Reason::BufferFull),
+        Overlap::BufferAll => Decision::Waits,
     }
 }
 
 /// Whom it cancels.
-pub fn gives_way(policy: Overlap, live: &[Live]) -> Vec<RunId> {
-    let gives_way = |live: &&Live| match policy {
+pub fn runs_to_cancel(policy: Overlap, live: &[Live]) -> Vec<RunId> {
+    let is_cancelled = |live: &&Live| match policy {
         Overlap::CancelOther => true,
         Overlap::BufferOne => live.state == RunState::Pending,
         Overlap::Allow | Overlap::Skip | Overlap::BufferAll => false,
     };
-    live.iter().filter(gives_way).map(|live| live.run).collect()
+    live.iter().filter(is_cancelled).map(|live| live.run).collect()
 }

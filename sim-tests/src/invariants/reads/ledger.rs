@@ -6,135 +6,144 @@ use campanile_model::api::{LedgerLineView, LedgerView, OriginView};
 use campanile_model::{Kind, OccurrenceId, Origin, Reason, RunState, Tally, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
-use super::page::{Belongs, List, Page, Pages, Witness};
-use super::runs::{Place, listed, place, row_at};
-use super::{Asked, Judged, same};
+use super::page::{List, ListModel, Membership, Page, Pages};
+use super::runs::{LedgerKey, ledger_key, listed_runs, row_at};
+use super::{CheckResult, CompletedRead, check_equal};
 use crate::history::{LedgerFilter, Paging};
-use crate::invariants::tables::{Lapse, Tables};
+use crate::invariants::tables::{SkippedRange, Tables};
 
-pub fn page(
-    asked: &Asked,
-    pages: &mut Pages<Place>,
+pub fn check_page(
+    read: &CompletedRead,
+    pages: &mut Pages<LedgerKey>,
     (name, filter): (&str, &LedgerFilter),
     paging: &Paging,
     ledger: &LedgerView,
-) -> Judged {
-    let (tables, window) = (asked.tables, asked.window);
+) -> CheckResult {
+    let (tables, window) = (read.tables, read.window);
     let header = &tables.facts.history.header;
-    let usual = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
-    let shown: Vec<Place> = ledger.items.iter().map(place_of).collect::<Result<_, _>>()?;
+    let default_limit = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
+    let shown: Vec<LedgerKey> = ledger.items.iter().map(sort_key).collect::<Result<_, _>>()?;
     let more = ledger.next_page_token.is_some();
-    let limit = paging.limit.map_or(usual, u64::from);
-    let page = Page { op: asked.operation.id, follows: paging.follows, shown, limit, more, window };
+    let limit = paging.limit.map_or(default_limit, u64::from);
+    let page = Page { op: read.operation.id, follows: paging.follows, keys: shown, limit, more, window };
     let scan = header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64);
-    let reading = Reading {
+    let checker = LedgerPage {
         tables,
         name,
         filter,
         ledger,
-        is_first: paging.follows.is_none(),
+        is_first_page: paging.follows.is_none(),
         // Where a range that reaches into the time asked for begins is looked for among so many rows only.
-        finds_what_reaches: scan >= limits::SCAN_ROWS as u64,
+        finds_overlapping_range: scan >= limits::SCAN_ROWS as u64,
     };
     if !more && paging.follows.is_none() && *filter == LedgerFilter::default() {
-        reading.adds_up()?;
+        checker.check_sum()?;
     }
-    let witness = Witness {
-        moments: |window| tables.moments_of_name(name, window),
-        fits: |index| reading.fits(index),
-        list: |index| reading.list(index),
-        scan,
+    let model = ListModel {
+        states: |window| tables.name_states(name, window),
+        check_items: |index| checker.check_contents(index),
+        list: |index| checker.list(index),
+        scan_limit: scan,
     };
-    pages.judge(page, witness)
+    pages.check(page, model)
 }
 
 /// Where a line stands.
-fn place_of(line: &LedgerLineView) -> Result<Place, String> {
-    match (line.origin, line.occurrence_id) {
-        (OriginView::Schedule, _) => Ok((line.scheduled_at, 0)),
-        (OriginView::Manual, Some(occurrence)) => Ok(place(occurrence)),
-        (OriginView::Manual, None) => Err(format!("the trigger's line at {} names no occurrence", line.scheduled_at)),
+fn sort_key(entry: &LedgerLineView) -> Result<LedgerKey, String> {
+    match (entry.origin, entry.occurrence_id) {
+        (OriginView::Schedule, _) => Ok((entry.scheduled_at, 0)),
+        (OriginView::Manual, Some(occurrence)) => Ok(ledger_key(occurrence)),
+        (OriginView::Manual, None) => Err(format!("the trigger's line at {} names no occurrence", entry.scheduled_at)),
     }
 }
 
-struct Reading<'a, 'f, 'h> {
+struct LedgerPage<'a, 'f, 'h> {
     tables: &'a Tables<'f, 'h>,
     name: &'a str,
     filter: &'a LedgerFilter,
     ledger: &'a LedgerView,
-    is_first: bool,
-    finds_what_reaches: bool,
+    is_first_page: bool,
+    finds_overlapping_range: bool,
 }
 
-impl Reading<'_, '_, '_> {
+impl LedgerPage<'_, '_, '_> {
     /// All of a ledger: its lines and what was folded are what was counted.
-    fn adds_up(&self) -> Judged {
+    fn check_sum(&self) -> CheckResult {
         let mut sum = self.ledger.folded;
-        for line in &self.ledger.items {
-            match line.reason {
-                Some(reason) if line.run.is_none() => sum.add(reason, line.count),
+        for entry in &self.ledger.items {
+            match entry.reason {
+                Some(reason) if entry.run.is_none() => sum.add(reason, entry.count),
                 // One with a reason has fired, too, and its run had not begun in time, or gave way to another.
                 reason => {
-                    sum.not_started += if reason == Some(Reason::NotStarted) { line.count } else { 0 };
-                    sum.fired += line.count;
-                    sum.triggered += if line.origin == OriginView::Manual { line.count } else { 0 };
+                    sum.not_started += if reason == Some(Reason::NotStarted) { entry.count } else { 0 };
+                    sum.fired += entry.count;
+                    sum.triggered += if entry.origin == OriginView::Manual { entry.count } else { 0 };
                 }
             }
         }
-        same("the sum of all lines", &sum, &self.ledger.tally)
+        check_equal("the sum of all lines", &sum, &self.ledger.tally)
     }
 
     /// Whether the page, but for what is left out, is as an entry left the ledger.
-    fn fits(&self, index: u64) -> Judged {
+    fn check_contents(&self, index: u64) -> CheckResult {
         let Some(task) = self.tables.find(self.name, index).task() else {
             return Err(format!("there is no task {:?}", self.name));
         };
-        same("the task", &self.ledger.task_id, &task.task)?;
-        same("the tally", &self.ledger.tally, &task.tally)?;
+        check_equal("the task", &self.ledger.task_id, &task.task)?;
+        check_equal("the tally", &self.ledger.tally, &task.tally)?;
         let decided = Some(task.decided_until).filter(|until| *until > Timestamp::MIN);
-        same("decided_until", &self.ledger.decided_until, &decided)?;
-        self.ledger.items.iter().try_for_each(|line| {
-            let judged = if line.run.is_some() { self.is_run(line, index) } else { self.is_range(line, index) };
-            judged.map_err(|why| format!("of the line at {}, {why}", line.scheduled_at))?;
-            let reaches = self.filter.after.is_none_or(|after| line.last >= after);
-            let begins = self.filter.before.is_none_or(|before| line.scheduled_at < before);
-            if reaches && begins { Ok(()) } else { Err(format!("the line at {} was not asked for", line.scheduled_at)) }
+        check_equal("decided_until", &self.ledger.decided_until, &decided)?;
+        self.ledger.items.iter().try_for_each(|entry| {
+            let result =
+                if entry.run.is_some() { self.check_run(entry, index) } else { self.check_range(entry, index) };
+            result.map_err(|why| format!("of the line at {}, {why}", entry.scheduled_at))?;
+            let reaches = self.filter.after.is_none_or(|after| entry.last >= after);
+            let begins = self.filter.before.is_none_or(|before| entry.scheduled_at < before);
+            if reaches && begins {
+                Ok(())
+            } else {
+                Err(format!("the line at {} was not asked for", entry.scheduled_at))
+            }
         })
     }
 
-    fn is_run(&self, line: &LedgerLineView, index: u64) -> Judged {
-        let run = line.run.and_then(|id| self.tables.facts.runs.get(&id));
+    fn check_run(&self, entry: &LedgerLineView, index: u64) -> CheckResult {
+        let run = entry.run.and_then(|id| self.tables.facts.runs.get(&id));
         let Some(row) = run.and_then(|run| row_at(run, index)) else { return Err("there is no such run".into()) };
         let occurrence = row.occurrence;
-        same("the task", &occurrence.task, &self.ledger.task_id)?;
-        same("the occurrence", &line.occurrence_id, &Some(occurrence))?;
-        same("the origin", &line.origin, &occurrence.origin.into())?;
-        same("its instants", &(line.scheduled_at, line.last), &(occurrence.scheduled_at, occurrence.scheduled_at))?;
+        check_equal("the task", &occurrence.task, &self.ledger.task_id)?;
+        check_equal("the occurrence", &entry.occurrence_id, &Some(occurrence))?;
+        check_equal("the origin", &entry.origin, &occurrence.origin.into())?;
+        check_equal(
+            "its instants",
+            &(entry.scheduled_at, entry.last),
+            &(occurrence.scheduled_at, occurrence.scheduled_at),
+        )?;
         let missed = (row.state == RunState::Missed).then_some(Reason::NotStarted);
         let kind = missed.map_or(Kind::Fired, Reason::kind);
-        same("the kind", &(line.kind, line.reason, line.count, line.version), &(kind, missed, 1, None))?;
-        same("the run's state", &line.run_state, &Some(row.state))
+        check_equal("the kind", &(entry.kind, entry.reason, entry.count, entry.version), &(kind, missed, 1, None))?;
+        check_equal("the run's state", &entry.run_state, &Some(row.state))
     }
 
-    fn is_range(&self, line: &LedgerLineView, index: u64) -> Judged {
+    fn check_range(&self, entry: &LedgerLineView, index: u64) -> CheckResult {
         let id = self.ledger.task_id;
-        let covers = |lapse: &Lapse| lapse.last >= line.scheduled_at && lapse.first <= line.last;
-        let lapses: Vec<Lapse> = self.tables.lapses(id, index).filter(covers).collect();
-        let (Some(first), Some(last)) = (lapses.first(), lapses.last()) else { return Err("nothing lapsed".into()) };
-        same("its instants", &(line.scheduled_at, line.last), &(first.first, last.last))?;
+        let covers = |skip: &SkippedRange| skip.last >= entry.scheduled_at && skip.first <= entry.last;
+        let skips: Vec<SkippedRange> = self.tables.skips(id, index).filter(covers).collect();
+        let (Some(first), Some(last)) = (skips.first(), skips.last()) else { return Err("nothing lapsed".into()) };
+        check_equal("its instants", &(entry.scheduled_at, entry.last), &(first.first, last.last))?;
         let (reason, version) = (first.reason, first.version);
-        let whole = (reason.kind(), Some(reason), Some(version));
-        same("the kind", &(line.kind, line.reason, line.version), &whole)?;
-        if let Some(other) = lapses.iter().find(|lapse| (lapse.reason, lapse.version) != (reason, version)) {
+        let expected = (reason.kind(), Some(reason), Some(version));
+        check_equal("the kind", &(entry.kind, entry.reason, entry.version), &expected)?;
+        if let Some(other) = skips.iter().find(|skip| (skip.reason, skip.version) != (reason, version)) {
             return Err(format!("it covers {} of another kind", other.first));
         }
-        same("the count", &line.count, &lapses.iter().map(|lapse| lapse.count).sum())?;
-        let alone = OccurrenceId { task: id, scheduled_at: line.scheduled_at, origin: Origin::Schedule };
-        same("the occurrence", &line.occurrence_id, &Some(alone).filter(|_| line.count == 1))?;
-        same("the run's state", &line.run_state, &None)?;
+        check_equal("the count", &entry.count, &skips.iter().map(|skip| skip.count).sum())?;
+        let single = OccurrenceId { task: id, scheduled_at: entry.scheduled_at, origin: Origin::Schedule };
+        check_equal("the occurrence", &entry.occurrence_id, &Some(single).filter(|_| entry.count == 1))?;
+        check_equal("the run's state", &entry.run_state, &None)?;
         let fired = self.tables.runs_of(id).filter_map(|(_, run)| row_at(run, index)).find(|row| {
             let at = row.occurrence.scheduled_at;
-            row.is_scheduled() && at >= line.scheduled_at && at <= line.last
+            row.is_scheduled() && at >= entry.scheduled_at && at <= entry.last
         });
         match fired {
             Some(row) => Err(format!("it covers {}, which fired", row.occurrence.scheduled_at)),
@@ -144,64 +153,64 @@ impl Reading<'_, '_, '_> {
 
     /// The lines that belong to the ledger after an entry, ranges as they are shown. One that is not shown is owed where no
     /// line on a page before can have covered it.
-    fn list(&self, index: u64) -> (List<Place>, u64) {
+    fn list(&self, index: u64) -> (List<LedgerKey>, u64) {
         let named = self.tables.find(self.name, index);
         let Some(task) = named.task() else { return (Vec::new(), 0) };
-        let nothing_folded = self.ledger.folded == Tally::default();
-        let mut decided: Vec<Decided> = Vec::new();
-        for run in listed(self.tables, named, index) {
-            let belongs = if nothing_folded { Belongs::Surely } else { run.belongs };
-            decided.push(Decided { place: run.place, last: run.place.0, lapsed: None, belongs });
+        let nothing_compacted = self.ledger.folded == Tally::default();
+        let mut decided: Vec<Decision> = Vec::new();
+        for run in listed_runs(self.tables, named, index) {
+            let membership = if nothing_compacted { Membership::Required } else { run.membership };
+            decided.push(Decision { key: run.key, last: run.key.0, skipped: None, membership });
         }
-        for lapse in self.tables.lapses(task.task, index) {
-            let lapsed = Some((lapse.reason, lapse.version));
-            decided.push(Decided { place: (lapse.first, 0), last: lapse.last, lapsed, belongs: Belongs::Perhaps });
+        for skip in self.tables.skips(task.task, index) {
+            let skipped = Some((skip.reason, skip.version));
+            decided.push(Decision { key: (skip.first, 0), last: skip.last, skipped, membership: Membership::Optional });
         }
-        decided.sort_unstable_by_key(|decided| decided.place);
+        decided.sort_unstable_by_key(|decided| decided.key);
         let rows = decided.len() as u64;
-        let mut list: List<Place> = Vec::new();
+        let mut list: List<LedgerKey> = Vec::new();
         // Of the schedules' occurrences, the one before.
-        let mut before = None;
-        for Decided { place, last, lapsed, mut belongs } in decided {
-            let begins = lapsed.is_none() || before != Some(lapsed);
-            if place.1 == 0 {
-                before = Some(lapsed);
+        let mut previous = None;
+        for Decision { key, last, skipped, mut membership } in decided {
+            let starts_range = skipped.is_none() || previous != Some(skipped);
+            if key.1 == 0 {
+                previous = Some(skipped);
             }
-            if lapsed.is_some()
-                && let Some(line) = self.ledger.items.iter().find(|line| covers(line, place))
+            if skipped.is_some()
+                && let Some(entry) = self.ledger.items.iter().find(|entry| covers(entry, key))
             {
-                let shown = (line.scheduled_at, 0);
+                let shown = (entry.scheduled_at, 0);
                 if list.last().is_none_or(|(key, _)| *key != shown) {
-                    list.push((shown, Belongs::Perhaps));
+                    list.push((shown, Membership::Optional));
                 }
                 continue;
             }
             let LedgerFilter { after, before } = *self.filter;
-            if after.is_some_and(|after| last < after) || before.is_some_and(|before| place.0 >= before) {
+            if after.is_some_and(|after| last < after) || before.is_some_and(|before| key.0 >= before) {
                 continue;
             }
-            let reaches_in = after.is_some_and(|after| place.0 < after);
-            if lapsed.is_some() && nothing_folded && (self.is_first || begins) {
-                belongs = Belongs::Surely;
+            let reaches_in = after.is_some_and(|after| key.0 < after);
+            if skipped.is_some() && nothing_compacted && (self.is_first_page || starts_range) {
+                membership = Membership::Required;
             }
-            if lapsed.is_some() && !self.finds_what_reaches && (reaches_in || after.is_some()) {
-                belongs = Belongs::Perhaps;
+            if skipped.is_some() && !self.finds_overlapping_range && (reaches_in || after.is_some()) {
+                membership = Membership::Optional;
             }
-            list.push((place, belongs));
+            list.push((key, membership));
         }
         list.sort_unstable_by_key(|(key, _)| *key);
         (list, rows)
     }
 }
 
-fn covers(line: &LedgerLineView, place: Place) -> bool {
-    line.run.is_none() && line.scheduled_at <= place.0 && place.0 <= line.last
+fn covers(entry: &LedgerLineView, key: LedgerKey) -> bool {
+    entry.run.is_none() && entry.scheduled_at <= key.0 && key.0 <= entry.last
 }
 
 /// One decision: a run, or occurrences that lapsed together, and why.
-struct Decided {
-    place: Place,
+struct Decision {
+    key: LedgerKey,
     last: Timestamp,
-    lapsed: Option<(Reason, u32)>,
-    belongs: Belongs,
+    skipped: Option<(Reason, u32)>,
+    membership: Membership,
 }

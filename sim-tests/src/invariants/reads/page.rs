@@ -7,26 +7,26 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use super::Judged;
+use super::CheckResult;
 use crate::invariants::tables::Window;
 
 /// Whether something belongs to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Belongs {
-    Surely,
+pub enum Membership {
+    Required,
     /// It may have gone without a trace, or nobody knows its definition.
-    Perhaps,
+    Optional,
 }
 
 /// What belongs to a list in one state, in the list's order.
-pub type List<K> = Vec<(K, Belongs)>;
+pub type List<K> = Vec<(K, Membership)>;
 
 /// A page as it was answered.
 pub struct Page<K> {
     pub op: u64,
     pub follows: Option<u64>,
     /// Of its items.
-    pub shown: Vec<K>,
+    pub keys: Vec<K>,
     /// The most items that it has room for.
     pub limit: u64,
     /// It says that there is another.
@@ -36,7 +36,7 @@ pub struct Page<K> {
 
 /// Where a page ended.
 #[derive(Clone)]
-struct End<K> {
+struct PageEnd<K> {
     /// The last that is known to lie before it.
     after: Option<K>,
     /// That is where it is.
@@ -46,7 +46,7 @@ struct End<K> {
 }
 
 /// The pages so far, by operation.
-pub struct Pages<K>(BTreeMap<u64, End<K>>);
+pub struct Pages<K>(BTreeMap<u64, PageEnd<K>>);
 
 impl<K> Default for Pages<K> {
     fn default() -> Self {
@@ -55,93 +55,95 @@ impl<K> Default for Pages<K> {
 }
 
 /// How the tables answer for a page.
-pub struct Witness<M, F, L> {
+pub struct ListModel<M, F, L> {
     /// The states of a window that may differ.
-    pub moments: M,
+    pub states: M,
     /// Whether the items are as a state has them.
-    pub fits: F,
+    pub check_items: F,
     /// The list in a state, and how many rows had to be looked at for it at most.
     pub list: L,
     /// Rows that one page looks at.
-    pub scan: u64,
+    pub scan_limit: u64,
 }
 
 impl<K: Ord + Clone + Debug> Pages<K> {
-    pub fn judge<M, F, L>(&mut self, page: Page<K>, witness: Witness<M, F, L>) -> Judged
+    pub fn check<M, F, L>(&mut self, page: Page<K>, model: ListModel<M, F, L>) -> CheckResult
     where
         M: Fn(Window) -> Vec<u64>,
-        F: Fn(u64) -> Judged,
+        F: Fn(u64) -> CheckResult,
         L: Fn(u64) -> (List<K>, u64),
     {
-        let start = End { after: None, exact: true, since: page.window.first };
+        let start = PageEnd { after: None, exact: true, since: page.window.first };
         let from = match page.follows {
             None => start,
             // One that is not in the history tells nothing of where this page begins.
-            Some(op) => self.0.get(&op).cloned().unwrap_or(End { exact: false, ..start }),
+            Some(op) => self.0.get(&op).cloned().unwrap_or(PageEnd { exact: false, ..start }),
         };
         self.0.insert(page.op, end_of(&page, &from));
-        let Page { shown, limit, more, window, .. } = &page;
-        if shown.len() as u64 > *limit {
-            return Err(format!("a page of {limit} has {} items", shown.len()));
+        let Page { keys, limit, more, window, .. } = &page;
+        if keys.len() as u64 > *limit {
+            return Err(format!("a page of {limit} has {} items", keys.len()));
         }
-        if let Some(pair) = shown.windows(2).find(|pair| pair[0] >= pair[1]) {
+        if let Some(pair) = keys.windows(2).find(|pair| pair[0] >= pair[1]) {
             return Err(format!("{:?} stands before {:?}", pair[0], pair[1]));
         }
-        if let (Some(after), Some(first)) = (&from.after, shown.first())
+        if let (Some(after), Some(first)) = (&from.after, keys.first())
             && first <= after
         {
             return Err(format!("{first:?} is on a page after that of {after:?}"));
         }
-        super::explained((witness.moments)(*window), |index| {
-            (witness.fits)(index)?;
-            let (list, rows) = (witness.list)(index);
-            if *more && (shown.len() as u64) < *limit && rows < witness.scan {
-                return Err(format!("the page has room, and ended before it had looked at {} rows", witness.scan));
+        super::check_any_state((model.states)(*window), |index| {
+            (model.check_items)(index)?;
+            let (list, rows) = (model.list)(index);
+            if *more && (keys.len() as u64) < *limit && rows < model.scan_limit {
+                return Err(format!("the page has room, and ended before it had looked at {} rows", model.scan_limit));
             }
-            is_whole(&list, shown, &from, *more)
+            check_complete(&list, keys, &from, *more)
         })?;
         if from.exact {
             return Ok(());
         }
         let since = Window { first: from.since.min(window.first), last: window.last };
-        let lists: Vec<List<K>> = (witness.moments)(since).into_iter().map(|index| (witness.list)(index).0).collect();
-        let always = |key: &K| lists.iter().all(|list| belongs(list, key) == Some(Belongs::Surely));
+        let lists: Vec<List<K>> = (model.states)(since).into_iter().map(|index| (model.list)(index).0).collect();
+        let always_required = |key: &K| lists.iter().all(|list| membership_of(list, key) == Some(Membership::Required));
         let in_gap = |key: &K| {
-            let behind = from.after.as_ref().is_none_or(|after| key > after);
-            behind && shown.first().map_or(!*more, |first| key < first)
+            let is_after = from.after.as_ref().is_none_or(|after| key > after);
+            is_after && keys.first().map_or(!*more, |first| key < first)
         };
-        match lists.first().into_iter().flatten().find(|(key, _)| in_gap(key) && always(key)) {
+        match lists.first().into_iter().flatten().find(|(key, _)| in_gap(key) && always_required(key)) {
             Some((key, _)) => Err(format!("{key:?} was there all the time, and is on no page")),
             None => Ok(()),
         }
     }
 }
 
-fn end_of<K: Clone>(page: &Page<K>, from: &End<K>) -> End<K> {
+fn end_of<K: Clone>(page: &Page<K>, from: &PageEnd<K>) -> PageEnd<K> {
     let since = page.window.first;
-    match page.shown.last() {
-        Some(last) => End { after: Some(last.clone()), exact: page.shown.len() as u64 >= page.limit, since },
-        None => End { after: from.after.clone(), exact: false, since: if from.exact { since } else { from.since } },
+    match page.keys.last() {
+        Some(last) => PageEnd { after: Some(last.clone()), exact: page.keys.len() as u64 >= page.limit, since },
+        None => PageEnd { after: from.after.clone(), exact: false, since: if from.exact { since } else { from.since } },
     }
 }
 
-fn belongs<K: Ord>(list: &List<K>, key: &K) -> Option<Belongs> {
-    list.binary_search_by(|(other, _)| other.cmp(key)).ok().map(|place| list[place].1)
+fn membership_of<K: Ord>(list: &List<K>, key: &K) -> Option<Membership> {
+    list.binary_search_by(|(other, _)| other.cmp(key)).ok().map(|position| list[position].1)
 }
 
 /// Whether a page shows all of a list that lies between where it begins and where it ends, and nothing else.
-fn is_whole<K: Ord + Debug>(list: &List<K>, shown: &[K], from: &End<K>, more: bool) -> Judged {
-    if let Some(key) = shown.iter().find(|key| belongs(list, key).is_none()) {
+fn check_complete<K: Ord + Debug>(list: &List<K>, keys: &[K], from: &PageEnd<K>, more: bool) -> CheckResult {
+    if let Some(key) = keys.iter().find(|key| membership_of(list, key).is_none()) {
         return Err(format!("{key:?} does not belong to the list"));
     }
-    let begins = |key: &K| match (from.exact, shown.first()) {
+    let after_start = |key: &K| match (from.exact, keys.first()) {
         (true, _) => from.after.as_ref().is_none_or(|after| key > after),
         (false, Some(first)) => key > first,
         (false, None) => false,
     };
-    let ends = |key: &K| !more || shown.last().is_some_and(|last| key < last);
-    let owed = list.iter().filter(|(key, belongs)| *belongs == Belongs::Surely && begins(key) && ends(key));
-    match owed.map(|(key, _)| key).find(|key| shown.binary_search(key).is_err()) {
+    let before_end = |key: &K| !more || keys.last().is_some_and(|last| key < last);
+    let required = list
+        .iter()
+        .filter(|(key, membership)| *membership == Membership::Required && after_start(key) && before_end(key));
+    match required.map(|(key, _)| key).find(|key| keys.binary_search(key).is_err()) {
         Some(key) => Err(format!("{key:?} is left out")),
         None => Ok(()),
     }

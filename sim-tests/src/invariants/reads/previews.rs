@@ -6,57 +6,68 @@
 use campanile_model::api::NextView;
 use campanile_model::{Millis, Schedule, TaskSpec, TaskStatus, Timestamp};
 
-use super::{Asked, Judged, explained};
-use crate::expect::{self, Anchors};
-use crate::invariants::story::{Story, Version};
+use super::{CheckResult, CompletedRead, check_any_state};
+use crate::invariants::task_timeline::{TaskTimeline, Version};
+use crate::oracle::{self, Anchors};
 
 /// How many were asked for, and after what.
-type Wanted = (u32, Option<Timestamp>);
+type PreviewQuery = (u32, Option<Timestamp>);
 
 /// The second opinion looks no further than this for what a preview may have cut short.
 const HORIZON: Millis = Millis::from_days(400);
 /// A clock whose error is more periods than this is not followed through all of them.
-const MOST_PERIODS: u64 = 100;
+const MAX_PERIODS: u64 = 100;
 
 /// A definition that nobody has put. Its task would be created by the node's clock, and have no name.
-pub fn of_spec(asked: &Asked, spec: &TaskSpec, (count, after): Wanted, items: &[NextView]) -> Judged {
-    let (from, to) = clock(asked);
-    let spread = expect::spread_of(&asked.tables.facts.history.header.namespace, "");
+pub fn check_spec_preview(
+    read: &CompletedRead,
+    spec: &TaskSpec,
+    (count, after): PreviewQuery,
+    items: &[NextView],
+) -> CheckResult {
+    let (from, to) = clock_range(read);
+    let spread = oracle::spread_of(&read.tables.facts.history.header.namespace, "");
     let after = after.unwrap_or(Timestamp::MIN);
-    let count = at_most(count, spec.remaining);
-    let mut against = String::new();
-    for now in readings(spec, spread, items, from, to) {
+    let count = cap_count(count, spec.remaining);
+    let mut mismatch = String::new();
+    for now in candidate_readings(spec, spread, items, from, to) {
         let anchors = Anchors { created_at: now, version_at: now, since: now, spread };
-        match is_preview(spec, anchors, (after, after), count, items, true) {
+        match check_preview(spec, anchors, (after, after), count, items, true) {
             Ok(()) => return Ok(()),
-            Err(why) => against = format!("were it {now} for the node, {why}"),
+            Err(why) => mismatch = format!("were it {now} for the node, {why}"),
         }
     }
-    Err(against)
+    Err(mismatch)
 }
 
 /// What the clock of the node that was asked may have shown meanwhile.
-fn clock(asked: &Asked) -> (Timestamp, Timestamp) {
-    let facts = asked.tables.facts;
-    let error = Millis(facts.wrong_by(asked.operation.node, asked.operation.invoked, asked.t));
+fn clock_range(read: &CompletedRead) -> (Timestamp, Timestamp) {
+    let facts = read.tables.facts;
+    let error = Millis(facts.clock_skew_ms(read.operation.node, read.operation.invoked, read.t));
     let at = |t: u64| Timestamp::from_millis(facts.history.wall_ms(t));
-    (at(asked.operation.invoked).saturating_sub(error), at(asked.t).saturating_add(error))
+    (at(read.operation.invoked).saturating_sub(error), at(read.t).saturating_add(error))
 }
 
 /// The readings of a clock between two from which the definition's occurrences differ, as far as what is shown depends on
 /// them: the ends, those right before and at what is shown, and those from which a delay, a period or jitter leads to it.
-fn readings(spec: &TaskSpec, spread: u64, items: &[NextView], from: Timestamp, to: Timestamp) -> Vec<Timestamp> {
+fn candidate_readings(
+    spec: &TaskSpec,
+    spread: u64,
+    items: &[NextView],
+    from: Timestamp,
+    to: Timestamp,
+) -> Vec<Timestamp> {
     let mut found = vec![from, to];
     for NextView { scheduled_at: at, due_at } in items.iter().copied() {
         found.extend([at, at.saturating_sub(Millis(1))]);
         // What lies in the past is due from now on.
-        found.extend([due_at, due_at.saturating_sub(expect::jitter(spec, spread))]);
+        found.extend([due_at, due_at.saturating_sub(oracle::jitter(spec, spread))]);
         for schedule in &spec.schedules {
             match schedule {
                 Schedule::Delay(delay) => found.push(at.saturating_sub(Millis(delay.0.max(1)))),
                 Schedule::Every(period) if spec.start_at.is_none() => {
                     let fewest = at.since(to).0 / period.0.max(1);
-                    let most = (at.since(from).0 / period.0.max(1)).min(fewest + MOST_PERIODS);
+                    let most = (at.since(from).0 / period.0.max(1)).min(fewest + MAX_PERIODS);
                     let back = |periods: u64| at.saturating_sub(Millis(period.0.saturating_mul(periods)));
                     found.extend((fewest..=most).map(back));
                 }
@@ -67,7 +78,7 @@ fn readings(spec: &TaskSpec, spread: u64, items: &[NextView], from: Timestamp, t
     // An occurrence that was just missed is the other kind of edge.
     let passed = items.first().map_or(to, |first| first.scheduled_at.min(to));
     let anchors = Anchors { created_at: from, version_at: from, since: from, spread };
-    found.extend(expect::occurrences(spec, anchors, from, passed).unwrap_or_default());
+    found.extend(oracle::occurrences(spec, anchors, from, passed).unwrap_or_default());
     found.retain(|at| *at >= from && *at <= to);
     found.sort_unstable();
     found.dedup();
@@ -75,70 +86,75 @@ fn readings(spec: &TaskSpec, spread: u64, items: &[NextView], from: Timestamp, t
 }
 
 /// A task's. Nothing, where its definition or its hash is not known.
-pub fn of_task(
-    asked: &Asked,
-    stories: &[Story],
+pub fn check_task_preview(
+    read: &CompletedRead,
+    timelines: &[TaskTimeline],
     name: &str,
-    (count, after): Wanted,
+    (count, after): PreviewQuery,
     items: &[NextView],
-) -> Option<Judged> {
-    let (tables, window) = (asked.tables, asked.window);
-    let (from, to) = clock(asked);
-    let asked_after = (after.unwrap_or(from), after.unwrap_or(to));
+) -> Option<CheckResult> {
+    let (tables, window) = (read.tables, read.window);
+    let (from, to) = clock_range(read);
+    let requested_after = (after.unwrap_or(from), after.unwrap_or(to));
     let mut unknown = false;
-    let judged = explained(tables.moments_of_name(name, window), |index| {
+    let result = check_any_state(tables.name_states(name, window), |index| {
         let Some(row) = tables.find(name, index).task() else { return Err(format!("there is no task {name:?}")) };
-        let story = stories.iter().find(|story| story.id == row.task);
-        let version = story.and_then(|story| story.versions.iter().find(|version| version.number == row.version));
-        let (Some(story), Some(version)) = (story, version.filter(|version| !version.specs.is_empty())) else {
+        let timeline = timelines.iter().find(|timeline| timeline.id == row.task);
+        let version =
+            timeline.and_then(|timeline| timeline.versions.iter().find(|version| version.number == row.version));
+        let (Some(timeline), Some(version)) = (timeline, version.filter(|version| !version.specs.is_empty())) else {
             unknown = true;
             return Err("nobody knows its definition".into());
         };
-        if version.over && items.is_empty() {
+        if version.starts_finished && items.is_empty() {
             return Ok(());
         }
         if row.status == TaskStatus::Finished && !items.is_empty() {
             return Err("it has finished, and occurrences are shown".into());
         }
-        let count = at_most(count, row.remaining);
-        let between = (asked_after.0.max(row.decided_until), asked_after.1.max(row.decided_until));
-        let mut against = String::new();
-        for (spec, anchors) in version.specs.iter().flat_map(|spec| anchors(story, version, spec)) {
-            match is_preview(spec, anchors, between, count, items, story.is_named()) {
+        let count = cap_count(count, row.remaining);
+        let between = (requested_after.0.max(row.decided_until), requested_after.1.max(row.decided_until));
+        let mut mismatch = String::new();
+        for (spec, anchors) in version.specs.iter().flat_map(|spec| candidate_anchors(timeline, version, spec)) {
+            match check_preview(spec, anchors, between, count, items, timeline.is_named()) {
                 Ok(()) => return Ok(()),
-                Err(why) => against = why,
+                Err(why) => mismatch = why,
             }
         }
-        Err(format!("version {}: {against}", version.number))
+        Err(format!("version {}: {mismatch}", version.number))
     });
-    if judged.is_err() && unknown { None } else { Some(judged) }
+    if result.is_err() && unknown { None } else { Some(result) }
 }
 
 /// What a version's times are counted from; two answers, where it is not known what was there before it.
-fn anchors<'h>(story: &Story<'h>, version: &Version<'h>, spec: &'h TaskSpec) -> Vec<(&'h TaskSpec, Anchors)> {
-    let known = story.anchors(version, spec);
+fn candidate_anchors<'h>(
+    timeline: &TaskTimeline<'h>,
+    version: &Version<'h>,
+    spec: &'h TaskSpec,
+) -> Vec<(&'h TaskSpec, Anchors)> {
+    let known = timeline.anchors(version, spec);
     let mut found = vec![(spec, known)];
-    let place = version.specs.iter().position(|other| std::ptr::eq(*other, spec));
-    if place.and_then(|place| version.since.get(place)).is_none_or(|since| !since.certain) {
+    let position = version.specs.iter().position(|other| std::ptr::eq(*other, spec));
+    if position.and_then(|position| version.since.get(position)).is_none_or(|since| !since.certain) {
         found.push((spec, Anchors { since: version.at, ..known }));
     }
     found
 }
 
 /// As many as were asked for, unless fewer fires are left.
-fn at_most(count: u32, left: Option<u32>) -> u32 {
-    left.map_or(count, |left| count.min(left))
+fn cap_count(count: u32, remaining: Option<u32>) -> u32 {
+    remaining.map_or(count, |remaining| count.min(remaining))
 }
 
 /// Whether these are the first `count` occurrences after an instant that lies between two.
-fn is_preview(
+fn check_preview(
     spec: &TaskSpec,
     anchors: Anchors,
     (from, to): (Timestamp, Timestamp),
     count: u32,
     items: &[NextView],
     knows_hash: bool,
-) -> Judged {
+) -> CheckResult {
     if items.len() > count as usize {
         return Err(format!("{count} were asked for or may fire, and {} are shown", items.len()));
     }
@@ -150,32 +166,32 @@ fn is_preview(
     let until = match (last, spec.end_at) {
         (Some(last), _) if is_full => last,
         (_, Some(end)) => end,
-        (_, None) if goes_on(spec) => return Err(format!("it is cut short after {last:?}")),
+        (_, None) if is_endless(spec) => return Err(format!("it is cut short after {last:?}")),
         (last, None) => last.unwrap_or(to).max(to).max(anchors.version_at).saturating_add(HORIZON),
     };
-    let expected = match expect::occurrences(spec, anchors, from, until) {
+    let expected = match oracle::occurrences(spec, anchors, from, until) {
         Ok(expected) => expected,
         Err(unreadable) => return Err(unreadable.to_string()),
     };
     // What lies between may have been over or not.
     let skipped = expected.len().saturating_sub(items.len());
-    let (over, shown) = expected.split_at(skipped);
-    if let Some(at) = over.iter().find(|at| **at > to) {
+    let (omitted, listed) = expected.split_at(skipped);
+    if let Some(at) = omitted.iter().find(|at| **at > to) {
         return Err(format!("the occurrence at {at} is left out"));
     }
-    if shown.len() < items.len() {
-        return Err(format!("{} occurrences are shown, and there are {}", items.len(), shown.len()));
+    if listed.len() < items.len() {
+        return Err(format!("{} occurrences are shown, and there are {}", items.len(), listed.len()));
     }
-    for (item, at) in items.iter().zip(shown) {
-        super::same("an occurrence", &item.scheduled_at, at)?;
+    for (item, at) in items.iter().zip(listed) {
+        super::check_equal("an occurrence", &item.scheduled_at, at)?;
         if knows_hash {
-            super::same("when it is due", &item.due_at, &expect::due_at(spec, anchors, *at))?;
+            super::check_equal("when it is due", &item.due_at, &oracle::due_at(spec, anchors, *at))?;
         }
     }
     Ok(())
 }
 
 /// Whether a definition that nothing ends has occurrences for ever.
-fn goes_on(spec: &TaskSpec) -> bool {
-    !spec.schedules.is_empty() && spec.end_at.is_none() && spec.schedules.iter().any(expect::goes_on)
+fn is_endless(spec: &TaskSpec) -> bool {
+    !spec.schedules.is_empty() && spec.end_at.is_none() && spec.schedules.iter().any(oracle::is_endless)
 }

@@ -6,17 +6,17 @@ use campanile_model::api::RunView;
 use campanile_model::{OccurrenceId, Origin, RunId, RunState, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
-use super::page::{Belongs, Page, Pages, Witness};
-use super::{Asked, Judged, explained, same};
+use super::page::{ListModel, Membership, Page, Pages};
+use super::{CheckResult, CompletedRead, check_any_state, check_equal};
 use crate::history::{Paging, RunRow};
 use crate::invariants::index::RunFacts;
-use crate::invariants::retention_kept::least_kept;
-use crate::invariants::tables::{Named, Tables};
+use crate::invariants::retention_kept::min_retention;
+use crate::invariants::tables::{NameBinding, Tables};
 
 /// Where a run stands in its task's ledger.
-pub type Place = (Timestamp, u32);
+pub type LedgerKey = (Timestamp, u32);
 
-pub fn place(occurrence: OccurrenceId) -> Place {
+pub fn ledger_key(occurrence: OccurrenceId) -> LedgerKey {
     let origin = match occurrence.origin {
         Origin::Schedule => 0,
         Origin::Manual(nth) => nth,
@@ -25,132 +25,137 @@ pub fn place(occurrence: OccurrenceId) -> Place {
 }
 
 pub fn row_at<'h>(run: &RunFacts<'h>, index: u64) -> Option<&'h RunRow> {
-    let next = run.rows.partition_point(|row| row.it.index <= index);
-    Some(run.rows.get(next.checked_sub(1)?)?.it)
+    let next = run.rows.partition_point(|row| row.value.index <= index);
+    Some(run.rows.get(next.checked_sub(1)?)?.value)
 }
 
 /// A run that was asked for.
-pub fn one(asked: &Asked, id: RunId, view: &RunView) -> Judged {
-    same("the run", &view.id, &id)?;
-    explained(asked.tables.moments_of(view.task_id, asked.window), |index| shows(asked.tables, view, index))
+pub fn check_run(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult {
+    check_equal("the run", &view.id, &id)?;
+    check_any_state(read.tables.task_states(view.task_id, read.window), |index| check_view(read.tables, view, index))
 }
 
 /// One that was cancelled.
-pub fn cancelled(asked: &Asked, id: RunId, view: &RunView) -> Judged {
-    same("the state of what was cancelled", &view.state, &RunState::Cancelled)?;
-    one(asked, id, view)
+pub fn check_cancelled(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult {
+    check_equal("the state of what was cancelled", &view.state, &RunState::Cancelled)?;
+    check_run(read, id, view)
 }
 
 /// Whether a run reads so after an entry.
-fn shows(tables: &Tables, view: &RunView, index: u64) -> Judged {
+fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
     let run = tables.facts.runs.get(&view.id);
     let Some((run, row)) = run.and_then(|run| Some((run, row_at(run, index)?))) else {
         return Err(format!("there is no run {}", view.id));
     };
-    same("the occurrence", &view.occurrence_id, &row.occurrence)?;
-    same("the task", &view.task_id, &row.occurrence.task)?;
-    same("the version", &view.version, &row.version)?;
-    same("the origin", &view.origin, &row.occurrence.origin.into())?;
-    same("scheduled_at", &view.scheduled_at, &row.occurrence.scheduled_at)?;
-    same("due_at", &view.due_at, &row.due_at)?;
-    same("fired_at", &view.fired_at, &row.fired_at)?;
-    same("the state", &view.state, &row.state)?;
-    same("the attempt", &view.attempt, &row.attempt)?;
-    same("the token", &view.fencing_token, &row.token)?;
-    same("the node", &view.node, &row.owner)?;
-    same("retry_at", &view.retry_at, &row.retry_at)?;
-    same("finished_at", &view.finished_at, &row.finished_at)?;
-    same("the attempts", &view.attempts, &tables.attempts(run, index))?;
+    check_equal("the occurrence", &view.occurrence_id, &row.occurrence)?;
+    check_equal("the task", &view.task_id, &row.occurrence.task)?;
+    check_equal("the version", &view.version, &row.version)?;
+    check_equal("the origin", &view.origin, &row.occurrence.origin.into())?;
+    check_equal("scheduled_at", &view.scheduled_at, &row.occurrence.scheduled_at)?;
+    check_equal("due_at", &view.due_at, &row.due_at)?;
+    check_equal("fired_at", &view.fired_at, &row.fired_at)?;
+    check_equal("the state", &view.state, &row.state)?;
+    check_equal("the attempt", &view.attempt, &row.attempt)?;
+    check_equal("the token", &view.fencing_token, &row.token)?;
+    check_equal("the node", &view.node, &row.owner)?;
+    check_equal("retry_at", &view.retry_at, &row.retry_at)?;
+    check_equal("finished_at", &view.finished_at, &row.finished_at)?;
+    check_equal("the attempts", &view.attempts, &tables.attempts(run, index))?;
     let task = tables.task(row.occurrence.task).and_then(|task| task.after(index));
     match (&view.task, task) {
-        (Some(name), Some(row)) => same("the task's name", name, &row.name),
+        (Some(name), Some(row)) => check_equal("the task's name", name, &row.name),
         (Some(name), None) => Err(format!("there is no task {name:?}")),
         // It goes a while after it was deleted, or has expired.
         (None, task) => {
-            let may_be_gone = |row| tables.may_be_gone(row, index);
+            let may_be_gone = |row| tables.may_have_expired(row, index);
             let gone = task.is_none_or(|row| row.status == campanile_model::TaskStatus::Deleted || may_be_gone(row));
             if gone { Ok(()) } else { Err("its task is there, and is not named".into()) }
         }
     }
 }
 
-pub fn page(
-    asked: &Asked,
-    pages: &mut Pages<Reverse<Place>>,
+pub fn check_page(
+    read: &CompletedRead,
+    pages: &mut Pages<Reverse<LedgerKey>>,
     (name, state): (&str, Option<RunState>),
     paging: &Paging,
     items: &[RunView],
     more: bool,
-) -> Judged {
-    let (tables, window) = (asked.tables, asked.window);
+) -> CheckResult {
+    let (tables, window) = (read.tables, read.window);
     let header = &tables.facts.history.header;
-    let usual = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
+    let default_limit = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
     let page = Page {
-        op: asked.operation.id,
+        op: read.operation.id,
         follows: paging.follows,
-        shown: items.iter().map(|run| Reverse(place(run.occurrence_id))).collect(),
-        limit: paging.limit.map_or(usual, u64::from),
+        keys: items.iter().map(|run| Reverse(ledger_key(run.occurrence_id))).collect(),
+        limit: paging.limit.map_or(default_limit, u64::from),
         more,
         window,
     };
-    let witness = Witness {
-        moments: |window| tables.moments_of_name(name, window),
-        fits: |index| {
+    let model = ListModel {
+        states: |window| tables.name_states(name, window),
+        check_items: |index| {
             let Some(task) = tables.find(name, index).task() else { return Err(format!("there is no task {name:?}")) };
             items.iter().try_for_each(|run| {
-                same("the task", &run.task_id, &task.task)?;
-                same("the name", &run.task.as_deref(), &Some(task.name.as_str()))?;
-                shows(tables, run, index).map_err(|why| format!("of run {}, {why}", run.id))?;
+                check_equal("the task", &run.task_id, &task.task)?;
+                check_equal("the name", &run.task.as_deref(), &Some(task.name.as_str()))?;
+                check_view(tables, run, index).map_err(|why| format!("of run {}, {why}", run.id))?;
                 if state.is_none_or(|state| run.state == state) { Ok(()) } else { Err("not asked for".into()) }
             })
         },
         list: |index| {
-            let runs = listed(tables, tables.find(name, index), index);
+            let runs = listed_runs(tables, tables.find(name, index), index);
             let task = tables.find(name, index).task();
-            let rows = runs.len() + task.map_or(0, |task| tables.lapses(task.task, index).count());
-            let wanted = runs.into_iter().filter(|run| state.is_none_or(|state| run.row.state == state));
-            let mut list: Vec<_> = wanted.map(|run| (Reverse(run.place), run.belongs)).collect();
+            let rows = runs.len() + task.map_or(0, |task| tables.skips(task.task, index).count());
+            let matching = runs.into_iter().filter(|run| state.is_none_or(|state| run.row.state == state));
+            let mut list: Vec<_> = matching.map(|run| (Reverse(run.key), run.membership)).collect();
             list.reverse();
             (list, rows as u64)
         },
-        scan: header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64),
+        scan_limit: header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64),
     };
-    pages.judge(page, witness)
+    pages.check(page, model)
 }
 
 /// A run in its task's ledger.
-pub struct Listed<'h> {
-    pub place: Place,
+pub struct ListedRun<'h> {
+    pub key: LedgerKey,
     pub row: &'h RunRow,
-    pub belongs: Belongs,
+    pub membership: Membership,
 }
 
 /// A task's runs after an entry, in the order of its ledger. Those that retention may have folded are there perhaps.
-pub fn listed<'h>(tables: &Tables<'_, 'h>, named: Named<'h>, index: u64) -> Vec<Listed<'h>> {
+pub fn listed_runs<'h>(tables: &Tables<'_, 'h>, named: NameBinding<'h>, index: u64) -> Vec<ListedRun<'h>> {
     let Some((id, task)) = named.task().and_then(|row| Some((row.task, tables.task(row.task)?))) else {
         return Vec::new();
     };
     let facts = tables.facts;
     let mut runs: Vec<_> = tables
         .runs_of(id)
-        .filter_map(|(id, run)| row_at(run, index).map(|row| (place(row.occurrence), id, run, row)))
+        .filter_map(|(id, run)| row_at(run, index).map(|row| (ledger_key(row.occurrence), id, run, row)))
         .collect();
-    runs.sort_unstable_by_key(|(place, ..)| *place);
-    let least = least_kept(facts, id, task);
-    let most = facts.history.header.bound(Bound::LedgerLines, limits::LEDGER_LINES.into());
-    let is_small = most < u64::from(limits::LEDGER_LINES);
+    runs.sort_unstable_by_key(|(key, ..)| *key);
+    let min_retention = min_retention(facts, id, task);
+    let ledger_limit = facts.history.header.bound(Bound::LedgerEntries, limits::LEDGER_LINES.into());
+    let is_small = ledger_limit < u64::from(limits::LEDGER_LINES);
     let now = tables.time(index).unwrap_or(Timestamp::MIN);
     let count = runs.len();
-    let goes = tables.may_have_begun_to_go(task, index);
+    let removal_may_have_started = tables.removal_may_have_started(task, index);
     let mut found = Vec::with_capacity(count);
-    for (nth, (place, _, run, row)) in runs.into_iter().enumerate() {
+    for (nth, (key, _, run, row)) in runs.into_iter().enumerate() {
         // One that is live is not folded, and holds up no others.
-        let held = !row.state.is_finished();
-        let by_policy =
-            least.is_some_and(|least| count - nth - 1 < least.runs as usize || place.0.saturating_add(least.age) > now);
-        let stays = held || run.in_the_end.is_some() || (by_policy && !is_small && !goes);
-        let sure = stays && matches!(named, Named::Task(_));
-        found.push(Listed { place, row, belongs: if sure { Belongs::Surely } else { Belongs::Perhaps } });
+        let is_live = !row.state.is_finished();
+        let by_policy = min_retention.is_some_and(|min_retention| {
+            count - nth - 1 < min_retention.runs as usize || key.0.saturating_add(min_retention.age) > now
+        });
+        let is_retained = is_live || run.final_view.is_some() || (by_policy && !is_small && !removal_may_have_started);
+        let is_required = is_retained && matches!(named, NameBinding::Task(_));
+        found.push(ListedRun {
+            key,
+            row,
+            membership: if is_required { Membership::Required } else { Membership::Optional },
+        });
     }
     found
 }

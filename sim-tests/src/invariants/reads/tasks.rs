@@ -4,14 +4,14 @@ use campanile_model::api::{TaskView, TaskWritten};
 use campanile_model::{TaskId, TaskSpec, TaskStatus, Timestamp, limits};
 use campanile_seam::sim::Bound;
 
-use super::page::{Belongs, Page, Pages, Witness};
-use super::{Asked, Judged, explained, same};
+use super::page::{ListModel, Membership, Page, Pages};
+use super::{CheckResult, CompletedRead, check_any_state, check_equal};
 use crate::history::{Action, Paging, TaskFilter, TaskRow};
 use crate::invariants::linearizable::same_spec;
-use crate::invariants::tables::{Named, Tables};
+use crate::invariants::tables::{NameBinding, Tables};
 
 /// What a signing secret reads as.
-const HIDDEN: &str = "whsec_***";
+const REDACTED_SECRET: &str = "whsec_***";
 
 /// Where a task stands in lists: those with a name by their names, then the others by their ids.
 pub type Key = (Option<TaskId>, String);
@@ -24,58 +24,58 @@ fn key(id: TaskId, name: &str) -> Key {
 }
 
 /// A task that was asked for by name, or by the id that is one's name.
-pub fn one(asked: &Asked, name: &str, view: &TaskView) -> Judged {
+pub fn check_task(read: &CompletedRead, name: &str, view: &TaskView) -> CheckResult {
     if view.name != name && view.id.to_string() != name {
         return Err(format!("{name:?} was asked for, and task {} ({:?}) is the answer", view.id, view.name));
     }
     // It may have expired without a row, and its name be another's by the time of the answer.
-    explained(asked.tables.moments_of_name(&view.name, asked.window), |index| shows(asked.tables, view, index))
+    check_any_state(read.tables.name_states(&view.name, read.window), |index| check_view(read.tables, view, index))
 }
 
 /// What a write answers: the row that it left, or that it found as it was to be. Under an idempotency key it may be one of
 /// long ago.
-pub fn written(asked: &Asked, action: &Action, task: &TaskWritten) -> Judged {
-    let Some(facts) = asked.tables.task(task.id) else { return Err(format!("there is no task {}", task.id)) };
+pub fn check_write(read: &CompletedRead, action: &Action, task: &TaskWritten) -> CheckResult {
+    let Some(facts) = read.tables.task(task.id) else { return Err(format!("there is no task {}", task.id)) };
     let keyed = matches!(action, Action::Put { idempotency_key: Some(_), .. });
-    let first = if keyed { 0 } else { asked.window.first };
-    let from = facts.rows.partition_point(|row| row.it.index <= first).saturating_sub(1);
-    let meanwhile = facts.rows[from..].iter().map(|row| row.it).take_while(|row| row.index <= asked.window.last);
+    let first = if keyed { 0 } else { read.window.first };
+    let from = facts.rows.partition_point(|row| row.value.index <= first).saturating_sub(1);
+    let candidates = facts.rows[from..].iter().map(|row| row.value).take_while(|row| row.index <= read.window.last);
     let next = task.next.map(|next| (next.scheduled_at, next.due_at));
-    let told = (task.version, task.state, next, task.name.as_str());
-    let rows: Vec<_> = meanwhile
+    let response = (task.version, task.state, next, task.name.as_str());
+    let rows: Vec<_> = candidates
         .map(|row| {
             let next = row.next.map(|next| (next.scheduled_at, next.due_at));
             (row.version, row.status, next, row.name.as_str())
         })
         .collect();
-    if rows.contains(&told) { Ok(()) } else { Err(format!("it was told {told:?}, and the rows were {rows:?}")) }
+    if rows.contains(&response) { Ok(()) } else { Err(format!("it was told {response:?}, and the rows were {rows:?}")) }
 }
 
 /// Whether a task reads so after an entry.
-fn shows(tables: &Tables, view: &TaskView, index: u64) -> Judged {
+fn check_view(tables: &Tables, view: &TaskView, index: u64) -> CheckResult {
     let Some(row) = tables.find(&view.name, index).task().filter(|row| row.task == view.id) else {
         return Err(format!("{:?} is not task {}", view.name, view.id));
     };
-    same("the version", &view.version, &row.version)?;
-    same("the state", &view.state, &row.status)?;
+    check_equal("the version", &view.version, &row.version)?;
+    check_equal("the state", &view.state, &row.status)?;
     let due = |scheduled_at: Timestamp, due_at: Timestamp| (scheduled_at, due_at);
     let next = row.next.map(|next| due(next.scheduled_at, next.due_at));
-    same("the next occurrence", &view.next.map(|next| due(next.scheduled_at, next.due_at)), &next)?;
+    check_equal("the next occurrence", &view.next.map(|next| due(next.scheduled_at, next.due_at)), &next)?;
     let decided = Some(row.decided_until).filter(|until| *until > Timestamp::MIN);
-    same("decided_until", &view.decided_until, &decided)?;
-    same("remaining_fires", &view.remaining_fires, &row.remaining)?;
-    same("the tally", &view.tally, &row.tally)?;
-    same("created_at", &Some(view.created_at), &tables.created_at(row))?;
-    same("updated_at", &Some(view.updated_at), &tables.written_at(row))?;
-    same("the namespace", &view.namespace, &tables.facts.history.header.namespace)?;
+    check_equal("decided_until", &view.decided_until, &decided)?;
+    check_equal("remaining_fires", &view.remaining_fires, &row.remaining)?;
+    check_equal("the tally", &view.tally, &row.tally)?;
+    check_equal("created_at", &Some(view.created_at), &tables.created_at(row))?;
+    check_equal("updated_at", &Some(view.updated_at), &tables.written_at(row))?;
+    check_equal("the namespace", &view.namespace, &tables.facts.history.header.namespace)?;
     match tables.facts.spec(row.task, row.version) {
-        Some(spec) => is_spec(&view.spec, spec),
+        Some(spec) => check_spec(&view.spec, spec),
         None => Ok(()),
     }
 }
 
 /// Whether a definition reads as this one does, which hides its secret.
-fn is_spec(shown: &TaskSpec, spec: &TaskSpec) -> Judged {
+fn check_spec(shown: &TaskSpec, spec: &TaskSpec) -> CheckResult {
     if !same_spec(shown, spec) {
         return Err(format!("the definition is {shown:?} and was {spec:?}"));
     }
@@ -83,11 +83,11 @@ fn is_spec(shown: &TaskSpec, spec: &TaskSpec) -> Judged {
         campanile_model::Target::Http(target) => target.signing_secret.clone(),
         _ => None,
     };
-    same("the signing secret", &secret(shown).as_deref(), &secret(spec).map(|_| HIDDEN))
+    check_equal("the signing secret", &secret(shown).as_deref(), &secret(spec).map(|_| REDACTED_SECRET))
 }
 
 /// Whether a task's row is what the filter asks for, of all but labels.
-fn wants(filter: &TaskFilter, row: &TaskRow) -> bool {
+fn matches_row(filter: &TaskFilter, row: &TaskRow) -> bool {
     let due = row.next.map(|next| next.due_at);
     filter.prefix.as_ref().is_none_or(|prefix| row.name.starts_with(prefix))
         && row.status != TaskStatus::Deleted
@@ -96,73 +96,73 @@ fn wants(filter: &TaskFilter, row: &TaskRow) -> bool {
         && filter.due_before.is_none_or(|until| due.is_some_and(|due| due < until))
 }
 
-fn bears(filter: &TaskFilter, spec: &TaskSpec) -> bool {
+fn matches_label(filter: &TaskFilter, spec: &TaskSpec) -> bool {
     filter.label.as_ref().is_none_or(|(key, value)| spec.labels.get(key) == Some(value))
 }
 
-pub fn page(
-    asked: &Asked,
+pub fn check_page(
+    read: &CompletedRead,
     pages: &mut Pages<Key>,
     filter: &TaskFilter,
     paging: &Paging,
     items: &[TaskView],
     more: bool,
-) -> Judged {
-    let (tables, window) = (asked.tables, asked.window);
+) -> CheckResult {
+    let (tables, window) = (read.tables, read.window);
     let header = &tables.facts.history.header;
-    let usual = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
-    let limit = paging.limit.map_or(usual, u64::from);
+    let default_limit = header.bound(Bound::PageItems, limits::PAGE_ITEMS_DEFAULT as u64);
+    let limit = paging.limit.map_or(default_limit, u64::from);
     let definitions = items.iter().map(|task| task.spec.bytes() as u64);
     let page = Page {
-        op: asked.operation.id,
+        op: read.operation.id,
         follows: paging.follows,
-        shown: items.iter().map(|task| key(task.id, &task.name)).collect(),
-        limit: limit.min(holds(definitions, header.bound(Bound::PageBytes, limits::PAGE_BYTES as u64))),
+        keys: items.iter().map(|task| key(task.id, &task.name)).collect(),
+        limit: limit.min(items_within_bytes(definitions, header.bound(Bound::PageBytes, limits::PAGE_BYTES as u64))),
         more,
         window,
     };
-    let witness = Witness {
-        moments: |window| tables.moments(window),
-        fits: |index| {
+    let model = ListModel {
+        states: |window| tables.states(window),
+        check_items: |index| {
             items.iter().try_for_each(|task| {
-                shows(tables, task, index).map_err(|why| format!("of task {}, {why}", task.id))?;
+                check_view(tables, task, index).map_err(|why| format!("of task {}, {why}", task.id))?;
                 let row = tables.find(&task.name, index).task();
-                if row.is_some_and(|row| wants(filter, row)) && bears(filter, &task.spec) {
+                if row.is_some_and(|row| matches_row(filter, row)) && matches_label(filter, &task.spec) {
                     return Ok(());
                 }
                 Err(format!("task {} is not what was asked for", task.id))
             })
         },
         list: |index| list(tables, filter, index),
-        scan: header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64),
+        scan_limit: header.bound(Bound::ScanRows, limits::SCAN_ROWS as u64),
     };
-    pages.judge(page, witness)
+    pages.check(page, model)
 }
 
 /// How many items a page has room for, whose last one reaches the most that their definitions may come to.
-fn holds(definitions: impl Iterator<Item = u64>, most: u64) -> u64 {
+fn items_within_bytes(definitions: impl Iterator<Item = u64>, max_bytes: u64) -> u64 {
     let mut bytes = 0;
     let reaching = definitions.zip(1..).find(|(definition, _)| {
         bytes += definition;
-        bytes >= most
+        bytes >= max_bytes
     });
     reaching.map_or(u64::MAX, |(_, items)| items)
 }
 
 /// The tasks that a filter wants after an entry, and how many there are.
-fn list(tables: &Tables, filter: &TaskFilter, index: u64) -> (Vec<(Key, Belongs)>, u64) {
+fn list(tables: &Tables, filter: &TaskFilter, index: u64) -> (Vec<(Key, Membership)>, u64) {
     let mut rows = 0;
     let mut found = Vec::new();
     for (_, named) in tables.names(index) {
         let Some(row) = named.task() else { continue };
         rows += 1;
         let spec = tables.facts.spec(row.task, row.version);
-        if !wants(filter, row) || spec.is_some_and(|spec| !bears(filter, spec)) {
+        if !matches_row(filter, row) || spec.is_some_and(|spec| !matches_label(filter, spec)) {
             continue;
         }
         let known = spec.is_some() || filter.label.is_none();
-        let sure = known && matches!(named, Named::Task(_));
-        found.push((key(row.task, &row.name), if sure { Belongs::Surely } else { Belongs::Perhaps }));
+        let is_required = known && matches!(named, NameBinding::Task(_));
+        found.push((key(row.task, &row.name), if is_required { Membership::Required } else { Membership::Optional }));
     }
     found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     (found, rows)

@@ -24,15 +24,15 @@ fn paging(limit: u32, follows: Option<u64>) -> Paging {
 }
 
 /// The task is there and due at second 10; it is asked for at second 1.
-fn asked() -> Script {
+fn read_started() -> Script {
     Script::new().at(100).entry(3).task_due(3, 1, 10).at(1000).invoke(1, get())
 }
 
 #[test]
-fn a_task_reads_as_it_was_at_one_time() {
-    let paused = || asked().at(2000).entry(4).task_is(4, 1, TaskStatus::Paused).at(3000);
+fn task_read_must_match_a_single_state() {
+    let paused = || read_started().at(2000).entry(4).task_is(4, 1, TaskStatus::Paused).at(3000);
     accepts(NAME, paused().read(1, |_| {}));
-    let as_before = asked().seen("a");
+    let as_before = read_started().task_view("a");
     accepts(NAME, paused().read(1, |task| *task = as_before.clone()));
     // Half of it before, half of it after.
     refuses(NAME, paused().read(1, |task| task.next = as_before.next));
@@ -40,21 +40,21 @@ fn a_task_reads_as_it_was_at_one_time() {
     let late = || Script::new().at(100).entry(3).task_due(3, 1, 10).entry(4).task_is(4, 1, TaskStatus::Paused);
     refuses(NAME, late().at(1000).invoke(1, get()).read(1, |task| *task = as_before.clone()));
     // And is paused only later.
-    let early = asked().at(2000).read(1, |task| (task.state, task.next) = (TaskStatus::Paused, None));
+    let early = read_started().at(2000).read(1, |task| (task.state, task.next) = (TaskStatus::Paused, None));
     refuses(NAME, early.at(3000).entry(4).task_is(4, 1, TaskStatus::Paused));
 }
 
 #[test]
-fn a_task_may_go_and_leave_its_name_to_another_before_the_answer() {
+fn task_name_may_be_reused_during_a_read() {
     let finished = || Script::new().at(100).entry(3).task_is(3, 1, TaskStatus::Finished);
-    let as_before = finished().seen("a");
-    let succeeded = |script: Script| script.at(2000).entry(4).other_task(1, "a", 4, TaskStatus::Active).at(3000);
-    accepts(NAME, succeeded(finished().at(1000).invoke(1, get())).read(1, |task| *task = as_before.clone()));
-    refuses(NAME, succeeded(finished()).invoke(1, get()).read(1, |task| *task = as_before.clone()));
+    let as_before = finished().task_view("a");
+    let name_reused = |script: Script| script.at(2000).entry(4).other_task(1, "a", 4, TaskStatus::Active).at(3000);
+    accepts(NAME, name_reused(finished().at(1000).invoke(1, get())).read(1, |task| *task = as_before.clone()));
+    refuses(NAME, name_reused(finished()).invoke(1, get()).read(1, |task| *task = as_before.clone()));
 }
 
 #[test]
-fn a_write_is_answered_with_what_it_wrote() {
+fn write_response_must_match_the_written_row() {
     let with = |change: fn(&mut TaskWritten)| {
         let pause = Action::Pause { name: name(), if_version: None };
         let script = Script::new().at(100).entry(3).task_due(3, 1, 10).at(1000).invoke(1, pause);
@@ -84,7 +84,7 @@ fn a_write_is_answered_with_what_it_wrote() {
 }
 
 #[test]
-fn every_field_of_a_task_is_looked_at() {
+fn every_task_field_is_checked() {
     let changes: [fn(&mut campanile_model::api::TaskView); 10] = [
         |task| task.id = campanile_model::TaskId(9),
         |task| task.namespace = "other".into(),
@@ -97,26 +97,26 @@ fn every_field_of_a_task_is_looked_at() {
         |task| task.tally.fired = 1,
         |task| task.next = None,
     ];
-    accepts(NAME, asked().read(1, |_| {}));
+    accepts(NAME, read_started().read(1, |_| {}));
     for (nth, change) in changes.into_iter().enumerate() {
-        let found = std::panic::catch_unwind(|| refuses(NAME, asked().read(1, change)));
+        let found = std::panic::catch_unwind(|| refuses(NAME, read_started().read(1, change)));
         assert!(found.is_ok(), "change {nth}");
     }
     let known = |hidden: &str| {
-        let script = Script::new().at(50).invoke(9, put_with(|spec| secret(spec, "whsec_of_the_task"))).at(100);
+        let script = Script::new().at(50).invoke(9, put_with(|spec| set_secret(spec, "whsec_of_the_task"))).at(100);
         let script = script.entry(3).task_due(3, 1, 10).wrote(9, Change::Created, 1).at(1000).invoke(1, get());
-        script.read(1, |task| secret(&mut task.spec, hidden))
+        script.read(1, |task| set_secret(&mut task.spec, hidden))
     };
     accepts(NAME, known("whsec_***"));
     refuses(NAME, known("whsec_of_the_task"));
 }
 
-fn secret(spec: &mut TaskSpec, text: &str) {
+fn set_secret(spec: &mut TaskSpec, text: &str) {
     webhook(spec).signing_secret = Some(text.into());
 }
 
 /// Tasks a to e, of which d is paused.
-fn five() -> Script {
+fn five_tasks() -> Script {
     let mut script = Script::new().at(100).entry(3).task_due(3, 1, 10);
     for (number, name) in (1..).zip(["b", "c", "d", "e"]) {
         let status = if name == "d" { TaskStatus::Paused } else { TaskStatus::Active };
@@ -127,7 +127,7 @@ fn five() -> Script {
 
 /// A page is asked for and answered, a second later.
 fn page(script: Script, op: u64, filter: TaskFilter, paging: Paging, names: &[&str], more: bool) -> Script {
-    let items = names.iter().map(|name| script.seen(name)).collect();
+    let items = names.iter().map(|name| script.task_view(name)).collect();
     let next_page_token = more.then(|| "token".to_owned());
     let t = op * 2000;
     let script = script.at(t).invoke(op, Action::ListTasks { filter, page: paging });
@@ -135,14 +135,14 @@ fn page(script: Script, op: u64, filter: TaskFilter, paging: Paging, names: &[&s
 }
 
 #[test]
-fn a_list_has_all_of_it_once_and_in_order() {
-    let all = |names: &[&str]| page(five(), 1, TaskFilter::default(), paging(9, None), names, false);
+fn list_is_complete_sorted_and_without_duplicates() {
+    let all = |names: &[&str]| page(five_tasks(), 1, TaskFilter::default(), paging(9, None), names, false);
     accepts(NAME, all(&["a", "b", "c", "d", "e"]));
     refuses(NAME, all(&["a", "b", "c", "d"]));
     refuses(NAME, all(&["a", "b", "d", "e"]));
     refuses(NAME, all(&["b", "a", "c", "d", "e"]));
     refuses(NAME, all(&["a", "a", "b", "c", "d", "e"]));
-    let first = |limit, names: &[&str]| page(five(), 1, TaskFilter::default(), paging(limit, None), names, true);
+    let first = |limit, names: &[&str]| page(five_tasks(), 1, TaskFilter::default(), paging(limit, None), names, true);
     accepts(NAME, first(2, &["a", "b"]));
     refuses(NAME, first(2, &["a", "c"]));
     refuses(NAME, first(2, &["a", "b", "c"]));
@@ -150,9 +150,9 @@ fn a_list_has_all_of_it_once_and_in_order() {
 }
 
 #[test]
-fn a_list_goes_on_where_it_ended() {
+fn next_page_continues_where_the_previous_ended() {
     let two = |names: &[&str], more| {
-        let script = page(five(), 1, TaskFilter::default(), paging(2, None), &["a", "b"], true);
+        let script = page(five_tasks(), 1, TaskFilter::default(), paging(2, None), &["a", "b"], true);
         page(script, 2, TaskFilter::default(), paging(2, Some(1)), names, more)
     };
     accepts(NAME, two(&["c", "d"], true));
@@ -162,9 +162,9 @@ fn a_list_goes_on_where_it_ended() {
 }
 
 #[test]
-fn a_list_has_what_was_asked_for() {
+fn list_matches_its_filter() {
     let paused = || TaskFilter { state: Some(TaskStatus::Paused), ..TaskFilter::default() };
-    let of = |filter, names: &[&str]| page(five(), 1, filter, paging(9, None), names, false);
+    let of = |filter, names: &[&str]| page(five_tasks(), 1, filter, paging(9, None), names, false);
     accepts(NAME, of(paused(), &["d"]));
     refuses(NAME, of(paused(), &["a", "d"]));
     refuses(NAME, of(paused(), &[]));
@@ -188,11 +188,11 @@ fn a_list_has_what_was_asked_for() {
 }
 
 #[test]
-fn labels_are_those_of_the_definition() {
+fn label_filter_uses_the_definition() {
     let filter = || TaskFilter { label: Some(("team".into(), "night".into())), ..TaskFilter::default() };
-    let with = |bears: bool, shown: &[&str]| {
+    let with = |has_label: bool, shown: &[&str]| {
         let put = put_with(|spec| {
-            if bears {
+            if has_label {
                 spec.labels.insert("team".into(), "night".into());
             }
         });
@@ -200,7 +200,7 @@ fn labels_are_those_of_the_definition() {
         let script = script.wrote(9, Change::Created, 1);
         let Action::Put { spec, .. } = put else { unreachable!() };
         let items =
-            shown.iter().map(|name| campanile_model::api::TaskView { spec: (*spec).clone(), ..script.seen(name) });
+            shown.iter().map(|name| campanile_model::api::TaskView { spec: (*spec).clone(), ..script.task_view(name) });
         let items = items.collect();
         let script = script.at(1000).invoke(1, Action::ListTasks { filter: filter(), page: paging(9, None) });
         script.at(2000).returned(1, Outcome::Tasks { items, next_page_token: None })
@@ -212,11 +212,11 @@ fn labels_are_those_of_the_definition() {
 }
 
 #[test]
-fn all_of_a_page_is_as_at_one_time() {
+fn page_must_match_a_single_state() {
     // b is paused, and then c: not the other way round.
     let with = |b: bool, c: bool, stale: bool, late: bool| {
-        let script = five();
-        let (b_before, c_before) = (script.seen("b"), script.seen("c"));
+        let script = five_tasks();
+        let (b_before, c_before) = (script.task_view("b"), script.task_view("c"));
         let filter = TaskFilter { prefix: None, stale, ..TaskFilter::default() };
         let list = Action::ListTasks { filter, page: paging(9, None) };
         let script = if late { script } else { script.invoke(1, list.clone()) };
@@ -226,7 +226,7 @@ fn all_of_a_page_is_as_at_one_time() {
         let items = ["a", "b", "c", "d", "e"].map(|name| match name {
             "b" if !b => b_before.clone(),
             "c" if !c => c_before.clone(),
-            _ => script.seen(name),
+            _ => script.task_view(name),
         });
         script.at(5000).returned(1, Outcome::Tasks { items: items.to_vec(), next_page_token: None })
     };
@@ -240,10 +240,10 @@ fn all_of_a_page_is_as_at_one_time() {
 }
 
 #[test]
-fn a_page_that_ended_early_leaves_out_nothing_for_good() {
+fn short_page_must_not_lose_items() {
     let paused = || TaskFilter { state: Some(TaskStatus::Paused), ..TaskFilter::default() };
     let both = |small: bool, second: &[&str]| {
-        let script = if small { five().small(Bound::ScanRows, 2) } else { five() };
+        let script = if small { five_tasks().with_bound(Bound::ScanRows, 2) } else { five_tasks() };
         let script = page(script, 1, paused(), paging(9, None), &[], true);
         page(script, 2, paused(), paging(9, Some(1)), second, false)
     };
@@ -274,7 +274,7 @@ fn run_view(row: &RunRow, change: impl FnOnce(&mut campanile_model::api::RunView
 }
 
 #[test]
-fn a_run_reads_as_it_was_at_one_time() {
+fn run_read_must_match_a_single_state() {
     for row in [running(), succeeded()] {
         accepts(NAME, with_run().returned(1, run_view(&row, |_| {})));
     }
@@ -337,7 +337,7 @@ fn runs_are_listed_newest_first() {
     refuses(NAME, runs(Some(RunState::Running), 9, &[3], false));
 }
 
-fn fired_line(row: &RunRow) -> LedgerLineView {
+fn fired_entry(row: &RunRow) -> LedgerLineView {
     let OccurrenceId { scheduled_at, .. } = row.occurrence;
     LedgerLineView {
         kind: Kind::Fired,
@@ -353,7 +353,7 @@ fn fired_line(row: &RunRow) -> LedgerLineView {
     }
 }
 
-fn lapsed_line(first: i64, last: i64, count: u64, reason: Reason) -> LedgerLineView {
+fn skipped_entry(first: i64, last: i64, count: u64, reason: Reason) -> LedgerLineView {
     let alone = OccurrenceId { task: TASK, scheduled_at: second(first), origin: Origin::Schedule };
     LedgerLineView {
         kind: reason.kind(),
@@ -381,8 +381,8 @@ fn ledger_with(
     change: impl FnOnce(&mut LedgerView),
 ) -> Script {
     let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).entry(4).row(&running());
-    let script = script.entry(5).lapse(5, 2, 2, Reason::Paused).entry(6).lapse(6, 3, 3, Reason::Paused);
-    let script = script.entry(7).lapse(7, 4, 4, Reason::Coalesced);
+    let script = script.entry(5).skip(5, 2, 2, Reason::Paused).entry(6).skip(6, 3, 3, Reason::Paused);
+    let script = script.entry(7).skip(7, 4, 4, Reason::Coalesced);
     let tally = Tally { fired: 1, paused: 2, coalesced: 1, ..Tally::default() };
     let script = script.entry(8).task_counted(8, 4, tally);
     let mut ledger = LedgerView {
@@ -400,18 +400,19 @@ fn ledger_with(
 }
 
 #[test]
-fn a_ledger_has_a_line_for_all_that_was_decided() {
-    let all =
-        || vec![fired_line(&running()), lapsed_line(2, 3, 2, Reason::Paused), lapsed_line(4, 4, 1, Reason::Coalesced)];
+fn ledger_covers_every_decision() {
+    let all = || {
+        vec![fired_entry(&running()), skipped_entry(2, 3, 2, Reason::Paused), skipped_entry(4, 4, 1, Reason::Coalesced)]
+    };
     let whole = |items| ledger(LedgerFilter::default(), items, false);
     accepts(NAME, whole(all()));
-    let parted = [
+    let unmerged = [
         all()[0].clone(),
-        lapsed_line(2, 2, 1, Reason::Paused),
-        lapsed_line(3, 3, 1, Reason::Paused),
+        skipped_entry(2, 2, 1, Reason::Paused),
+        skipped_entry(3, 3, 1, Reason::Paused),
         all()[2].clone(),
     ];
-    accepts(NAME, whole(parted.to_vec()));
+    accepts(NAME, whole(unmerged.to_vec()));
     for left_out in 0..3 {
         let mut items = all();
         items.remove(left_out);
@@ -434,16 +435,16 @@ fn a_ledger_has_a_line_for_all_that_was_decided() {
 }
 
 #[test]
-fn a_ledger_may_be_asked_for_in_part() {
+fn ledger_may_be_filtered_and_paged() {
     let between = |after, before| LedgerFilter { after: Some(second(after)), before: Some(second(before)) };
-    let range = || lapsed_line(2, 3, 2, Reason::Paused);
+    let range = || skipped_entry(2, 3, 2, Reason::Paused);
     accepts(NAME, ledger(between(3, 4), vec![range()], false));
     refuses(NAME, ledger(between(3, 4), vec![], false));
-    refuses(NAME, ledger(between(3, 4), vec![fired_line(&running()), range()], false));
-    refuses(NAME, ledger(between(3, 4), vec![range(), lapsed_line(4, 4, 1, Reason::Coalesced)], false));
+    refuses(NAME, ledger(between(3, 4), vec![fired_entry(&running()), range()], false));
+    refuses(NAME, ledger(between(3, 4), vec![range(), skipped_entry(4, 4, 1, Reason::Coalesced)], false));
     let default = LedgerFilter::default;
-    accepts(NAME, ledger(default(), vec![fired_line(&running()), range()], true));
-    refuses(NAME, ledger(default(), vec![fired_line(&running()), lapsed_line(4, 4, 1, Reason::Coalesced)], true));
+    accepts(NAME, ledger(default(), vec![fired_entry(&running()), range()], true));
+    refuses(NAME, ledger(default(), vec![fired_entry(&running()), skipped_entry(4, 4, 1, Reason::Coalesced)], true));
 }
 
 fn occurrences(times: &[(i64, i64)]) -> Vec<NextView> {
@@ -460,7 +461,7 @@ fn preview_of(change: fn(&mut TaskSpec), count: u32, after: Option<Timestamp>, t
 }
 
 #[test]
-fn a_preview_is_right_by_some_clock_of_the_time() {
+fn preview_must_match_a_clock_reading_during_the_request() {
     let every = |times: &[(i64, i64)]| preview_of(|_| {}, 2, None, times);
     accepts(NAME, every(&[(11_000, 11_000), (21_000, 21_000)]));
     accepts(NAME, every(&[(11_005, 11_005), (21_005, 21_005)]));
@@ -483,9 +484,11 @@ fn a_preview_is_right_by_some_clock_of_the_time() {
 }
 
 #[test]
-fn a_preview_is_by_the_clock_of_the_node_that_is_asked() {
-    let jump =
-        || crate::plan::Fault::ClockJump { node: crate::plan::Who::Node(campanile_model::NodeId(1)), by_ms: -900 };
+fn preview_uses_the_clock_of_the_responding_node() {
+    let jump = || crate::plan::Fault::ClockJump {
+        node: crate::plan::NodeSelector::Node(campanile_model::NodeId(1)),
+        by_ms: -900,
+    };
     let with = |node, at: i64| {
         let action = Action::PreviewSpec { spec: Box::new(spec()), count: 1, after: None };
         let script = Script::new().entry(2).begin_at(node, 0, jump()).at(1000).invoke(1, action).at(1005);
@@ -498,8 +501,8 @@ fn a_preview_is_by_the_clock_of_the_node_that_is_asked() {
 }
 
 #[test]
-fn a_preview_knows_the_jitter() {
-    let spread = crate::expect::spread_of("default", "");
+fn preview_includes_jitter() {
+    let spread = crate::oracle::spread_of("default", "");
     let jitter = xxhash_rust::xxh3::xxh3_64_with_seed(b"jitter", spread) % 30_000;
     let jittered = |due: i64| preview_of(|spec| spec.jitter = Millis::from_secs(30), 1, None, &[(11_000, due)]);
     accepts(NAME, jittered(11_000 + jitter as i64));
@@ -507,7 +510,7 @@ fn a_preview_knows_the_jitter() {
 }
 
 #[test]
-fn a_task_s_preview_goes_on_where_it_is_decided() {
+fn task_preview_starts_after_the_watermark() {
     let with = |after: Option<Timestamp>, times: &[(i64, i64)]| {
         let script = Script::new().at(0).invoke(9, put()).entry(3).task_due(3, 1, 10).wrote(9, Change::Created, 1);
         let script = script.at(10_000).entry(4).task(4, 1, 10);
@@ -549,6 +552,6 @@ fn a_preview_of_a_task_ends_with_its_last_fire() {
 }
 
 #[test]
-fn it_needs_a_log() {
+fn not_applicable_without_a_log() {
     not_applicable(NAME, Script::new().real().invoke(1, get()).returned(1, Outcome::Unknown { reason: "lost".into() }));
 }

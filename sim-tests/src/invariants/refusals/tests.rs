@@ -5,7 +5,7 @@ use campanile_seam::sim::Bound;
 
 use super::super::testing::*;
 use super::NAME;
-use crate::history::{Action, Outcome, Paging, Wanted, Work};
+use crate::history::{Action, ClusterChange, Outcome, Paging, WorkEvent};
 use crate::plan::Fault;
 
 fn name() -> String {
@@ -17,13 +17,13 @@ fn refusal(status: u16, code: &str) -> Outcome {
 }
 
 /// A task of version 1 that became version 2 at second 2; something is asked at second 1 and refused at second 3.
-fn asked(action: Action, status: u16, code: &str) -> Script {
+fn refused_request(action: Action, status: u16, code: &str) -> Script {
     let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).invoke(1, action);
     script.at(2000).entry(4).task(4, 2, 0).at(3000).returned(1, refusal(status, code))
 }
 
 /// As [`asked`], and the task is as `status` says from the beginning.
-fn asked_while(status: TaskStatus, action: Action, code: &str) -> Script {
+fn refused_in_status(status: TaskStatus, action: Action, code: &str) -> Script {
     let script = Script::new().at(100).entry(3).task(3, 1, 0).entry(4).task_is(4, 1, status);
     script
         .at(1000)
@@ -33,7 +33,14 @@ fn asked_while(status: TaskStatus, action: Action, code: &str) -> Script {
 }
 
 fn put_if(if_version: Option<u32>, create_only: bool) -> Action {
-    Action::Put { name: name(), spec: Box::new(spec()), if_version, create_only, idempotency_key: None, begins: None }
+    Action::Put {
+        name: name(),
+        spec: Box::new(spec()),
+        if_version,
+        create_only,
+        idempotency_key: None,
+        initial_state: None,
+    }
 }
 
 fn pause() -> Action {
@@ -49,24 +56,24 @@ fn trigger() -> Action {
 }
 
 #[test]
-fn versions_and_names_are_those_of_the_time() {
-    for (wanted, explained) in [(1, true), (2, true), (3, true)] {
-        let script = asked(put_if(Some(wanted), false), 412, "version_mismatch");
+fn version_and_name_errors_match_the_state_at_the_time() {
+    for (version, explained) in [(1, true), (2, true), (3, true)] {
+        let script = refused_request(put_if(Some(version), false), 412, "version_mismatch");
         if explained { accepts(NAME, script) } else { refuses(NAME, script) }
     }
     // Version 1 was all there was.
-    let before = |wanted| {
-        let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).invoke(1, put_if(Some(wanted), false));
+    let before = |version| {
+        let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).invoke(1, put_if(Some(version), false));
         script.at(1500).returned(1, refusal(412, "version_mismatch")).at(2000).entry(4).task(4, 2, 0)
     };
     refuses(NAME, before(1));
     accepts(NAME, before(2));
-    refuses(NAME, asked(put_if(None, false), 412, "version_mismatch"));
-    accepts(NAME, asked(put_if(None, true), 409, "task_exists"));
-    refuses(NAME, asked(put_if(None, false), 409, "task_exists"));
-    refuses(NAME, asked(get(), 404, "task_not_found"));
-    refuses(NAME, asked(put_if(None, true), 404, "task_exists"));
-    refuses(NAME, asked(get(), 409, "made_up"));
+    refuses(NAME, refused_request(put_if(None, false), 412, "version_mismatch"));
+    accepts(NAME, refused_request(put_if(None, true), 409, "task_exists"));
+    refuses(NAME, refused_request(put_if(None, false), 409, "task_exists"));
+    refuses(NAME, refused_request(get(), 404, "task_not_found"));
+    refuses(NAME, refused_request(put_if(None, true), 404, "task_exists"));
+    refuses(NAME, refused_request(get(), 409, "made_up"));
     let free = |action| Script::new().entry(2).invoke(1, action).at(5).returned(1, refusal(404, "task_not_found"));
     accepts(NAME, free(get()));
     accepts(NAME, free(put_if(Some(1), false)));
@@ -74,21 +81,21 @@ fn versions_and_names_are_those_of_the_time() {
 }
 
 #[test]
-fn a_deleted_task_is_not_found_and_a_finished_one_stays() {
-    accepts(NAME, asked_while(TaskStatus::Deleted, get(), "task_not_found"));
-    accepts(NAME, asked_while(TaskStatus::Finished, pause(), "task_finished"));
-    refuses(NAME, asked_while(TaskStatus::Finished, get(), "task_finished"));
-    refuses(NAME, asked_while(TaskStatus::Paused, pause(), "task_finished"));
+fn deleted_task_is_not_found_but_finished_task_is_kept() {
+    accepts(NAME, refused_in_status(TaskStatus::Deleted, get(), "task_not_found"));
+    accepts(NAME, refused_in_status(TaskStatus::Finished, pause(), "task_finished"));
+    refuses(NAME, refused_in_status(TaskStatus::Finished, get(), "task_finished"));
+    refuses(NAME, refused_in_status(TaskStatus::Paused, pause(), "task_finished"));
     // One that nobody knows may have been of those that go, after a day.
-    refuses(NAME, asked_while(TaskStatus::Finished, get(), "task_not_found"));
-    let soon = Script::new().small(Bound::FinishedKept, 500).at(100).entry(3).task_is(3, 1, TaskStatus::Finished);
+    refuses(NAME, refused_in_status(TaskStatus::Finished, get(), "task_not_found"));
+    let soon = Script::new().with_bound(Bound::FinishedKept, 500).at(100).entry(3).task_is(3, 1, TaskStatus::Finished);
     let later =
         |script: Script| script.at(1000).invoke(1, get()).entry(4).at(2000).returned(1, refusal(404, "task_not_found"));
     accepts(NAME, later(soon));
     // Not when its last run has only just ended.
     let known = || {
         let put = put_with(|spec| spec.on_finish = campanile_model::OnFinish::Delete);
-        let script = Script::new().small(Bound::FinishedKept, 500).at(100).invoke(2, put).entry(3);
+        let script = Script::new().with_bound(Bound::FinishedKept, 500).at(100).invoke(2, put).entry(3);
         script.task_is(3, 1, TaskStatus::Finished).wrote(2, campanile_model::api::Change::Created, 1)
     };
     let run = fired(3, 1);
@@ -111,23 +118,23 @@ fn a_conflict_needs_as_many_changes_as_there_are_tries() {
 }
 
 #[test]
-fn a_definition_is_refused_for_its_own_fault() {
+fn error_code_must_match_the_definition_defect() {
     let bad = |code: &str, change: fn(&mut campanile_model::TaskSpec)| {
         let Action::Put { name, spec, .. } = put_with(change) else { unreachable!() };
-        asked(Action::PutBad { name, spec }, 400, code)
+        refused_request(Action::PutInvalid { name, spec }, 400, code)
     };
     accepts(NAME, bad("invalid_field", |spec| spec.remaining = Some(0)));
     refuses(NAME, bad("limit_exceeded", |spec| spec.remaining = Some(0)));
     accepts(NAME, bad("limit_exceeded", |spec| spec.priority = 101));
     refuses(NAME, bad("never_occurs", |spec| spec.priority = 101));
-    refuses(NAME, asked(put(), 400, "limit_exceeded"));
+    refuses(NAME, refused_request(put(), 400, "limit_exceeded"));
     let Action::Put { name, spec, .. } = put_with(|spec| spec.priority = 101) else { unreachable!() };
-    let taken = asked(get(), 503, "no_leader").at(4000).invoke(2, Action::PutBad { name, spec });
+    let taken = refused_request(get(), 503, "no_leader").at(4000).invoke(2, Action::PutInvalid { name, spec });
     refuses(NAME, taken.wrote(2, campanile_model::api::Change::Updated, 3));
 }
 
 #[test]
-fn too_much_is_refused_and_only_that() {
+fn only_out_of_range_item_counts_are_refused() {
     let list = |limit| Action::ListRuns {
         name: name(),
         state: None,
@@ -135,25 +142,25 @@ fn too_much_is_refused_and_only_that() {
     };
     let preview = |count| Action::Preview { name: name(), count, after: None };
     for (few, beyond) in [(list(1), list(0)), (list(1000), list(1001)), (preview(1), preview(0))] {
-        accepts(NAME, asked(beyond.clone(), 400, "limit_exceeded"));
-        refuses(NAME, asked(beyond.clone(), 400, "invalid_field"));
-        refuses(NAME, asked(few, 400, "limit_exceeded"));
+        accepts(NAME, refused_request(beyond.clone(), 400, "limit_exceeded"));
+        refuses(NAME, refused_request(beyond.clone(), 400, "invalid_field"));
+        refuses(NAME, refused_request(few, 400, "limit_exceeded"));
         let answered = Script::new().entry(3).task(3, 1, 0).invoke(1, beyond);
         refuses(NAME, answered.returned(1, Outcome::Preview { items: Vec::new() }));
     }
 }
 
 #[test]
-fn what_never_occurs_has_no_occurrence() {
+fn never_occurs_needs_a_definition_without_occurrences() {
     let once = |at_s: i64| put_with(|spec| spec.schedules = vec![campanile_model::Schedule::At(second(at_s))]);
     let until = |at_s: i64, end_s: i64| {
         let Action::Put { name, mut spec, .. } = once(at_s) else { unreachable!() };
         spec.end_at = Some(second(end_s));
-        Action::Put { name, spec, if_version: None, create_only: false, idempotency_key: None, begins: None }
+        Action::Put { name, spec, if_version: None, create_only: false, idempotency_key: None, initial_state: None }
     };
-    accepts(NAME, asked(until(60, 50), 400, "never_occurs"));
-    refuses(NAME, asked(until(50, 60), 400, "never_occurs"));
-    refuses(NAME, asked(once(500_000), 400, "never_occurs"));
+    accepts(NAME, refused_request(until(60, 50), 400, "never_occurs"));
+    refuses(NAME, refused_request(until(50, 60), 400, "never_occurs"));
+    refuses(NAME, refused_request(once(500_000), 400, "never_occurs"));
     // By the clock of the one moment it begins too late, of a later one not.
     let delayed = |delay_ms| {
         put_with(|spec| {
@@ -161,30 +168,33 @@ fn what_never_occurs_has_no_occurrence() {
             spec.start_at = Some(second(10));
         })
     };
-    accepts(NAME, asked(delayed(8000), 400, "never_occurs"));
-    refuses(NAME, asked(delayed(9000), 400, "never_occurs"));
-    refuses(NAME, asked(put(), 400, "never_occurs"));
+    accepts(NAME, refused_request(delayed(8000), 400, "never_occurs"));
+    refuses(NAME, refused_request(delayed(9000), 400, "never_occurs"));
+    refuses(NAME, refused_request(put(), 400, "never_occurs"));
 }
 
 #[test]
-fn nobody_is_turned_away_without_trouble() {
+fn unavailability_needs_a_fault() {
     let troubled = |code| {
         let script = Script::new().begin(0, Fault::LeaderInMinority).entry(2).at(1000).invoke(1, get());
         script.at(2000).returned(1, refusal(503, code)).end(0)
     };
     for code in ["no_leader", "clock_skew", "shutting_down", "disk_full", "overloaded", "outcome_unknown"] {
-        refuses(NAME, asked(get(), 503, code));
+        refuses(NAME, refused_request(get(), 503, code));
         accepts(NAME, troubled(code));
     }
-    refuses(NAME, asked(get(), 0, "unreachable"));
-    refuses(NAME, asked(get(), 500, "internal"));
-    accepts(NAME, asked(get(), 503, "overloaded").small(Bound::ApiLane, 1024));
+    refuses(NAME, refused_request(get(), 0, "unreachable"));
+    refuses(NAME, refused_request(get(), 500, "internal"));
+    accepts(NAME, refused_request(get(), 503, "overloaded").with_bound(Bound::ApiLane, 1024));
 }
 
 #[test]
-fn a_node_that_was_taken_out_knows_no_leader() {
+fn removed_node_may_respond_with_no_leader() {
     let asked_after = |id, voters: &[u64]| {
-        let script = Script::new().entry(2).ask(1, 1, 2, Wanted::RemoveNode { id: NodeId(id) }).members(2, 5, voters);
+        let script = Script::new()
+            .entry(2)
+            .operator_request(1, 1, 2, ClusterChange::RemoveNode { id: NodeId(id) })
+            .members(2, 5, voters);
         script.at(1000).invoke(1, get()).at(2000).returned(1, refusal(503, "no_leader"))
     };
     accepts(NAME, asked_after(1, &[2, 3]));
@@ -193,9 +203,9 @@ fn a_node_that_was_taken_out_knows_no_leader() {
 }
 
 #[test]
-fn a_buffer_is_full_when_as_many_wait() {
+fn full_buffer_justifies_overloaded() {
     let waiting = |runs: u64, overlap| {
-        let mut script = Script::new().small(Bound::BufferedRuns, 2).at(100).entry(3).task(3, 1, 0);
+        let mut script = Script::new().with_bound(Bound::BufferedRuns, 2).at(100).entry(3).task(3, 1, 0);
         script = script.final_task(1, |task| task.spec.overlap = overlap);
         for nth in 0..runs {
             script = script.entry(4 + nth).row(&pending(&fired(4 + nth, 1)));
@@ -208,10 +218,10 @@ fn a_buffer_is_full_when_as_many_wait() {
 }
 
 #[test]
-fn keys_are_full_when_so_many_were_used() {
+fn quota_exceeded_needs_the_key_limit_to_be_reached() {
     let keyed = |key: &str| Action::Trigger { name: name(), idempotency_key: Some(key.into()) };
     let used = |keys: u64| {
-        let mut script = Script::new().small(Bound::IdempotencyKeys, 3).at(100).entry(3).task(3, 1, 0);
+        let mut script = Script::new().with_bound(Bound::IdempotencyKeys, 3).at(100).entry(3).task(3, 1, 0);
         for nth in 0..keys {
             script = script.invoke(10 + nth, keyed(&format!("k{nth}"))).triggered(10 + nth, &fired(3, 1));
         }
@@ -219,13 +229,13 @@ fn keys_are_full_when_so_many_were_used() {
     };
     accepts(NAME, used(3));
     refuses(NAME, used(2));
-    refuses(NAME, asked(trigger(), 429, "quota_exceeded"));
-    refuses(NAME, asked(trigger(), 422, "idempotency_mismatch"));
-    accepts(NAME, asked(keyed("k"), 422, "idempotency_mismatch"));
+    refuses(NAME, refused_request(trigger(), 429, "quota_exceeded"));
+    refuses(NAME, refused_request(trigger(), 422, "idempotency_mismatch"));
+    accepts(NAME, refused_request(keyed("k"), 422, "idempotency_mismatch"));
 }
 
 #[test]
-fn a_run_has_ended_or_gone() {
+fn run_errors_need_an_ended_or_removed_run() {
     let run = fired(4, 1);
     let about = |action: fn(campanile_model::RunId) -> Action, ends: bool, status, code| {
         let mut script = Script::new().at(100).entry(3).task(3, 1, 0).entry(4).row(&fired(4, 1));
@@ -245,7 +255,7 @@ fn a_run_has_ended_or_gone() {
 }
 
 #[test]
-fn what_is_under_way_is_not_retried_now() {
+fn run_live_needs_an_attempt_in_progress() {
     let run = fired(4, 1);
     let refused = |script: Script, code| {
         let asked = script.at(1000).invoke(1, Action::RetryNow { run: fired(4, 1).run });
@@ -268,7 +278,7 @@ fn what_is_under_way_is_not_retried_now() {
 }
 
 #[test]
-fn a_list_goes_on_as_long_as_its_task_is_there() {
+fn page_token_is_valid_until_the_task_is_replaced() {
     let page = |follows| Paging { limit: Some(1), pages: 2, rest: campanile_model::Millis(0), follows };
     let list = |follows| Action::ListRuns { name: name(), state: None, page: page(follows) };
     let with = |remade: bool, follows| {
@@ -286,19 +296,19 @@ fn a_list_goes_on_as_long_as_its_task_is_there() {
 }
 
 #[test]
-fn catching_up_has_something_to_catch_up_with() {
+fn catching_up_needs_overdue_occurrences() {
     let overdue = |script: Script, due_s: i64| {
         let script = script.at(100).entry(3).task_due(3, 1, due_s).at(2000).invoke(1, pause());
         script.at(3000).returned(1, refusal(503, "catching_up"))
     };
-    let small = || Script::new().small(Bound::CatchUpPerEntry, 2);
+    let small = || Script::new().with_bound(Bound::CatchUpPerEntry, 2);
     accepts(NAME, overdue(small(), 1));
     refuses(NAME, overdue(small(), 10));
     refuses(NAME, overdue(Script::new(), 1));
 }
 
 #[test]
-fn without_a_log_definitions_are_judged_alone() {
+fn only_definitions_are_checked_without_a_log() {
     let unknown = Script::new().real().invoke(1, get()).at(5).returned(1, refusal(404, "task_not_found"));
     permits(NAME, unknown);
     let real = |code| Script::new().real().invoke(1, put()).at(5).returned(1, refusal(400, code));
@@ -306,9 +316,9 @@ fn without_a_log_definitions_are_judged_alone() {
 }
 
 #[test]
-fn a_worker_is_not_refused_as_a_whole_for_a_part() {
-    let refused = |code: &str| Work::Refused { worker: "x".into(), code: code.into() };
-    let open = || Script::new().work(Work::Limited { queue: "mail".into(), concurrency: 1 });
+fn worker_request_is_not_refused_for_one_item() {
+    let refused = |code: &str| WorkEvent::Refused { worker: "x".into(), code: code.into() };
+    let open = || Script::new().work(WorkEvent::ConcurrencyLimit { queue: "mail".into(), concurrency: 1 });
     accepts(NAME, open().work(refused("no_leader")));
     refuses(NAME, open().work(refused("limit_exceeded")));
     refuses(NAME, open().work(refused("queue_not_found")));

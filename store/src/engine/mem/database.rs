@@ -6,9 +6,9 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
+use super::counters::Counters;
 use super::table::Table;
-use super::work::Counters;
-use super::{Attached, File, lock, power_failed};
+use super::{DiskHandle, File, lock, power_failed};
 use crate::engine::{Batch, Engine, Family, Op, Read, Rows, Statistic, path};
 use futures::future::BoxFuture;
 
@@ -18,7 +18,7 @@ const ROWS_SUFFIX: &str = ".rows";
 #[derive(Clone, Default)]
 struct Tables {
     families: BTreeMap<Family, Table>,
-    work: Arc<Counters>,
+    counters: Arc<Counters>,
 }
 
 impl Tables {
@@ -55,15 +55,15 @@ impl Tables {
 
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let value = self.table(family)?.get(key).map(|value| value.to_vec());
-        self.work.read();
+        self.counters.record_read();
         Ok(value)
     }
 
     fn scan(&self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'static> {
         match self.table(family) {
             Ok(table) => {
-                let work = self.work.clone();
-                Box::new(table.scan(lower, upper, reverse).inspect(move |_| work.read()))
+                let counters = self.counters.clone();
+                Box::new(table.scan(lower, upper, reverse).inspect(move |_| counters.record_read()))
             }
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
@@ -94,20 +94,20 @@ pub(super) struct Database {
     /// A sync failed: what is on the disk is unknown, so nothing may be written on top.
     failed: bool,
     /// The power went while this database was open; what is left of it has a new `Database`.
-    dead: bool,
+    powered_off: bool,
 }
 
 impl Database {
     /// An empty one, whose work is counted here.
-    pub fn new(work: Arc<Counters>) -> Self {
-        let tables = Tables { work, ..Tables::default() };
+    pub fn new(counters: Arc<Counters>) -> Self {
+        let tables = Tables { counters, ..Tables::default() };
         Self { durable: tables.clone(), current: tables, ..Self::default() }
     }
 
     /// Whether there is such a key or value.
-    pub fn has(&self, is_it: impl Fn(&[u8]) -> bool) -> bool {
+    pub fn any_key_or_value(&self, predicate: impl Fn(&[u8]) -> bool) -> bool {
         let mut rows = self.current.families.values().flat_map(|table| table.iter());
-        rows.any(|(key, value)| is_it(key) || is_it(value))
+        rows.any(|(key, value)| predicate(key) || predicate(value))
     }
 
     /// Adds one file of a checkpoint.
@@ -151,11 +151,11 @@ impl Database {
     }
 
     /// The power goes. Returns the database that the next life finds.
-    pub fn fail_power(&mut self, spare: impl FnOnce(usize) -> usize) -> Database {
-        self.dead = true;
-        let spared = if self.unsynced.is_empty() { 0 } else { spare(self.unsynced.len()) };
+    pub fn fail_power(&mut self, survivors: impl FnOnce(usize) -> usize) -> Database {
+        self.powered_off = true;
+        let surviving = if self.unsynced.is_empty() { 0 } else { survivors(self.unsynced.len()) };
         let mut tables = self.durable.clone();
-        for batch in self.unsynced.iter().take(spared) {
+        for batch in self.unsynced.iter().take(surviving) {
             tables.apply(batch);
         }
         Database { durable: tables.clone(), current: tables, damaged: self.damaged.clone(), ..Database::default() }
@@ -167,11 +167,11 @@ impl Database {
 
     /// Damages one durable row, if there is any. It is found when the database is opened again, which reads every row
     /// here; RocksDB finds it when it reads the block.
-    pub fn flip_bit(&mut self, draw: u64) {
+    pub fn flip_bit(&mut self, random: u64) {
         let rows =
             || self.durable.families.iter().flat_map(|(family, table)| table.keys().map(move |key| (*family, key)));
         let count = rows().count() as u64;
-        if let Some((family, key)) = rows().nth((draw % count.max(1)) as usize) {
+        if let Some((family, key)) = rows().nth((random % count.max(1)) as usize) {
             let damaged = (family, key.clone());
             self.damaged.insert(damaged);
         }
@@ -182,7 +182,7 @@ impl Database {
     }
 
     fn check_alive(&self) -> io::Result<()> {
-        if self.dead { Err(power_failed()) } else { Ok(()) }
+        if self.powered_off { Err(power_failed()) } else { Ok(()) }
     }
 
     fn write(&mut self, batch: Batch) -> io::Result<()> {
@@ -191,21 +191,21 @@ impl Database {
         }
         self.current.check(&batch)?;
         self.current.apply(&batch);
-        self.current.work.write(&batch);
+        self.current.counters.record_write(&batch);
         self.unsynced.push_back(batch);
         Ok(())
     }
 
     /// The number that the next batch will have.
-    fn written(&self) -> u64 {
+    fn next_sequence(&self) -> u64 {
         self.synced + self.unsynced.len() as u64
     }
 
     /// Makes the batches numbered below `until` durable.
     fn sync(&mut self, until: u64) {
-        self.current.work.sync();
-        if until >= self.written() {
-            self.synced = self.written();
+        self.current.counters.record_sync();
+        if until >= self.next_sequence() {
+            self.synced = self.next_sequence();
             self.durable = self.current.clone();
             self.unsynced.clear();
         }
@@ -220,23 +220,23 @@ impl Database {
 
 /// An open database. It, and every snapshot of it, keeps the database from being opened a second time.
 pub(super) struct MemEngine {
-    open: Arc<Open>,
+    open: Arc<OpenGuard>,
 }
 
-struct Open {
-    disk: Attached,
+struct OpenGuard {
+    disk: DiskHandle,
     database: Arc<Mutex<Database>>,
 }
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         lock(&self.database).is_open = false;
     }
 }
 
 impl MemEngine {
-    pub fn new(disk: Attached, database: Arc<Mutex<Database>>) -> MemEngine {
-        MemEngine { open: Arc::new(Open { disk, database }) }
+    pub fn new(disk: DiskHandle, database: Arc<Mutex<Database>>) -> MemEngine {
+        MemEngine { open: Arc::new(OpenGuard { disk, database }) }
     }
 
     /// Clones what reads see now.
@@ -248,9 +248,9 @@ impl MemEngine {
 
     /// Syncs everything below batch number `until`.
     fn sync(&self, until: u64) -> io::Result<()> {
-        let mut platter = self.open.disk.platter()?;
+        let mut state = self.open.disk.lock_state()?;
         let mut database = lock(&self.open.database);
-        if let Err(error) = platter.check_sync() {
+        if let Err(error) = state.check_sync() {
             database.failed = true;
             return Err(error);
         }
@@ -277,16 +277,16 @@ impl Read for MemEngine {
 
 impl Engine for MemEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
-        let platter = self.open.disk.platter()?;
-        platter.check_room()?;
+        let state = self.open.disk.lock_state()?;
+        state.check_writable()?;
         lock(&self.open.database).write(batch)
     }
 
     fn write_synced(&self, batch: Batch) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.write(batch)?;
-            let until = lock(&self.open.database).written();
-            let delay = self.open.disk.platter()?.sync_delay.clone();
+            let until = lock(&self.open.database).next_sequence();
+            let delay = self.open.disk.lock_state()?.sync_delay.clone();
             if let Some(delay) = delay {
                 delay().await;
             }
@@ -300,8 +300,8 @@ impl Engine for MemEngine {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.open.disk.platter()?.check_room()?;
-        let until = lock(&self.open.database).written();
+        self.open.disk.lock_state()?.check_writable()?;
+        let until = lock(&self.open.database).next_sequence();
         self.sync(until)
     }
 
@@ -309,16 +309,16 @@ impl Engine for MemEngine {
         path::check(name)?;
         self.flush()?;
         let tables = self.tables()?;
-        let mut platter = self.open.disk.platter()?;
-        platter.check_room()?;
-        platter.check_sync()?;
-        if platter.is_taken(name) {
+        let mut state = self.open.disk.lock_state()?;
+        state.check_writable()?;
+        state.check_sync()?;
+        if state.dir_exists(name) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{name} exists")));
         }
         for (family, table) in &tables.families {
             let content = encode_rows(table);
             let durable = Some(content.len());
-            platter.files.insert(format!("{name}/{}{ROWS_SUFFIX}", family.0), File { content, durable });
+            state.files.insert(format!("{name}/{}{ROWS_SUFFIX}", family.0), File { content, durable });
         }
         Ok(Arc::new(MemSnapshot { tables, _open: self.open.clone() }))
     }
@@ -332,7 +332,7 @@ impl Engine for MemEngine {
 struct MemSnapshot {
     tables: Tables,
     /// As with RocksDB, a database is not closed while somebody reads from it.
-    _open: Arc<Open>,
+    _open: Arc<OpenGuard>,
 }
 
 impl Read for MemSnapshot {
@@ -348,23 +348,23 @@ impl Read for MemSnapshot {
 /// Rows one after the other, each as length and bytes of its key, then of its value.
 fn encode_rows(table: &Table) -> Vec<u8> {
     let mut out = Vec::new();
-    for part in table.iter().flat_map(|(key, value)| [key, value]) {
-        out.extend_from_slice(&(part.len() as u64).to_be_bytes());
-        out.extend_from_slice(part);
+    for field in table.iter().flat_map(|(key, value)| [key, value]) {
+        out.extend_from_slice(&(field.len() as u64).to_be_bytes());
+        out.extend_from_slice(field);
     }
     out
 }
 
 /// `None` if the bytes end inside a row.
 fn decode_rows(mut bytes: &[u8]) -> Option<Table> {
-    fn part<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
         let length = u64::from_be_bytes(*bytes.split_off(..8)?.first_chunk()?);
         bytes.split_off(..usize::try_from(length).ok()?)
     }
     let mut table = Table::default();
     while !bytes.is_empty() {
-        let key = part(&mut bytes)?;
-        let value = part(&mut bytes)?;
+        let key = take_field(&mut bytes)?;
+        let value = take_field(&mut bytes)?;
         table.insert(key, value);
     }
     Some(table)

@@ -7,9 +7,9 @@
 //! number, and all order is key order; how long a sync takes, and how much unsynced data a power failure happens to
 //! spare, is told by the owner.
 
+mod counters;
 mod database;
 mod table;
-mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 
+use self::counters::Counters;
+pub use self::counters::DiskStats;
 use self::database::{Database, MemEngine};
-use self::work::Counters;
-pub use self::work::DiskWork;
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
 /// What `space` says the disk is large.
@@ -31,13 +31,13 @@ type SyncDelay = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 /// The hardware. Clones are the same disk.
 #[derive(Clone, Default)]
 pub struct MemDisk {
-    platter: Arc<Mutex<Platter>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 #[derive(Default)]
-struct Platter {
+struct DiskState {
     /// Counts power failures: who attached before the last one is cut off.
-    life: u64,
+    epoch: u64,
     files: BTreeMap<String, File>,
     databases: BTreeMap<String, Arc<Mutex<Database>>>,
     full: bool,
@@ -45,7 +45,7 @@ struct Platter {
     failing: bool,
     fail_next_sync: bool,
     sync_delay: Option<SyncDelay>,
-    work: Arc<Counters>,
+    counters: Arc<Counters>,
 }
 
 struct File {
@@ -61,90 +61,90 @@ impl MemDisk {
 
     /// The disk as one life of a node sees it.
     pub fn attach(&self) -> Arc<dyn Disk> {
-        let life = lock(&self.platter).life;
-        Arc::new(Attached { platter: self.platter.clone(), life })
+        let epoch = lock(&self.state).epoch;
+        Arc::new(DiskHandle { state: self.state.clone(), epoch })
     }
 
     /// Cuts the power: everything unsynced is gone, and those who are attached are cut off. Attach again to go on.
     pub fn power_off(&self) {
-        self.power_off_sparing(|_, _| 0);
+        self.power_off_keeping(|_, _| 0);
     }
 
     /// Cuts the power. For each database, `spare(directory, unsynced)` says how many of its unsynced batches, counted
     /// from the oldest, had reached the disk by themselves.
-    pub fn power_off_sparing(&self, mut spare: impl FnMut(&str, usize) -> usize) {
-        let mut platter = lock(&self.platter);
-        platter.life += 1;
-        platter.fail_next_sync = false;
-        platter.files.retain(|_, file| match file.durable {
+    pub fn power_off_keeping(&self, mut survivors: impl FnMut(&str, usize) -> usize) {
+        let mut state = lock(&self.state);
+        state.epoch += 1;
+        state.fail_next_sync = false;
+        state.files.retain(|_, file| match file.durable {
             Some(durable) => {
                 file.content.truncate(durable);
                 true
             }
             None => false,
         });
-        for (directory, database) in &mut platter.databases {
-            let left = lock(database).fail_power(|unsynced| spare(directory, unsynced));
-            *database = Arc::new(Mutex::new(left));
+        for (directory, database) in &mut state.databases {
+            let recovered = lock(database).fail_power(|unsynced| survivors(directory, unsynced));
+            *database = Arc::new(Mutex::new(recovered));
         }
     }
 
     /// Makes the next sync of anything fail. A database whose sync failed refuses writes until the power has been off.
     pub fn fail_next_sync(&self) {
-        lock(&self.platter).fail_next_sync = true;
+        lock(&self.state).fail_next_sync = true;
     }
 
     /// Takes [`Self::fail_next_sync`] back, if no sync has come since.
-    pub fn spare_next_sync(&self) {
-        lock(&self.platter).fail_next_sync = false;
+    pub fn cancel_sync_failure(&self) {
+        lock(&self.state).fail_next_sync = false;
     }
 
     /// While full, everything that would write fails.
     pub fn set_full(&self, full: bool) {
-        lock(&self.platter).full = full;
+        lock(&self.state).full = full;
     }
 
     /// While failing, everything that would write ends with an I/O error.
     pub fn set_failing(&self, failing: bool) {
-        lock(&self.platter).failing = failing;
+        lock(&self.state).failing = failing;
     }
 
     /// Changes one bit of what is durable, as old disks do; which one is told by `draw`. A reader of the row meets its
     /// checksum. Call it while the power is off.
-    pub fn flip_bit(&self, draw: u64) {
-        let platter = lock(&self.platter);
-        let databases = platter.databases.len() as u64;
-        if let Some(database) = platter.databases.values().nth((draw % databases.max(1)) as usize) {
-            lock(database).flip_bit(draw / databases.max(1));
+    pub fn flip_bit(&self, random: u64) {
+        let state = lock(&self.state);
+        let databases = state.databases.len() as u64;
+        if let Some(database) = state.databases.values().nth((random % databases.max(1)) as usize) {
+            lock(database).flip_bit(random / databases.max(1));
         }
     }
 
     /// Whether a bit was flipped that nobody can mend.
     pub fn is_damaged(&self) -> bool {
-        lock(&self.platter).databases.values().any(|database| lock(database).is_damaged())
+        lock(&self.state).databases.values().any(|database| lock(database).is_damaged())
     }
 
     /// Whether somebody who reads it finds a text there.
-    pub fn shows(&self, text: &str) -> bool {
-        let is_there = |bytes: &[u8]| bytes.windows(text.len()).any(|part| part == text.as_bytes());
-        let platter = lock(&self.platter);
-        platter.files.values().any(|file| is_there(&file.content))
-            || platter.databases.values().any(|database| lock(database).has(is_there))
+    pub fn contains_text(&self, text: &str) -> bool {
+        let has_text = |bytes: &[u8]| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+        let state = lock(&self.state);
+        state.files.values().any(|file| has_text(&file.content))
+            || state.databases.values().any(|database| lock(database).any_key_or_value(has_text))
     }
 
     /// All that its databases have done, whatever has become of them.
-    pub fn work(&self) -> DiskWork {
-        lock(&self.platter).work.get()
+    pub fn stats(&self) -> DiskStats {
+        lock(&self.state).counters.get()
     }
 
     /// Makes each synced write of a database take as long as the future that `delay` returns.
     pub fn set_sync_delay(&self, delay: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static) {
-        lock(&self.platter).sync_delay = Some(Arc::new(delay));
+        lock(&self.state).sync_delay = Some(Arc::new(delay));
     }
 }
 
-impl Platter {
-    fn check_room(&self) -> io::Result<()> {
+impl DiskState {
+    fn check_writable(&self) -> io::Result<()> {
         if self.failing {
             return Err(io::Error::other("the simulated disk fails"));
         }
@@ -159,16 +159,16 @@ impl Platter {
         Ok(())
     }
 
-    fn is_taken(&self, dir: &str) -> bool {
-        let inside = format!("{dir}/");
+    fn dir_exists(&self, dir: &str) -> bool {
+        let prefix = format!("{dir}/");
         self.databases.contains_key(dir)
-            || self.files.range(inside.clone()..).next().is_some_and(|(name, _)| name.starts_with(&inside))
+            || self.files.range(prefix.clone()..).next().is_some_and(|(name, _)| name.starts_with(&prefix))
     }
 
     fn remove(&mut self, dir: &str) {
-        let inside = format!("{dir}/");
-        self.files.retain(|name, _| !name.starts_with(&inside));
-        self.databases.retain(|name, _| name != dir && !name.starts_with(&inside));
+        let prefix = format!("{dir}/");
+        self.files.retain(|name, _| !name.starts_with(&prefix));
+        self.databases.retain(|name, _| name != dir && !name.starts_with(&prefix));
     }
 }
 
@@ -183,35 +183,35 @@ fn power_failed() -> io::Error {
 
 /// One life's access to the disk.
 #[derive(Clone)]
-struct Attached {
-    platter: Arc<Mutex<Platter>>,
-    life: u64,
+struct DiskHandle {
+    state: Arc<Mutex<DiskState>>,
+    epoch: u64,
 }
 
-impl Attached {
+impl DiskHandle {
     /// The platter, if this life is not over.
-    fn platter(&self) -> io::Result<MutexGuard<'_, Platter>> {
-        let platter = lock(&self.platter);
-        if platter.life == self.life { Ok(platter) } else { Err(power_failed()) }
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = lock(&self.state);
+        if state.epoch == self.epoch { Ok(state) } else { Err(power_failed()) }
     }
 }
 
-impl Disk for Attached {
+impl Disk for DiskHandle {
     fn open(&self, name: &str, _purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>> {
         path::check(name)?;
-        let mut platter = self.platter()?;
-        let database = match platter.databases.get(name) {
+        let mut state = self.lock_state()?;
+        let database = match state.databases.get(name) {
             Some(database) => database.clone(),
             None => {
-                platter.check_room()?;
-                let inside = format!("{name}/");
-                let files = platter.files.range(inside.clone()..).take_while(|(name, _)| name.starts_with(&inside));
-                let mut database = Database::new(platter.work.clone());
+                state.check_writable()?;
+                let prefix = format!("{name}/");
+                let files = state.files.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+                let mut database = Database::new(state.counters.clone());
                 for (file_name, file) in files {
-                    database.load(name, &file_name[inside.len()..], families, &file.content)?;
+                    database.load(name, &file_name[prefix.len()..], families, &file.content)?;
                 }
                 let database = Arc::new(Mutex::new(database));
-                platter.databases.insert(name.to_owned(), database.clone());
+                state.databases.insert(name.to_owned(), database.clone());
                 database
             }
         };
@@ -221,25 +221,25 @@ impl Disk for Attached {
 
     fn read_file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         path::check(name)?;
-        Ok(self.platter()?.files.get(name).map(|file| file.content.clone()))
+        Ok(self.lock_state()?.files.get(name).map(|file| file.content.clone()))
     }
 
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
         path::check(name)?;
-        let mut platter = self.platter()?;
-        platter.check_room()?;
-        platter.check_sync()?;
-        platter.files.insert(name.to_owned(), File { content: content.to_vec(), durable: Some(content.len()) });
+        let mut state = self.lock_state()?;
+        state.check_writable()?;
+        state.check_sync()?;
+        state.files.insert(name.to_owned(), File { content: content.to_vec(), durable: Some(content.len()) });
         Ok(())
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
         path::check(dir)?;
-        let inside = format!("{dir}/");
-        let platter = self.platter()?;
-        let files = platter.files.range(inside.clone()..).take_while(|(name, _)| name.starts_with(&inside));
+        let prefix = format!("{dir}/");
+        let state = self.lock_state()?;
+        let files = state.files.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
         Ok(files
-            .map(|(name, file)| (&name[inside.len()..], file.content.len() as u64))
+            .map(|(name, file)| (&name[prefix.len()..], file.content.len() as u64))
             .filter(|(name, _)| !name.contains('/'))
             .map(|(name, bytes)| (name.to_owned(), bytes))
             .collect())
@@ -247,12 +247,12 @@ impl Disk for Attached {
 
     fn list_dirs(&self, dir: &str) -> io::Result<Vec<String>> {
         path::check(dir)?;
-        let inside = format!("{dir}/");
-        let platter = self.platter()?;
-        let below_files = platter.files.keys().filter_map(|name| path::parent(name));
-        let names: BTreeSet<String> = below_files
-            .chain(platter.databases.keys().map(String::as_str))
-            .filter_map(|name| name.strip_prefix(&inside))
+        let prefix = format!("{dir}/");
+        let state = self.lock_state()?;
+        let file_dirs = state.files.keys().filter_map(|name| path::parent(name));
+        let names: BTreeSet<String> = file_dirs
+            .chain(state.databases.keys().map(String::as_str))
+            .filter_map(|name| name.strip_prefix(&prefix))
             .filter_map(|rest| rest.split('/').next())
             .map(str::to_owned)
             .collect();
@@ -261,8 +261,8 @@ impl Disk for Attached {
 
     fn read_at(&self, name: &str, offset: u64, max: usize) -> io::Result<Vec<u8>> {
         path::check(name)?;
-        let platter = self.platter()?;
-        let file = platter.files.get(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
+        let state = self.lock_state()?;
+        let file = state.files.get(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
         let start = file.content.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
         let end = file.content.len().min(start.saturating_add(max));
         Ok(file.content[start..end].to_vec())
@@ -270,20 +270,20 @@ impl Disk for Attached {
 
     fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         path::check(name)?;
-        let mut platter = self.platter()?;
-        platter.check_room()?;
-        let file = platter.files.entry(name.to_owned()).or_insert(File { content: Vec::new(), durable: None });
+        let mut state = self.lock_state()?;
+        state.check_writable()?;
+        let file = state.files.entry(name.to_owned()).or_insert(File { content: Vec::new(), durable: None });
         file.content.extend_from_slice(bytes);
         Ok(())
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         path::check(dir)?;
-        let inside = format!("{dir}/");
-        let mut platter = self.platter()?;
-        platter.check_sync()?;
-        for (name, file) in platter.files.range_mut(inside.clone()..) {
-            match name.strip_prefix(&inside) {
+        let prefix = format!("{dir}/");
+        let mut state = self.lock_state()?;
+        state.check_sync()?;
+        for (name, file) in state.files.range_mut(prefix.clone()..) {
+            match name.strip_prefix(&prefix) {
                 Some(rest) if !rest.contains('/') => file.durable = Some(file.content.len()),
                 Some(_) => {}
                 None => break,
@@ -294,15 +294,15 @@ impl Disk for Attached {
 
     fn remove_dir(&self, dir: &str) -> io::Result<()> {
         path::check(dir)?;
-        self.platter()?.remove(dir);
+        self.lock_state()?.remove(dir);
         Ok(())
     }
 
     fn space(&self) -> io::Result<Space> {
-        let platter = self.platter()?;
-        let used: u64 = platter.files.values().map(|file| file.content.len() as u64).sum::<u64>()
-            + platter.databases.values().map(|database| lock(database).bytes()).sum::<u64>();
-        let free_bytes = if platter.full { 0 } else { TOTAL_BYTES.saturating_sub(used) };
+        let state = self.lock_state()?;
+        let used: u64 = state.files.values().map(|file| file.content.len() as u64).sum::<u64>()
+            + state.databases.values().map(|database| lock(database).bytes()).sum::<u64>();
+        let free_bytes = if state.full { 0 } else { TOTAL_BYTES.saturating_sub(used) };
         Ok(Space { free_bytes, total_bytes: TOTAL_BYTES })
     }
 }

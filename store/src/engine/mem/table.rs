@@ -26,13 +26,13 @@ impl Default for Table {
 
 impl Table {
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
-        self.forget(key);
+        self.subtract_size(key);
         self.bytes += (key.len() + value.len()) as u64;
         self.rows.insert_mut(key.into(), value.into());
     }
 
     pub fn remove(&mut self, key: &[u8]) {
-        if self.forget(key) {
+        if self.subtract_size(key) {
             self.rows.remove_mut(key);
         }
     }
@@ -50,7 +50,7 @@ impl Table {
     }
 
     /// Takes a row off the account. Returns whether there is one.
-    fn forget(&mut self, key: &[u8]) -> bool {
+    fn subtract_size(&mut self, key: &[u8]) -> bool {
         let row = self.rows.get(key).map(|value| (key.len() + value.len()) as u64);
         self.bytes -= row.unwrap_or(0);
         row.is_some()
@@ -76,7 +76,7 @@ impl Table {
     /// Walks this state of the table, whatever becomes of it meanwhile.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Cursor {
         let (lower, upper) = (lower.map(Arc::from), upper.map(Arc::from));
-        Cursor { table: self.clone(), lower, upper, reverse, ahead: VecDeque::new(), batch: FIRST_BATCH }
+        Cursor { table: self.clone(), lower, upper, reverse, buffer: VecDeque::new(), batch: FIRST_BATCH }
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) struct Cursor {
     lower: Bound<Bytes>,
     upper: Bound<Bytes>,
     reverse: bool,
-    ahead: VecDeque<(Bytes, Bytes)>,
+    buffer: VecDeque<(Bytes, Bytes)>,
     batch: usize,
 }
 
@@ -114,20 +114,20 @@ impl Cursor {
         if self.is_empty() {
             return;
         }
-        let left = self.table.rows.range::<[u8], _>((borrowed(&self.lower), borrowed(&self.upper)));
+        let range = self.table.rows.range::<[u8], _>((borrowed(&self.lower), borrowed(&self.upper)));
         let row = |(key, value): (&Bytes, &Bytes)| (key.clone(), value.clone());
         if self.reverse {
-            self.ahead.extend(left.rev().take(self.batch).map(row));
+            self.buffer.extend(range.rev().take(self.batch).map(row));
         } else {
-            self.ahead.extend(left.take(self.batch).map(row));
+            self.buffer.extend(range.take(self.batch).map(row));
         }
         self.batch = (2 * self.batch).min(LARGEST_BATCH);
-        let Some((last, _)) = self.ahead.back() else { return };
-        let passed = Bound::Excluded(last.clone());
+        let Some((last, _)) = self.buffer.back() else { return };
+        let resume_bound = Bound::Excluded(last.clone());
         if self.reverse {
-            self.upper = passed;
+            self.upper = resume_bound;
         } else {
-            self.lower = passed;
+            self.lower = resume_bound;
         }
     }
 }
@@ -136,10 +136,10 @@ impl Iterator for Cursor {
     type Item = io::Result<KeyValue>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.ahead.is_empty() {
+        if self.buffer.is_empty() {
             self.seek();
         }
-        let (key, value) = self.ahead.pop_front()?;
+        let (key, value) = self.buffer.pop_front()?;
         Some(Ok((key.to_vec(), value.to_vec())))
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_sees_every_row_between_its_bounds_once_in_both_directions() {
+    fn a_cursor_yields_each_row_in_range_once_in_both_directions() {
         let table = table(1000);
         for (lower, upper) in [(0, 0), (0, 1), (3, 7), (3, 8), (0, 1000), (1, 999), (500, 2000), (7, 3)] {
             let (from, to) = (u16::to_be_bytes(lower), u16::to_be_bytes(upper));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_does_not_see_what_comes_after_it() {
+    fn a_cursor_does_not_see_later_changes() {
         let mut table = table(10);
         let cursor = table.scan(Bound::Unbounded, Bound::Unbounded, false);
         table.remove_range(&0_u16.to_be_bytes(), &9_u16.to_be_bytes());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_rows() {
+    fn the_byte_count_follows_inserts_and_removals() {
         let mut table = Table::default();
         table.insert(b"a", b"12345");
         table.insert(b"a", b"1");

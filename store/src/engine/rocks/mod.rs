@@ -4,7 +4,7 @@
 //! durable when [`Engine::flush`] has written all families to files in one atomic step, or when RocksDB did so by
 //! itself. How a database is tuned is said in `tuning`.
 
-mod torn;
+mod torn_wal;
 mod tuning;
 
 use std::io;
@@ -21,7 +21,7 @@ use rocksdb::{
 };
 use self_cell::self_cell;
 
-pub use self::tuning::Memory;
+pub use self::tuning::SharedMemory;
 use super::{Batch, Engine, Family, KeyValue, Op, Purpose, Read, Rows, Statistic, fs, path};
 
 /// The family RocksDB insists on; nothing is stored in it.
@@ -75,7 +75,7 @@ impl Database {
     }
 
     fn error(&self, error: rocksdb::Error) -> io::Error {
-        describe(&self.name, error)
+        to_io_error(&self.name, error)
     }
 
     fn get(&self, family: Family, key: &[u8], options: &ReadOptions) -> io::Result<Option<Vec<u8>>> {
@@ -132,11 +132,11 @@ impl Database {
     }
 }
 
-fn describe(name: &str, error: rocksdb::Error) -> io::Error {
+fn to_io_error(name: &str, error: rocksdb::Error) -> io::Error {
     let text: &str = error.as_ref();
     // RocksDB's words for a lock that another process has, and for one that this process has.
-    let is_taken = text.contains("While lock file") || text.contains("lock hold by current process");
-    let why = if is_taken { "the directory is locked: another node uses it. " } else { "" };
+    let is_locked = text.contains("While lock file") || text.contains("lock hold by current process");
+    let hint = if is_locked { "the directory is locked: another node uses it. " } else { "" };
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
         ErrorKind::InvalidArgument => io::ErrorKind::InvalidInput,
@@ -144,7 +144,7 @@ fn describe(name: &str, error: rocksdb::Error) -> io::Error {
         ErrorKind::Busy | ErrorKind::TryAgain => io::ErrorKind::WouldBlock,
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, format!("database {name}: {why}{error}"))
+    io::Error::new(kind, format!("database {name}: {hint}{error}"))
 }
 
 fn read_options() -> ReadOptions {
@@ -168,9 +168,9 @@ impl Iterator for Cursor<'_> {
         let rows = self.rows.as_mut()?;
         let Some((key, value)) = rows.item() else {
             // The end, unless the status says that it is an error.
-            let end = rows.status();
+            let status = rows.status();
             self.rows = None;
-            return end.err().map(|error| Err(self.database.error(error)));
+            return status.err().map(|error| Err(self.database.error(error)));
         };
         let row = (key.to_vec(), value.to_vec());
         if self.reverse {
@@ -188,7 +188,7 @@ impl RocksEngine {
         name: &str,
         purpose: Purpose,
         families: &[Family],
-        memory: &Memory,
+        memory: &SharedMemory,
     ) -> io::Result<RocksEngine> {
         let descriptor = |family: &str| -> Result<ColumnFamilyDescriptor, rocksdb::Error> {
             let options = tuning::family_options(family, purpose, memory)?;
@@ -202,17 +202,17 @@ impl RocksEngine {
         let mut opened = open();
         if purpose == Purpose::Log
             && opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Corruption)
-            && let Some(cut) = torn::Cut::newest(&root.join(name))?
+            && let Some(truncation) = torn_wal::Truncation::of_newest_wal(&root.join(name))?
         {
             match open() {
                 Ok(db) => {
                     tracing::warn!(database = name, "its log ended in what was being written when the power went");
                     opened = Ok(db);
                 }
-                Err(_) => cut.undo()?,
+                Err(_) => truncation.undo()?,
             }
         }
-        let db = opened.map_err(|error| describe(name, error))?;
+        let db = opened.map_err(|error| to_io_error(name, error))?;
         let database = Database { db, name: name.to_owned(), families: families.to_vec() };
         Ok(RocksEngine { database: Arc::new(database), root: root.to_owned(), purpose })
     }
@@ -296,13 +296,13 @@ impl Engine for RocksEngine {
             .and_then(|checkpoint| checkpoint.create_checkpoint(&target))
             .map_err(|error| self.database.error(error))?;
         // RocksDB syncs what it wrote and what it copies; the links, and the directories above, are ours to sync.
-        fs::sync_up(&self.root, &target)?;
+        fs::sync_ancestors(&self.root, &target)?;
 
         // Adds no file to the copy.
         let families = self.database.families.clone();
         let names = families.iter().map(|family| family.0);
-        let db = DB::open_cf_for_read_only(&tuning::copy_options(), &target, names, false)
-            .map_err(|error| describe(name, error))?;
+        let db = DB::open_cf_for_read_only(&tuning::checkpoint_options(), &target, names, false)
+            .map_err(|error| to_io_error(name, error))?;
         let database = Arc::new(Database { db, name: name.to_owned(), families });
         Ok(Arc::new(RocksEngine { database, root: self.root.clone(), purpose: self.purpose }))
     }

@@ -50,16 +50,16 @@ const WAL_BYTES: u64 = 128 << 20;
 /// where single rows are wanted that are not in the cache: fires of half a million recurring tasks read their rows and
 /// definitions in any order, and half as fast with twice as much.
 const BLOCK_BYTES: usize = 16 << 10;
-const BLOCK_BYTES_OF_SINGLE_ROWS: usize = 4 << 10;
-const SINGLE_ROWS: [Family; 2] = [keys::TASKS, keys::SPECS];
+const POINT_READ_BLOCK_BYTES: usize = 4 << 10;
+const POINT_READ_FAMILIES: [Family; 2] = [keys::TASKS, keys::SPECS];
 
 /// Index and filter of a file are cut into blocks too. Whole, they are up to 110 kB a file: reading one row from a file
 /// that was not in the cache pushed out as much as thirty blocks of rows, and such large pieces that come and go leave
 /// holes in the heap, half as large as the cache itself.
-const BLOCK_BYTES_OF_METADATA: usize = 4 << 10;
+const METADATA_BLOCK_BYTES: usize = 4 << 10;
 
 /// A row in a block of those families is found by its hash: so full is the table of hashes.
-const HASHED_ROWS_RATIO: f64 = 0.75;
+const BLOCK_HASH_RATIO: f64 = 0.75;
 
 /// The part of a memtable of tasks that is a Bloom filter: most tasks that fire were last written long ago, and to
 /// search a list of 300,000 rows for what is not there was a seventh of what it cost to apply their fires.
@@ -73,7 +73,7 @@ const LEVEL_ZERO_FILES: i32 = 8;
 /// it is this old, in seconds. Rows are written in the order of their keys and their files moved down as they are, and
 /// each commit ends a snapshot: RocksDB rewrote every file at once, 50 of 63 merges under a load of batches. (No setter
 /// for it: RocksDB's name of the option.)
-const LAST_LEVEL_REWRITE: &str = "bottommost_file_compaction_delay=600";
+const BOTTOMMOST_COMPACTION_DELAY: &str = "bottommost_file_compaction_delay=600";
 
 /// A file in which this many of [`DELETIONS_WINDOW`] rows in a row, or half of all, are deletions is compacted soon:
 /// scans over a family whose rows are short-lived would wade through them.
@@ -82,14 +82,14 @@ const DELETIONS_WINDOW: usize = 4_096;
 const DELETIONS_RATIO: f64 = 0.5;
 
 /// The memory that the databases of a disk share.
-pub struct Memory {
+pub struct SharedMemory {
     blocks: Cache,
     memtables: WriteBufferManager,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory {
+impl Default for SharedMemory {
+    fn default() -> SharedMemory {
+        SharedMemory {
             blocks: Cache::new_lru_cache(BLOCK_CACHE_BYTES),
             // No stall at the bound: a flush begins below it, and a stalled commit would cost more than the excess.
             memtables: WriteBufferManager::new_write_buffer_manager(STATE_MEMTABLES_BYTES, false),
@@ -97,7 +97,7 @@ impl Default for Memory {
     }
 }
 
-pub fn database_options(purpose: Purpose, memory: &Memory) -> Options {
+pub fn database_options(purpose: Purpose, memory: &SharedMemory) -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -132,7 +132,7 @@ pub fn database_options(purpose: Purpose, memory: &Memory) -> Options {
 }
 
 /// Of a copy that is opened for a look, and only to read.
-pub fn copy_options() -> Options {
+pub fn checkpoint_options() -> Options {
     let mut options = Options::default();
     // With a bound, only a few files are opened before they are read.
     options.set_max_open_files(OPEN_FILES);
@@ -144,7 +144,7 @@ pub fn copy_options() -> Options {
 }
 
 /// Of the family of this name.
-pub fn family_options(name: &str, purpose: Purpose, memory: &Memory) -> Result<Options, Error> {
+pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Result<Options, Error> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&memory.blocks);
     blocks.set_cache_index_and_filter_blocks(true);
@@ -153,9 +153,9 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &Memory) -> Result<O
     // of tasks that are put in batches are. With ten million tasks they took 27 MiB, whatever the bound.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
-    blocks.set_metadata_block_size(BLOCK_BYTES_OF_METADATA);
+    blocks.set_metadata_block_size(METADATA_BLOCK_BYTES);
 
-    let mut options = Options::default().get_options_from_string(LAST_LEVEL_REWRITE)?;
+    let mut options = Options::default().get_options_from_string(BOTTOMMOST_COMPACTION_DELAY)?;
     options.set_max_write_buffer_number(3);
     options.set_target_file_size_base(32 * MIB as u64);
     options.set_max_bytes_for_level_base(256 * MIB as u64);
@@ -177,10 +177,10 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &Memory) -> Result<O
         Purpose::State => {
             options.set_write_buffer_size(STATE_MEMTABLE_BYTES);
             options.set_compression_type(DBCompressionType::Lz4);
-            if SINGLE_ROWS.iter().any(|family| family.0 == name) {
-                blocks.set_block_size(BLOCK_BYTES_OF_SINGLE_ROWS);
+            if POINT_READ_FAMILIES.iter().any(|family| family.0 == name) {
+                blocks.set_block_size(POINT_READ_BLOCK_BYTES);
                 blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-                blocks.set_data_block_hash_ratio(HASHED_ROWS_RATIO);
+                blocks.set_data_block_hash_ratio(BLOCK_HASH_RATIO);
             } else {
                 blocks.set_block_size(BLOCK_BYTES);
             }
@@ -203,10 +203,10 @@ mod tests {
     use rocksdb::{ColumnFamilyDescriptor, DB, properties};
 
     #[test]
-    fn no_block_stays_in_the_cache_for_good() {
+    fn index_and_filter_blocks_are_not_pinned_in_the_cache() {
         const ROWS: u32 = 100_000;
         let directory = tempfile::tempdir().unwrap();
-        let memory = Memory::default();
+        let memory = SharedMemory::default();
         let name = keys::TASKS.0;
         let family = ColumnFamilyDescriptor::new(name, family_options(name, Purpose::State, &memory).unwrap());
         let options = database_options(Purpose::State, &memory);

@@ -2,141 +2,150 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_model::{Gate, Lack, Line, RunId, RunState, Stage, Timer, Timestamp, Work};
+use campanile_model::{Admission, BlockedOn, QueueStage, QueuedRun, RunId, RunState, Timer, Timestamp, WaitQueue};
 
-use super::{Found, Rows};
+use super::{Rows, Violations};
 use crate::View;
 use crate::error::StoreResult;
-use crate::keys::{self, Beside, Place, Rank};
-use crate::{letters, tables};
+use crate::keys::{self, QueuePosition, Rank, Subspace};
+use crate::{dead_letters, tables};
 
 impl View {
     /// Queues count and hold just those runs that say so, and every lease has a timer.
-    pub(super) fn check_queues(&self, rows: &Rows, found: &mut Found) -> StoreResult<()> {
+    pub(super) fn check_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let (mut waiting, mut leased) = (BTreeMap::<Vec<u8>, u64>::new(), BTreeMap::<Vec<u8>, u64>::new());
-        let queues = tables::queues(self.read(), &keys::beside(self.partition(), Beside::Queue))?;
-        let (mut places, mut choosy) = (BTreeSet::new(), BTreeMap::<(Vec<u8>, usize), u64>::new());
+        let queues = tables::queues(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue))?;
+        let (mut entry_keys, mut by_selector) = (BTreeSet::new(), BTreeMap::<(Vec<u8>, usize), u64>::new());
         for run in rows.live.values() {
-            let Some(Work { route, stage, .. }) = run.work.as_deref() else { continue };
-            let queue = keys::beside_named(self.partition(), Beside::Queue, &route.namespace, &route.place());
-            if let Stage::Waiting { .. } = stage {
-                let wanted = queues.get(&queue).map_or(&[][..], |row| row.wanted());
-                let labels = wanted.iter().position(|wanted| wanted.labels == route.labels);
-                found.hold(labels.is_some() || route.labels.is_empty(), || {
+            let Some(QueuedRun { route, stage, .. }) = run.work.as_deref() else { continue };
+            let queue = keys::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue_name());
+            if let QueueStage::Waiting { .. } = stage {
+                let selectors = queues.get(&queue).map_or(&[][..], |row| row.selectors());
+                let labels = selectors.iter().position(|selector| selector.labels == route.labels);
+                violations.require(labels.is_some() || route.labels.is_empty(), || {
                     format!("run {} wants labels that its queue does not know", run.id)
                 });
-                if let Some(place) = labels {
-                    *choosy.entry((queue.clone(), place)).or_default() += 1;
+                if let Some(index) = labels {
+                    *by_selector.entry((queue.clone(), index)).or_default() += 1;
                 }
-                let labels = labels.map_or(0, |place| place as u16 + 1);
-                let place = Place { rank: Rank::new(route.priority, route.share, labels), run: run.id };
-                places.insert(keys::waiting(&queue, place));
-                found.hold(run.state == RunState::Pending, || {
+                let labels = labels.map_or(0, |index| index as u16 + 1);
+                let position = QueuePosition { rank: Rank::new(route.priority, route.share, labels), run: run.id };
+                entry_keys.insert(keys::queue_entry_key(&queue, position));
+                violations.require(run.state == RunState::Pending, || {
                     format!("run {} is in a queue and {:?}", run.id, run.state)
                 });
                 *waiting.entry(queue).or_default() += 1;
             } else if let Some(lease) = run.lease() {
-                let queue = keys::beside_named(self.partition(), Beside::Queue, &route.namespace, &route.queue);
+                let queue = keys::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue);
                 *leased.entry(queue).or_default() += 1;
-                let ends = self.leases_at(rows, lease.until)?;
-                found.hold(ends.contains(&run.id), || {
+                let expiring = self.leases_at(rows, lease.until)?;
+                violations.require(expiring.contains(&run.id), || {
                     format!("run {}: nothing ends its lease at {}", run.id, lease.until)
                 });
             }
         }
-        let found_there = tables::beside(self.read(), &keys::beside(self.partition(), Beside::Waiting));
-        let there_are: BTreeSet<Vec<u8>> = found_there.map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
-        found.hold(there_are == places, || format!("{} runs wait in queues, {} say so", there_are.len(), places.len()));
+        let entries = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::QueueEntry));
+        let actual: BTreeSet<Vec<u8>> = entries.map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
+        violations.require(actual == entry_keys, || {
+            format!("{} runs wait in queues, {} say so", actual.len(), entry_keys.len())
+        });
         for (key, queue) in queues {
-            for (place, wanted) in queue.wanted().iter().enumerate() {
-                let there_are = choosy.remove(&(key.clone(), place)).unwrap_or_default();
-                found.hold(wanted.waiting == there_are, || {
-                    format!("{} runs wait for {:?}, there are {there_are}", wanted.waiting, wanted.labels)
+            for (index, selector) in queue.selectors().iter().enumerate() {
+                let actual = by_selector.remove(&(key.clone(), index)).unwrap_or_default();
+                violations.require(selector.waiting == actual, || {
+                    format!("{} runs wait for {:?}, there are {actual}", selector.waiting, selector.labels)
                 });
             }
             let counted = (queue.waiting, queue.leased);
-            let there_are = (waiting.remove(&key).unwrap_or_default(), leased.remove(&key).unwrap_or_default());
-            found.hold(counted == there_are, || {
-                format!("queue {} counts {counted:?}, there are {there_are:?}", key.escape_ascii())
+            let actual = (waiting.remove(&key).unwrap_or_default(), leased.remove(&key).unwrap_or_default());
+            violations.require(counted == actual, || {
+                format!("queue {} counts {counted:?}, there are {actual:?}", key.escape_ascii())
             });
         }
-        found.hold(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that are not there");
-        for row in tables::beside(self.read(), &keys::beside(self.partition(), Beside::Dead)) {
+        violations.require(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that are not there");
+        for row in tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
             let (key, _) = row?;
-            let run = keys::read_dead(&key).and_then(|id| rows.finished.get(&id));
-            let wanted = run.and_then(|run| {
-                let (queue, task) = (letters::queue_of(run, self.level())?, rows.tasks.get(&run.task)?);
-                let queue = keys::beside_named(self.partition(), Beside::Queue, &task.namespace, queue);
-                Some(keys::dead(&queue, run.id))
+            let run = keys::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
+            let expected = run.and_then(|run| {
+                let (queue, task) = (dead_letters::queue_of(run, self.level())?, rows.tasks.get(&run.task)?);
+                let queue = keys::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
+                Some(keys::dead_letter_key(&queue, run.id))
             });
-            found.hold(wanted == Some(key), || format!("{run:?} is a dead letter"));
+            violations.require(expected == Some(key), || format!("{run:?} is a dead letter"));
         }
-        for row in self.all(keys::RUNS) {
+        for row in self.scan_all(keys::RUNS) {
             let (key, _) = row?;
             let id = key.first_chunk().map(|id| RunId(u64::from_be_bytes(*id))).unwrap_or_default();
-            let is_there = rows.live.contains_key(&id) || rows.finished.contains_key(&id);
-            found.hold(is_there, || format!("run {id} has left something and is gone"));
+            let exists = rows.live.contains_key(&id) || rows.finished.contains_key(&id);
+            violations.require(exists, || format!("run {id} has left something and is gone"));
         }
         Ok(())
     }
 
     /// Each line counts just those runs that say so, and knows the first of them.
-    pub(super) fn check_lines(&self, rows: &Rows, found: &mut Found) -> StoreResult<()> {
-        let (mut wanted, mut places) = (BTreeMap::<Vec<u8>, Line>::new(), BTreeSet::new());
+    pub(super) fn check_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
+        let (mut expected, mut entry_keys) = (BTreeMap::<Vec<u8>, WaitQueue>::new(), BTreeSet::new());
         // Of those who have two keys: whether one of them stands for all where they are waited for.
-        let mut of_both = BTreeMap::<Vec<u8>, bool>::new();
+        let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
         for run in rows.live.values() {
-            let Some(flow) = run.flow.as_deref().filter(|flow| flow.gate != Gate::Outside) else { continue };
-            let limit = flow.flow.concurrency.as_ref().map(|it| &it.key);
-            let limited = limit.map(|key| keys::beside_named(self.partition(), Beside::Line, &flow.namespace, key));
-            let rate = flow.flow.rate.as_ref().map(|it| &it.key);
-            let paced = rate.map(|key| keys::paced_line(self.partition(), &flow.namespace, key));
-            let both = limit.zip(rate).filter(|_| run.lacks().is_some());
-            let both = both.map(|(place, time)| keys::line_of_both(self.partition(), &flow.namespace, place, time));
-            let (through, waits) = match flow.gate {
-                Gate::InLine { .. } | Gate::Both { lacks: Lack::Place, .. } => (None, limited),
-                Gate::Slowed { .. } => (limited, paced),
-                Gate::Both { lacks: Lack::Time | Lack::TimeToKeep, .. } => (None, paced),
-                Gate::Both { lacks: Lack::Turn, .. } => (None, None),
-                Gate::Outside | Gate::Through => (limited, None),
-                Gate::Replaced { .. } => (None, None),
+            let Some(flow) = run.flow.as_deref().filter(|flow| flow.gate != Admission::Outside) else { continue };
+            let limit = flow.flow.concurrency.as_ref().map(|config| &config.key);
+            let concurrency_queue =
+                limit.map(|key| keys::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, key));
+            let rate = flow.flow.rate.as_ref().map(|config| &config.key);
+            let rate_queue = rate.map(|key| keys::rate_wait_queue_key(self.partition(), &flow.namespace, key));
+            let combined_queue = limit.zip(rate).filter(|_| run.blocked_on().is_some());
+            let combined_queue = combined_queue.map(|(concurrency_key, rate_key)| {
+                keys::combined_wait_queue_key(self.partition(), &flow.namespace, concurrency_key, rate_key)
+            });
+            let (permit_in, blocked_in) = match flow.gate {
+                Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => (None, concurrency_queue),
+                Admission::Slowed { .. } => (concurrency_queue, rate_queue),
+                Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => (None, rate_queue),
+                Admission::Both { lacks: BlockedOn::Turn, .. } => (None, None),
+                Admission::Outside | Admission::Through => (concurrency_queue, None),
+                Admission::Replaced { .. } => (None, None),
             };
-            if let Some(key) = &both {
-                *of_both.entry(key.clone()).or_default() |= waits.is_some();
+            if let Some(key) = &combined_queue {
+                *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
             }
-            let is_there = through.is_some() || waits.is_some() || both.is_some();
-            found.hold(is_there, || format!("run {} stands in no line", run.id));
-            if let Some(key) = through {
-                wanted.entry(key).or_default().under_way += 1;
+            let has_queue = permit_in.is_some() || blocked_in.is_some() || combined_queue.is_some();
+            violations.require(has_queue, || format!("run {} stands in no line", run.id));
+            if let Some(key) = permit_in {
+                expected.entry(key).or_default().under_way += 1;
             }
-            for key in waits.into_iter().chain(both) {
-                let line = wanted.entry(key.clone()).or_default();
-                line.waiting += 1;
-                let place = (flow.flow.priority, run.id);
-                places.insert(keys::in_line(&key, place));
-                let is_first = line.first.is_none_or(|first| keys::in_line(&key, place) < keys::in_line(&key, first));
+            for key in blocked_in.into_iter().chain(combined_queue) {
+                let queue = expected.entry(key.clone()).or_default();
+                queue.waiting += 1;
+                let position = (flow.flow.priority, run.id);
+                entry_keys.insert(keys::wait_entry_key(&key, position));
+                let is_first = queue
+                    .first
+                    .is_none_or(|first| keys::wait_entry_key(&key, position) < keys::wait_entry_key(&key, first));
                 if is_first {
-                    line.first = Some(place);
+                    queue.first = Some(position);
                 }
             }
         }
-        let there = |kind| tables::beside(self.read(), &keys::beside(self.partition(), kind));
-        let mut lines: BTreeMap<Vec<u8>, Line> = there(Beside::Line)
+        let scan = |kind| tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), kind));
+        let mut queues: BTreeMap<Vec<u8>, WaitQueue> = scan(Subspace::WaitQueue)
             .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, tables::decode(&row)?))))
             .collect::<StoreResult<_>>()?;
-        for (key, line) in &mut lines {
-            let rings = line.bell.take().is_some_and(|bell| {
-                let token = rows.live.get(&bell.run).filter(|run| run.is_slowed()).map(|run| run.token);
-                let timers = rows.timers.get(&Timer::Retry(bell.run)).map_or(&[][..], Vec::as_slice);
-                token.is_some() && timers.iter().any(|row| (row.key.wake_at, row.token) == (bell.at, token))
+        for (key, queue) in &mut queues {
+            let has_wakeup = queue.bell.take().is_some_and(|wakeup| {
+                let token = rows.live.get(&wakeup.run).filter(|run| run.waits_for_rate()).map(|run| run.token);
+                let timers = rows.timers.get(&Timer::Retry(wakeup.run)).map_or(&[][..], Vec::as_slice);
+                token.is_some() && timers.iter().any(|row| (row.key.wake_at, row.token) == (wakeup.at, token))
             });
-            let goes_on = of_both.get(key).copied().unwrap_or(rings || line.under_way > 0);
-            let waits_for_nothing = line.waiting > 0 && !goes_on;
-            found.hold(!waits_for_nothing, || format!("line {} waits for nobody", key.escape_ascii()));
+            let can_advance = is_represented.get(key).copied().unwrap_or(has_wakeup || queue.under_way > 0);
+            let is_stuck = queue.waiting > 0 && !can_advance;
+            violations.require(!is_stuck, || format!("line {} waits for nobody", key.escape_ascii()));
         }
-        found.hold(lines == wanted, || format!("lines are {lines:?}, and runs say {wanted:?}"));
-        let rows: BTreeSet<Vec<u8>> = there(Beside::InLine).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
-        found.hold(rows == places, || format!("{} runs stand in lines, {} say so", rows.len(), places.len()));
+        violations.require(queues == expected, || format!("lines are {queues:?}, and runs say {expected:?}"));
+        let rows: BTreeSet<Vec<u8>> =
+            scan(Subspace::WaitQueueEntry).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
+        violations
+            .require(rows == entry_keys, || format!("{} runs stand in lines, {} say so", rows.len(), entry_keys.len()));
         Ok(())
     }
 
@@ -144,7 +153,7 @@ impl View {
     fn leases_at(&self, rows: &Rows, until: Timestamp) -> StoreResult<Vec<RunId>> {
         let keys = rows.timers.values().flatten().map(|row| row.key);
         let keys = keys.filter(|key| key.wake_at == until && matches!(key.timer, Timer::Leases(_)));
-        let runs: Vec<Vec<RunId>> = keys.map(|key| self.leases_ending(key)).collect::<StoreResult<_>>()?;
+        let runs: Vec<Vec<RunId>> = keys.map(|key| self.lease_timer_runs(key)).collect::<StoreResult<_>>()?;
         Ok(runs.concat())
     }
 }

@@ -1,0 +1,359 @@
+//! Queues and workers: how fast runs go from a queue to their completion, how soon a waiting worker gets one, what it costs
+//! that workers wait, and whether a queue keeps to its rate and its turns.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use campanile_client::Client;
+use campanile_model::api::{ClaimRequest, Claimed, ClaimedRun, CompleteRequest, CompleteRun, Completed, WorkResult};
+use campanile_model::{Millis, QueueSettings};
+use http::StatusCode;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::pending::largest_rss_mib;
+use super::tasks::{BATCH, PAYLOAD};
+use super::{BenchOptions, raise_file_limit};
+use crate::baselines::beanstalkd;
+use crate::clock;
+use crate::cluster::ProcessCluster;
+use crate::latency::Latencies;
+use crate::load::{Connection, Endpoint, Load};
+use crate::report::{Floor, Row};
+
+pub const BATCHES: &str = "queue_throughput";
+pub const SINGLE: &str = "queue_throughput_single";
+pub const WAITING: &str = "fire_to_worker";
+pub const IDLE: &str = "idle_workers";
+pub const IDLE_RSS: &str = "idle_workers_rss";
+pub const RATE: &str = "rate_limited";
+pub const RATE_CPU: &str = "rate_limited_cpu";
+pub const FAIRNESS: &str = "fairness";
+
+const QUEUE: &str = "work";
+const SETTLE: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(50);
+
+/// A worker on one connection, which is all it needs: it does nothing with its runs.
+struct BenchWorker {
+    connection: Connection,
+    name: String,
+}
+
+impl BenchWorker {
+    async fn connect(nodes: &[String], number: usize) -> Result<Self> {
+        let connection = Connection::open(&nodes[number % nodes.len()], Endpoint::Single).await?;
+        Ok(Self { connection, name: format!("hand-{number}") })
+    }
+
+    async fn post<T: serde::de::DeserializeOwned>(
+        &mut self,
+        path: &'static str,
+        body: &impl serde::Serialize,
+    ) -> Result<T> {
+        let (status, response) = self.connection.post_to(path, Bytes::from(serde_json::to_vec(body)?)).await?;
+        ensure!(status == StatusCode::OK, "{path} was answered {status}: {}", String::from_utf8_lossy(&response));
+        serde_json::from_slice(&response).context("an answer to a worker")
+    }
+
+    async fn claim(&mut self, max: u32, wait: Millis) -> Result<Vec<ClaimedRun>> {
+        let request = ClaimRequest { max, wait, ..ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]) };
+        let claimed: Claimed = self.post("/v1/namespaces/default/claims", &request).await?;
+        Ok(claimed.runs)
+    }
+
+    async fn complete(&mut self, runs: &[ClaimedRun]) -> Result<()> {
+        let done = |run: &ClaimedRun| CompleteRun {
+            run: run.run,
+            token: run.token,
+            result: WorkResult::Succeed,
+            output: None,
+            error: None,
+            retry: None,
+        };
+        let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(done).collect() };
+        let completed: Completed = self.post("/v1/namespaces/default/completions", &request).await?;
+        let refused = completed.runs.iter().find(|run| run.status != 200);
+        ensure!(refused.is_none(), "a completion was refused: {refused:?}");
+        Ok(())
+    }
+}
+
+/// Puts so many runs into the queue, each of a task of its own that is due at once, and waits until all are there.
+async fn fill(
+    cluster: &ProcessCluster,
+    count: u64,
+    fair_key: impl Fn(u64) -> String + Send + Sync + 'static,
+) -> Result<()> {
+    let client = cluster.client()?;
+    let before = client.put_queue(QUEUE, &QueueSettings { paused: true, ..QueueSettings::default() }).await?.waiting;
+    let batch = BATCH.min(count as usize) as u64;
+    let body = move |n: u64| {
+        let line = |n| {
+            let key = fair_key(n);
+            format!(
+                r#"{{"schedules":[{{"delay":"0s"}}],"target":{{"queue":{{"name":"{QUEUE}","fair_key":"of-{key}"}}}},"payload":"{PAYLOAD}{key}"}}"#
+            )
+        };
+        (n * batch..(n + 1) * batch).map(|n| line(n) + "\n").collect::<String>().into()
+    };
+    let submitted = Load::closed(Endpoint::Batch, 4, count / batch, SETTLE).run(&cluster.endpoints(), body).await?;
+    ensure!(submitted.tasks == count, "{} tasks were made of {count}", submitted.tasks);
+    let deadline = Instant::now() + SETTLE;
+    while client.get_queue(QUEUE).await?.waiting < before + count {
+        ensure!(Instant::now() < deadline, "not all runs were in their queue in time");
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+async fn put_queue(cluster: &ProcessCluster, settings: QueueSettings) -> Result<Client> {
+    let client = cluster.client()?;
+    client.put_queue(QUEUE, &settings).await?;
+    Ok(client)
+}
+
+/// Workers that claim and complete until the queue is empty; how long each run waited since then is told.
+async fn drain_queue(cluster: &ProcessCluster, workers: usize, max: u32) -> Result<(Duration, u64)> {
+    let (done, nodes) = (Arc::new(AtomicU64::new(0)), cluster.endpoints());
+    let mut connected = Vec::new();
+    for number in 0..workers {
+        connected.push(BenchWorker::connect(&nodes, number).await?);
+    }
+    put_queue(cluster, QueueSettings::default()).await?;
+    let started = Instant::now();
+    let mut work = JoinSet::new();
+    for mut worker in connected {
+        let done = done.clone();
+        work.spawn(async move {
+            loop {
+                let runs = worker.claim(max, Millis(0)).await?;
+                if runs.is_empty() {
+                    return Ok::<_, anyhow::Error>(());
+                }
+                worker.complete(&runs).await?;
+                done.fetch_add(runs.len() as u64, Ordering::Relaxed);
+            }
+        });
+    }
+    while let Some(ended) = work.join_next().await {
+        ended??;
+    }
+    Ok((started.elapsed(), done.load(Ordering::Relaxed)))
+}
+
+async fn throughput(options: &BenchOptions, name: &str, count: u64, workers: usize, max: u32) -> Result<Row> {
+    let cluster = options.cluster().await?;
+    fill(&cluster, count, |_| String::new()).await?;
+    let (took, done) = drain_queue(&cluster, workers, max).await?;
+    ensure!(done == count, "{done} runs were done of {count}");
+    let detail = format!("{count} runs that waited, {workers} workers, {max} at a time, from claim to completion");
+    Ok(Row::new(name, done as f64 / took.as_secs_f64(), "runs/s").detail(detail))
+}
+
+pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
+    let row = throughput(options, BATCHES, options.size(100_000, 20_000), 8, 256).await?;
+    Ok(vec![options.floor(row, Floor::AtLeast(10_000.0))])
+}
+
+/// Beside another queue, where it is installed.
+pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
+    const WORKERS: usize = 64;
+    let row = throughput(options, SINGLE, options.size(30_000, 5000), WORKERS, 1).await?;
+    let peer = beanstalkd::measure(&options.scratch, options.size(10_000, 1000), WORKERS, PAYLOAD).await?;
+    let comparison = match &peer {
+        Some(peer) => format!("{:.2} times what beanstalkd does", row.value / peer.value),
+        None => "beanstalkd is not installed".into(),
+    };
+    let detail = format!("{}; {comparison}", row.detail);
+    let row = options.floor(row.detail(detail), Floor::AtLeast(2000.0));
+    Ok([row].into_iter().chain(peer).collect())
+}
+
+/// From when a run is due until a worker that waits has it.
+pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
+    const WORKERS: usize = 100;
+    const PER_SECOND: u64 = 500;
+    let seconds = options.size(20, 3);
+    let cluster = options.cluster().await?;
+    put_queue(&cluster, QueueSettings::default()).await?;
+    let (count, start) = (PER_SECOND * seconds, clock::now().saturating_add(Millis(5000)));
+    let body = move |n: u64| {
+        let line = |n: u64| {
+            let at = start.saturating_add(Millis(n * 1000 / PER_SECOND));
+            format!("{{\"schedules\":[{{\"at\":\"{at}\"}}],\"target\":{{\"queue\":{{\"name\":\"{QUEUE}\"}}}}}}\n")
+        };
+        (n * PER_SECOND..(n + 1) * PER_SECOND).map(line).collect::<String>().into()
+    };
+    let placed =
+        Load::closed(Endpoint::Batch, 2, seconds, Duration::from_secs(4)).run(&cluster.endpoints(), body).await?;
+    ensure!(placed.tasks == count && clock::now() < start, "{} tasks were in place in time", placed.tasks);
+    let (left, nodes) = (Arc::new(AtomicU64::new(count)), cluster.endpoints());
+    let mut work = JoinSet::new();
+    for number in 0..WORKERS {
+        let (mut worker, left) = (BenchWorker::connect(&nodes, number).await?, left.clone());
+        work.spawn(async move {
+            let mut late = Latencies::default();
+            while left.load(Ordering::Relaxed) > 0 {
+                let runs = worker.claim(1, Millis(2000)).await?;
+                let now = clock::now();
+                runs.iter().for_each(|run| late.record_us(now.millis_from(run.scheduled_at) * 1000));
+                if !runs.is_empty() {
+                    worker.complete(&runs).await?;
+                    left.fetch_sub(runs.len() as u64, Ordering::Relaxed);
+                }
+            }
+            Ok::<_, anyhow::Error>(late)
+        });
+    }
+    let mut latencies = Latencies::default();
+    while let Some(ended) = work.join_next().await {
+        latencies.add(&ended??);
+    }
+    ensure!(latencies.len() == count, "{} runs were done of {count}", latencies.len());
+    let detail = format!("{PER_SECOND} runs a second for {seconds} s, {WORKERS} workers that wait");
+    let row = Row::new(WAITING, latencies.p99_ms(), "ms (p99)").latencies(&latencies).detail(detail);
+    Ok(vec![options.floor(row, Floor::AtMost(25.0))])
+}
+
+/// Workers that wait for nothing.
+pub async fn idle(options: &BenchOptions) -> Result<Vec<Row>> {
+    let (workers, watched) = (options.size(10_000, 1000), Duration::from_secs(options.size(25, 5)));
+    // A connection each.
+    raise_file_limit()?;
+    let cluster = options.cluster().await?;
+    put_queue(&cluster, QueueSettings::default()).await?;
+    sleep(Duration::from_secs(2)).await;
+    let (before_mib, cpu) = (largest_rss_mib(&cluster)?, cluster.cpu()?);
+    sleep(watched).await;
+    let alone = cluster.cpu()? - cpu;
+    let nodes = cluster.endpoints();
+    let mut waiting = JoinSet::new();
+    for number in 0..workers {
+        let mut worker = BenchWorker::connect(&nodes, number).await?;
+        waiting.spawn(async move {
+            while worker.claim(1, Millis(30_000)).await?.is_empty() {}
+            Ok::<_, anyhow::Error>(())
+        });
+    }
+    sleep(Duration::from_secs(3)).await;
+    let cpu = cluster.cpu()?;
+    sleep(watched).await;
+    let loaded = cluster.cpu()? - cpu;
+    let more_mib = largest_rss_mib(&cluster)? - before_mib;
+    ensure!(waiting.try_join_next().is_none(), "a worker that waits has given up");
+    let per_cent = (loaded.as_secs_f64() - alone.as_secs_f64()) / watched.as_secs_f64() * 100.0;
+    let detail = format!("{workers} claims that wait, on three nodes together, beside what they take without");
+    let cpu = Row::new(IDLE, per_cent.max(0.0), "% of a core").detail(detail);
+    let rss = Row::new(IDLE_RSS, more_mib, "MiB").detail("more in the largest node");
+    Ok(vec![options.floor(cpu, Floor::AtMost(3.0)), options.floor(rss, Floor::AtMost(100.0))])
+}
+
+/// A queue with a rate, and far more runs and workers than it lets through.
+pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
+    const PER_SECOND: u32 = 1000;
+    let (count, watched) = options.size((100_000, Duration::from_secs(30)), (10_000, Duration::from_secs(5)));
+    let cluster = options.cluster().await?;
+    fill(&cluster, count, |n| format!("key-{}", n % 200)).await?;
+    let (claims, nodes) = (Arc::new(Mutex::new(Vec::new())), cluster.endpoints());
+    let rate = format!("{PER_SECOND}/s").parse().ok();
+    put_queue(&cluster, QueueSettings { rate, ..QueueSettings::default() }).await?;
+    let mut work = JoinSet::new();
+    for number in 0..16 {
+        work.spawn(work_forever(BenchWorker::connect(&nodes, number).await?, claims.clone()));
+    }
+    // The queue had saved some up.
+    sleep(Duration::from_secs(1)).await;
+    let (begun, cpu) = (Instant::now(), cluster.cpu()?);
+    sleep(watched).await;
+    let cpu = (cluster.cpu()? - cpu).as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
+    ensure!(work.try_join_next().is_none(), "a worker has given up");
+    let claimed = claimed_per_second(&lock(&claims), begun).context("hardly anything was claimed")?;
+    let off = (claimed / f64::from(PER_SECOND) - 1.0).abs() * 100.0;
+    let detail = format!("{count} runs of 200 keys, {PER_SECOND} a second allowed, {claimed:.0} claimed");
+    let off = Row::new(RATE, off, "% off the rate").detail(detail);
+    let cpu = Row::new(RATE_CPU, cpu, "% of a core").detail("three nodes together, completions included");
+    Ok(vec![options.floor(off, Floor::AtMost(1.0)), options.floor(cpu, Floor::AtMost(20.0))])
+}
+
+/// When runs were claimed, and how many.
+type ClaimSample = (Instant, usize);
+
+fn lock(claims: &Mutex<Vec<ClaimSample>>) -> MutexGuard<'_, Vec<ClaimSample>> {
+    claims.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// From the first claim since then to the last. What a rate allows is given out in lots: a span that begins and ends anywhere
+/// may have one too many, or too few.
+fn claimed_per_second(claims: &[ClaimSample], since: Instant) -> Option<f64> {
+    let mut claims: Vec<ClaimSample> = claims.iter().filter(|(at, _)| *at >= since).copied().collect();
+    claims.sort();
+    let ((first, _), (last, _)) = (claims.first()?, claims.last()?);
+    let runs: usize = claims.iter().skip(1).map(|(_, runs)| runs).sum();
+    (last > first).then(|| runs as f64 / (*last - *first).as_secs_f64())
+}
+
+/// Ends with an error only.
+async fn work_forever(mut worker: BenchWorker, claims: Arc<Mutex<Vec<ClaimSample>>>) -> Result<Infallible> {
+    loop {
+        let runs = worker.claim(256, Millis(10_000)).await?;
+        if !runs.is_empty() {
+            lock(&claims).push((Instant::now(), runs.len()));
+            worker.complete(&runs).await?;
+        }
+    }
+}
+
+/// Fifty keys with ten runs each: how long they take alone, and beside one with a hundred thousand.
+pub async fn fairness(options: &BenchOptions) -> Result<Vec<Row>> {
+    const SMALL: u64 = 500;
+    let flood = options.size(100_000, 10_000);
+    let cluster = options.cluster().await?;
+    let small = |n: u64| format!("small-{}", n % 50);
+    fill(&cluster, SMALL, small).await?;
+    let alone = serve_small(&cluster).await?;
+    fill(&cluster, flood, |_| "flood".into()).await?;
+    fill(&cluster, SMALL, small).await?;
+    let loaded = serve_small(&cluster).await?;
+    let times = loaded.as_secs_f64() / alone.as_secs_f64();
+    let detail =
+        format!("until the last of {SMALL} runs of 50 keys was claimed, beside {flood} of one key; alone {alone:.2?}");
+    Ok(vec![options.floor(Row::new(FAIRNESS, times, "times alone").detail(detail), Floor::AtMost(2.0))])
+}
+
+/// How long it takes one worker, who claims a run at a time, to get to the last of the small ones.
+async fn serve_small(cluster: &ProcessCluster) -> Result<Duration> {
+    let mut worker = BenchWorker::connect(&cluster.endpoints(), 0).await?;
+    put_queue(cluster, QueueSettings::default()).await?;
+    let (begun, mut left) = (Instant::now(), 500);
+    while left > 0 {
+        let runs = worker.claim(1, Millis(1000)).await?;
+        ensure!(!runs.is_empty(), "{left} runs of small keys were never claimed");
+        left -= runs.iter().filter(|run| is_small(run)).count();
+        worker.complete(&runs).await?;
+    }
+    Ok(begun.elapsed())
+}
+
+/// Each payload names its key.
+fn is_small(run: &ClaimedRun) -> bool {
+    run.payload.as_ref().is_some_and(|payload| payload.as_str().contains("small"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_is_measured_between_the_first_and_last_claim() {
+        let begun = Instant::now();
+        let at = |millis| begun + Duration::from_millis(millis);
+        let claims = [(at(0), 250), (at(226), 125), (at(101), 125), (at(351), 125), (at(476), 125)];
+        assert_eq!(claimed_per_second(&claims, at(50)), Some(1000.0));
+        assert_eq!(claimed_per_second(&claims, at(400)), None);
+    }
+}

@@ -1,0 +1,181 @@
+//! What each command takes, found out by trying: somebody who may do nothing runs it, is told which right is missing, gets that one, and
+//! runs it again until nothing is missing. `docs/reference/access.md` has what came of it. UPDATE_DOCS=1 writes it.
+#![cfg(target_os = "linux")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
+use campanile_client::Client;
+use campanile_model::api::{CreateToken, PutRole};
+use campanile_model::{Grant, ROLES, Right, built_in_role};
+
+const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
+const ROLE: &str = "tries";
+/// What is followed never ends by itself.
+const TIMEOUT_SECS: &str = "5";
+
+/// Every command that asks a cluster, as somebody would call it. What it is about need not be there.
+const COMMANDS: &[(&str, &str)] = &[
+    ("task create", "a --url http://127.0.0.1:9/"),
+    ("task get", "a"),
+    ("task list", ""),
+    ("task update", "a --label a=b"),
+    ("task preview", "a"),
+    ("task pause", "a"),
+    ("task resume", "a"),
+    ("task trigger", "a"),
+    ("task runs", "a"),
+    ("task ledger", "a"),
+    ("task delete", "a"),
+    ("run get", "r1"),
+    ("run parts", "r1"),
+    ("run why", "r1"),
+    ("run logs", "r1"),
+    ("run follow", ""),
+    ("run retry", "r1"),
+    ("run retry-now", "r1"),
+    ("run cancel", "r1"),
+    ("run prioritize", "r1 5"),
+    ("queue list", ""),
+    ("queue show", "a"),
+    ("queue set", "a --concurrency 1"),
+    ("queue pause", "a"),
+    ("queue resume", "a"),
+    ("queue runs", "a"),
+    ("queue dead", "a"),
+    ("queue replay", "a"),
+    ("queue purge", "a"),
+    ("queue delete", "a"),
+    ("worker list", ""),
+    ("worker pause", "a"),
+    ("worker drain", "a"),
+    ("worker resume", "a"),
+    ("namespace list", ""),
+    ("namespace show", "default"),
+    ("namespace create", "a"),
+    ("namespace quota", "a --tasks 1"),
+    ("namespace networks", "a --deny 10.0.0.0/8"),
+    ("namespace delete", "a"),
+    ("cluster status", ""),
+    ("doctor", ""),
+    ("cluster add", "1 127.0.0.1:9"),
+    ("cluster remove", "9"),
+    ("cluster transfer-leader", "9"),
+    ("token list", ""),
+    ("token show", "a"),
+    ("token create", "a --role viewer"),
+    ("token revoke", "a"),
+    ("token replace", "a"),
+    ("secret list", ""),
+    ("secret set", "a"),
+    ("secret delete", "a"),
+    ("role list", ""),
+    ("role set", "a read"),
+    ("role delete", "a"),
+    ("audit", ""),
+    ("whoami", ""),
+    ("import crontab", "- --source a"),
+];
+
+/// Those that ask none.
+const OFFLINE: [&str; 8] = ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions"];
+
+/// What a command says to somebody who shows this token.
+fn run_as(url: &str, (ca, token): (&str, &str), command: &str, args: &str) -> String {
+    let mut process = Command::new("timeout");
+    process.args([TIMEOUT_SECS, CAMPANILE]).args(command.split(' ')).args(args.split_whitespace());
+    process.env_remove("CAMPANILE_NAMESPACE").envs([
+        ("CAMPANILE_ENDPOINT", url),
+        ("CAMPANILE_CA", ca),
+        ("CAMPANILE_TOKEN", token),
+    ]);
+    let mut child = process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // Some do not read it.
+    let _ = child.stdin.take().unwrap().write_all(b"0 0 * * * http://127.0.0.1:9/\n");
+    let output = child.wait_with_output().unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+/// The right that is missing, if one is.
+fn missing_permission(output: &str) -> Option<Right> {
+    let (_, rest) = output.split_once("this takes the right ")?;
+    let name = rest.split_whitespace().next()?;
+    Right::ALL.iter().copied().find(|right| right.as_str() == name)
+}
+
+async fn discover_permissions(admin: &Client, url: &str, key: (&str, &str)) -> BTreeMap<&'static str, BTreeSet<Right>> {
+    let mut required = BTreeMap::new();
+    for (command, args) in COMMANDS {
+        let mut rights = BTreeSet::new();
+        loop {
+            admin.put_role(ROLE, &PutRole { rights: rights.iter().copied().collect() }).await.unwrap();
+            match missing_permission(&run_as(url, key, command, args)) {
+                Some(right) if rights.insert(right) => {}
+                _ => break,
+            }
+        }
+        required.insert(*command, rights);
+    }
+    required
+}
+
+fn table(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
+    let mut table = String::from("| Command | Takes |");
+    ROLES.iter().for_each(|(role, _)| write!(table, " {role} |").unwrap());
+    table += "\n|---|---|";
+    ROLES.iter().for_each(|_| table += ":-:|");
+    for (command, _) in COMMANDS {
+        let needed = &required[command];
+        let names: Vec<String> = needed.iter().map(|right| format!("`{right}`")).collect();
+        let names = if names.is_empty() { "a token".to_owned() } else { names.join(", ") };
+        write!(table, "\n| `{command}` | {names} |").unwrap();
+        for (role, _) in ROLES {
+            let rights = built_in_role(role).unwrap();
+            table += if needed.iter().all(|right| rights.contains(right)) { " ✓ |" } else { " |" };
+        }
+    }
+    table
+}
+
+#[test]
+fn every_command_is_covered() {
+    let reference = include_str!("../../../docs/reference/cli.md");
+    let headings = reference.lines().filter_map(|line| line.strip_prefix("## `campanile ")?.strip_suffix('`'));
+    let headings: Vec<&str> = headings.collect();
+    let is_group = |name: &&&str| headings.iter().any(|other| other.starts_with(&format!("{name} ")));
+    let is_online = |name: &&&str| !OFFLINE.contains(*name) && !is_group(name);
+    let documented: BTreeSet<&str> = headings.iter().filter(is_online).copied().collect();
+    assert_eq!(documented, COMMANDS.iter().map(|(command, _)| *command).collect());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reference_lists_the_permissions_of_each_command() {
+    let options = ClusterOptions { nodes: 1, secure: true, ..ClusterOptions::new(CAMPANILE) };
+    let cluster = ProcessCluster::start(options).await.unwrap();
+    let (admin, url) = (cluster.client().unwrap(), cluster.urls().remove(0));
+    admin.put_role(ROLE, &PutRole { rights: Vec::new() }).await.unwrap();
+    let grant = |role: &str| Grant { role: role.into(), ..Grant::default() };
+    // With a queue that nobody has, so that namespaces are some business of his: of others he would not be told what is missing.
+    let grants = vec![grant(ROLE), Grant { queues: vec!["nobody".into()], ..grant("worker") }];
+    let create = CreateToken { name: "tries".into(), grants, expires_in: None };
+    let token = admin.create_token(&create).await.unwrap().secret;
+    let ca = cluster.keys_dir().unwrap().join("ca.pem");
+    let required = discover_permissions(&admin, &url, (ca.to_str().unwrap(), &token)).await;
+    cluster.shutdown(Duration::from_secs(30)).await.unwrap();
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let (begin, end) = ("<!-- commands -->\n", "\n<!-- end of commands -->");
+    let (before, rest) = page.split_once(begin).expect("the page has a place for the table");
+    let (_, after) = rest.split_once(end).expect("and an end of it");
+    let expected = format!("{before}{begin}{}{end}{after}", table(&required));
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &expected).unwrap();
+    } else {
+        assert_eq!(page, expected, "UPDATE_DOCS=1 writes it");
+    }
+}

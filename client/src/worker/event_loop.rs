@@ -1,0 +1,461 @@
+//! The worker at work: one loop that claims, beats and tells how runs ended, with at most one call of each kind on its
+//! way.
+//!
+//! It must never wait for anything but all of them at once: while a claim waits for runs, and while no node answers a
+//! completion, the leases of the other runs are renewed. Handlers run in tasks of their own ([`super::attempt`]).
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::api::{
+    BeatRequest, BeatRun, Beaten, ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, Completed, Held, Holding,
+    RefusedQueue, WorkResult,
+};
+use campanile_model::{Json, Millis, WorkerOrder, limits};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
+
+use super::Worker;
+use super::attempt::{HandlerExit, Outcome, run_handler};
+use super::claim::{ConfirmedClaim, HEARTBEAT_RETRY_DELAY, claim_and_confirm};
+use super::job::{Job, JobError, PendingUpdate};
+use super::lease::Lease;
+use crate::error::{Error, ErrorKind, Result};
+
+/// How long a claim waits for runs.
+const CLAIM_WAIT: Millis = Millis::from_secs(20);
+/// After a call that failed, beside the client's own back-off; and between two claims that bring nothing.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Completions of one call.
+const MAX_COMPLETION_BATCH: usize = 250;
+/// Bytes of checkpoints or outputs in one call. The rest of the largest body is for what goes with them.
+const MAX_ATTACHED_BYTES: usize = limits::BODY_BYTES / 2;
+
+/// A call on its way.
+type InFlight<T> = Option<Pin<Box<dyn Future<Output = T> + Send>>>;
+/// When it was sent, what was said, and what the cluster says to that.
+type HeartbeatExchange = (Instant, BeatRequest, Result<Beaten>);
+type CompletionExchange = (CompleteRequest, Result<Completed>);
+
+pub(super) struct EventLoop {
+    worker: Worker,
+    /// Names the next claim, until it is answered.
+    claim_id: ClaimIds,
+    /// Queues that the last claim was refused.
+    refused_queues: Vec<RefusedQueue>,
+    attempts: BTreeMap<Held, Attempt>,
+    /// Of handlers, with room for one of each.
+    exits: (mpsc::Sender<HandlerExit>, mpsc::Receiver<HandlerExit>),
+    /// Rings when a handler has left something for the next attempt.
+    checkpoint_saved: Arc<Notify>,
+    claim_call: InFlight<Result<ConfirmedClaim>>,
+    heartbeat_call: InFlight<HeartbeatExchange>,
+    completion_call: InFlight<CompletionExchange>,
+    /// Completions of the next call. Fewer while one among them is refused.
+    completion_batch: usize,
+    claim_at: Instant,
+    /// Without runs there is nothing to beat for.
+    heartbeat_at: Option<Instant>,
+    complete_at: Instant,
+}
+
+/// Names for claims that no other process has used under the worker's name.
+struct ClaimIds {
+    /// Drawn.
+    process: u64,
+    number: u64,
+}
+
+impl ClaimIds {
+    fn current(&self) -> String {
+        format!("{:016x}-{}", self.process, self.number)
+    }
+}
+
+/// A run that takes up a place: until the cluster knows how it ended, or has given it to somebody else.
+struct Attempt {
+    lease: watch::Sender<Lease>,
+    update: Arc<PendingUpdate>,
+    ownership: Ownership,
+    /// Its handler has ended, and this is what to say of it.
+    completion: Option<CompleteRun>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ownership {
+    Leased,
+    /// Ours, and to go back because the worker stops.
+    Releasing,
+    /// The cluster has said that it is not ours.
+    Lost,
+}
+
+impl Attempt {
+    fn heartbeat_at(&self, now: Instant) -> Instant {
+        if self.update.has_checkpoint() { now } else { self.lease.borrow().heartbeat_at() }
+    }
+
+    fn stop(&mut self, ownership: Ownership) {
+        self.ownership = ownership;
+        self.lease.send_modify(|lease| lease.cancel(Instant::now()));
+    }
+
+    /// What can be told: a checkpoint has to arrive before the end, after which it would be refused.
+    fn ready_completion(&self) -> Option<&CompleteRun> {
+        self.completion
+            .as_ref()
+            .filter(|completion| completion.result == WorkResult::Succeed || !self.update.has_checkpoint())
+    }
+}
+
+impl EventLoop {
+    pub fn new(worker: Worker) -> Self {
+        let now = Instant::now();
+        let exits = mpsc::channel(worker.capacity() as usize);
+        Self {
+            worker,
+            claim_id: ClaimIds { process: RandomState::new().hash_one(()), number: 0 },
+            refused_queues: Vec::new(),
+            attempts: BTreeMap::new(),
+            exits,
+            checkpoint_saved: Arc::default(),
+            claim_call: None,
+            heartbeat_call: None,
+            completion_call: None,
+            completion_batch: MAX_COMPLETION_BATCH,
+            claim_at: now,
+            heartbeat_at: None,
+            complete_at: now,
+        }
+    }
+
+    pub async fn run(mut self) {
+        let mut drain = self.worker.drain.subscribe();
+        loop {
+            let now = Instant::now();
+            let drain_until = *drain.borrow_and_update();
+            if drain_until.is_some_and(|until| until <= now) {
+                self.release_running();
+            }
+            self.start_claim(now, drain_until.is_some());
+            self.start_heartbeat(now);
+            self.start_completion(now);
+            if drain_until.is_some() && self.attempts.is_empty() && self.claim_call.is_none() {
+                return;
+            }
+            let wakes = [Some(self.claim_at), self.heartbeat_at, Some(self.complete_at), drain_until];
+            // What is past has been looked at just now.
+            let wake_at = wakes.into_iter().flatten().filter(|at| *at > now).min();
+            tokio::select! {
+                biased;
+                exchange = wait_for_call(&mut self.heartbeat_call) => self.on_heartbeat_response(exchange),
+                () = self.checkpoint_saved.notified() => self.heartbeat_at = Some(Instant::now()),
+                Some(exit) = self.exits.1.recv() => self.on_handler_exit(exit),
+                completions = wait_for_call(&mut self.completion_call) => self.on_completion_response(completions),
+                claimed = wait_for_call(&mut self.claim_call) => self.on_claim_response(claimed),
+                _ = drain.changed() => {}
+                () = sleep_until(wake_at) => {}
+            }
+        }
+    }
+
+    /// Asks for as many runs as there are free places, if there are any.
+    fn start_claim(&mut self, now: Instant, is_draining: bool) {
+        let free = self.worker.capacity().saturating_sub(self.attempts.len() as u32);
+        if self.claim_call.is_some() || free == 0 || is_draining || now < self.claim_at {
+            return;
+        }
+        self.claim_at = now + RETRY_DELAY;
+        let claim_id = Some(self.claim_id.current());
+        let request = ClaimRequest { claim_id, max: free, wait: CLAIM_WAIT, ..self.worker.claim.clone() };
+        let (client, drain) = (self.worker.client.clone(), self.worker.drain.subscribe());
+        self.claim_call = Some(Box::pin(claim_and_confirm(client, request, drain, self.worker.on_error.clone())));
+    }
+
+    fn on_claim_response(&mut self, claimed: Result<ConfirmedClaim>) {
+        let now = Instant::now();
+        let ConfirmedClaim { runs, cancelled, order, refused } = match claimed {
+            Ok(claimed) => claimed,
+            Err(error) => {
+                self.claim_at = now + RETRY_DELAY;
+                return (self.worker.on_error)(&error);
+            }
+        };
+        self.claim_id.number += 1;
+        for RefusedQueue { queue, detail, .. } in refused.iter().filter(|queue| !self.refused_queues.contains(queue)) {
+            (self.worker.on_error)(&Error::new(ErrorKind::Refused, format!("queue {queue:?} is not served: {detail}")));
+        }
+        self.refused_queues = refused;
+        if order == WorkerOrder::Drain {
+            // Nobody is in a hurry, and the caller that asked first has said how long it may take.
+            let until = now + limits::WORK_TIMEOUT_MAX.to_std();
+            self.worker.drain.send_if_modified(|drain| drain.is_none().then(|| *drain = Some(until)).is_some());
+        }
+        let is_cancelled = cancelled.iter().any(|held| self.attempts.contains_key(held));
+        if !runs.is_empty() {
+            self.claim_at = now;
+        }
+        for (run, lease) in runs {
+            self.start_attempt(run, lease);
+        }
+        self.schedule_heartbeat(now);
+        if is_cancelled {
+            // A beat tells whether there is time to end them.
+            self.heartbeat_at = Some(now);
+        }
+    }
+
+    fn start_attempt(&mut self, run: ClaimedRun, lease: Lease) {
+        let held = Held { run: run.run, token: run.token };
+        let (lease, lease_receiver) = watch::channel(lease);
+        let update = Arc::new(PendingUpdate::new(self.checkpoint_saved.clone()));
+        let mut attempt = Attempt { lease, update: update.clone(), ownership: Ownership::Leased, completion: None };
+        if self.worker.drain.borrow().is_some() {
+            attempt.completion = Some(CompleteRun { result: WorkResult::Decline, ..release_completion(held) });
+        } else if let Some(handler) = self.worker.handler(&run) {
+            let job = Job::new(run, lease_receiver.clone(), update);
+            // Called in its task: what a handler does before it first waits may panic as well.
+            let work = Box::pin(async move { handler(job).await });
+            tokio::spawn(run_handler(held, work, lease_receiver, self.exits.0.clone()));
+        } else {
+            let (worker, ClaimedRun { task, queue, .. }) = (&self.worker.claim.worker, run);
+            let error = format!("worker {worker:?} has no handler for task {task:?} of queue {queue:?}");
+            attempt.completion = Some(outcome_completion(held, Err(JobError::new(error))));
+        }
+        self.attempts.insert(held, attempt);
+    }
+
+    fn on_handler_exit(&mut self, (held, outcome): HandlerExit) {
+        let Some(attempt) = self.attempts.get_mut(&held) else { return };
+        attempt.completion = match (attempt.ownership, outcome) {
+            (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
+            (Ownership::Releasing, Some(Ok(output))) => Some(outcome_completion(held, Ok(output))),
+            // An error is how a handler says that it has stopped when it was told to.
+            (Ownership::Releasing, _) => Some(release_completion(held)),
+            // Its lease is over: what is said of it now would be refused.
+            (Ownership::Leased, None) | (Ownership::Lost, _) => None,
+        };
+        if attempt.completion.is_none() {
+            self.attempts.remove(&held);
+        }
+    }
+
+    /// One sign of life, for all runs that the worker has.
+    fn start_heartbeat(&mut self, now: Instant) {
+        if self.heartbeat_call.is_some() || self.heartbeat_at.is_none_or(|at| now < at) {
+            return;
+        }
+        let leased = self.attempts.iter().filter(|(_, attempt)| attempt.ownership != Ownership::Lost);
+        // The cluster may have granted less than the worker asked for.
+        let default_timeout = self.worker.claim.lease.to_std() / 6;
+        let limit = leased
+            .clone()
+            .map(|(_, attempt)| attempt.lease.borrow().heartbeat_timeout())
+            .fold(default_timeout, Duration::min);
+        let mut budget = MAX_ATTACHED_BYTES;
+        let runs: Vec<_> = leased.map(|(held, attempt)| attempt.update.heartbeat_item(*held, &mut budget)).collect();
+        self.heartbeat_at = None;
+        if runs.is_empty() {
+            return;
+        }
+        let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
+        self.heartbeat_call = Some(Box::pin(async move {
+            let request = BeatRequest { worker, runs };
+            let response = client.heartbeat_within(&request, limit).await;
+            (now, request, response)
+        }));
+    }
+
+    fn on_heartbeat_response(&mut self, (sent_at, request, response): HeartbeatExchange) {
+        let now = Instant::now();
+        let heartbeat = match response {
+            Ok(heartbeat) => heartbeat,
+            Err(error) => {
+                self.drop_expired_completions(now);
+                self.heartbeat_at = Some(now + HEARTBEAT_RETRY_DELAY);
+                if error.is_too_large() {
+                    // Better without a checkpoint than without the run.
+                    request.runs.iter().for_each(|item| self.forget_checkpoint(item));
+                }
+                return (self.worker.on_error)(&error);
+            }
+        };
+        let is_refused = heartbeat.runs.iter().any(|item_result| item_result.state == Holding::Refused);
+        for (item, item_result) in request.runs.into_iter().zip(heartbeat.runs) {
+            self.forget_checkpoint(&item);
+            if let Some(reason) = item_result.reason.filter(|_| item_result.code.is_some()) {
+                let refused = Error::new(ErrorKind::Refused, format!("a beat for run {}: {reason}", item.run));
+                (self.worker.on_error)(&refused);
+            }
+            if item_result.state == Holding::Refused {
+                // Nothing was renewed: the lease goes on to its end.
+                continue;
+            }
+            let held = Held { run: item.run, token: item.token };
+            let Some(duration) = item_result.expires_in.filter(|_| item_result.state != Holding::Lost) else {
+                self.on_lease_lost(held);
+                continue;
+            };
+            let Some(attempt) = self.attempts.get(&held) else { continue };
+            attempt.lease.send_modify(|lease| {
+                lease.renew(sent_at, duration.to_std());
+                if item_result.state == Holding::Cancel {
+                    lease.cancel_gracefully(now);
+                }
+            });
+        }
+        self.schedule_heartbeat(now);
+        if is_refused {
+            self.heartbeat_at = self.heartbeat_at.map(|at| at.max(now + HEARTBEAT_RETRY_DELAY));
+        }
+    }
+
+    /// It need not be sent again.
+    fn forget_checkpoint(&self, BeatRun { run, token, checkpoint, .. }: &BeatRun) {
+        let attempt = self.attempts.get(&Held { run: *run, token: *token });
+        if let (Some(attempt), Some(checkpoint)) = (attempt, checkpoint) {
+            attempt.update.clear_checkpoint(checkpoint);
+        }
+    }
+
+    fn schedule_heartbeat(&mut self, now: Instant) {
+        let leased = self.attempts.values().filter(|attempt| attempt.ownership != Ownership::Lost);
+        self.heartbeat_at = leased.map(|attempt| attempt.heartbeat_at(now)).min();
+    }
+
+    /// The cluster says that a run is not the worker's any more.
+    fn on_lease_lost(&mut self, held: Held) {
+        let Some(attempt) = self.attempts.get_mut(&held) else { return };
+        if attempt.completion.is_some() {
+            // Its end has been taken in, or comes too late.
+            self.attempts.remove(&held);
+        } else {
+            attempt.stop(Ownership::Lost);
+        }
+    }
+
+    /// Tells how runs ended. It is said again until it is answered, for as long as the leases can be renewed.
+    fn start_completion(&mut self, now: Instant) {
+        if self.completion_call.is_some() || now < self.complete_at {
+            return;
+        }
+        let mut budget = MAX_ATTACHED_BYTES;
+        let fits = |completion: &&CompleteRun| {
+            let left = budget.checked_sub(completion.output.as_ref().map_or(0, Json::len));
+            budget = left.unwrap_or(budget);
+            left.is_some()
+        };
+        let completions =
+            self.attempts.values().filter_map(Attempt::ready_completion).filter(fits).take(self.completion_batch);
+        let runs: Vec<_> = completions.cloned().collect();
+        if runs.is_empty() {
+            return;
+        }
+        let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
+        self.completion_call = Some(Box::pin(async move {
+            let request = CompleteRequest { worker, runs };
+            let response = client.complete(&request).await;
+            (request, response)
+        }));
+    }
+
+    fn on_completion_response(&mut self, (request, response): CompletionExchange) {
+        let completed = match response {
+            Ok(completed) => completed,
+            Err(error) => {
+                let now = Instant::now();
+                self.drop_expired_completions(now);
+                self.complete_at = now + RETRY_DELAY;
+                if error.is_too_large() {
+                    self.split_oversized_batch(&request.runs, &error);
+                }
+                return (self.worker.on_error)(&error);
+            }
+        };
+        self.completion_batch = MAX_COMPLETION_BATCH;
+        for (CompleteRun { run, token, result, .. }, item_result) in request.runs.into_iter().zip(completed.runs) {
+            if item_result.status == 403 {
+                // The right may be known in a moment: it is said again until the lease is over.
+                let now = Instant::now();
+                self.complete_at = now + RETRY_DELAY;
+                self.drop_expired_completions(now);
+            } else {
+                // Taken in or refused: either is the last word on the attempt.
+                self.attempts.remove(&Held { run, token });
+            }
+            // What was to go back has gone, one way or the other.
+            let is_release = matches!(result, WorkResult::Release | WorkResult::Decline);
+            if let Some(detail) = item_result.detail.filter(|_| !is_release) {
+                let refused = Error::new(ErrorKind::Refused, format!("how run {run} ended: {detail}"));
+                (self.worker.on_error)(&refused);
+            }
+        }
+    }
+
+    /// Nobody takes so much. The next call is for half of them, until the one at fault is alone: it has failed,
+    /// as another attempt would do its work twice. If that is refused as well, there is nothing to say of it.
+    fn split_oversized_batch(&mut self, runs: &[CompleteRun], error: &Error) {
+        self.complete_at = Instant::now();
+        let [CompleteRun { run, token, result, .. }] = runs else {
+            self.completion_batch = runs.len() / 2;
+            return;
+        };
+        self.completion_batch = MAX_COMPLETION_BATCH;
+        let held = Held { run: *run, token: *token };
+        match self.attempts.get_mut(&held).filter(|_| *result == WorkResult::Succeed) {
+            Some(attempt) => {
+                let failed = JobError::new(format!("its output was refused: {error}")).never();
+                attempt.completion = Some(outcome_completion(held, Err(failed)));
+            }
+            None => drop(self.attempts.remove(&held)),
+        }
+    }
+
+    /// Ends that could not be told while the lease was the worker's.
+    fn drop_expired_completions(&mut self, now: Instant) {
+        self.attempts.retain(|_, attempt| attempt.completion.is_none() || now < attempt.lease.borrow().expires_at());
+    }
+
+    /// The time to drain is over: what still runs is to stop, and goes back.
+    fn release_running(&mut self) {
+        let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
+        self.attempts.values_mut().filter(running).for_each(|attempt| attempt.stop(Ownership::Releasing));
+    }
+}
+
+fn release_completion(Held { run, token }: Held) -> CompleteRun {
+    CompleteRun { run, token, result: WorkResult::Release, output: None, error: None, retry: None }
+}
+
+fn outcome_completion(held: Held, outcome: Outcome) -> CompleteRun {
+    match outcome {
+        Ok(output) => CompleteRun { result: WorkResult::Succeed, output, ..release_completion(held) },
+        Err(JobError { mut message, retry }) => {
+            message = campanile_model::text::shorten(message, limits::ERROR_BYTES);
+            CompleteRun {
+                result: WorkResult::Fail,
+                error: Some(message),
+                retry: Some(retry),
+                ..release_completion(held)
+            }
+        }
+    }
+}
+
+/// The answer to a call, which is then no longer on its way. Without a call there is none, ever.
+async fn wait_for_call<T>(call: &mut InFlight<T>) -> T {
+    let Some(in_flight) = call else { return std::future::pending().await };
+    let output = in_flight.await;
+    *call = None;
+    output
+}
+
+async fn sleep_until(at: Option<Instant>) {
+    match at {
+        Some(at) => tokio::time::sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,109 @@
+//! What a leader does at each beat beside hearing others: it gives up when too few are heard, and hands over when its clock is wrong.
+
+use std::time::Instant;
+
+use campanile_model::NodeId;
+use campanile_seam::sometimes;
+use openraft::async_runtime::WatchReceiver;
+
+use super::{Inner, MEASUREMENT_INTERVALS, STEP_DOWN_INTERVALS, State, TRANSFER_INTERVAL};
+use crate::leadership::Leadership;
+use crate::liveness::{ClockVerdict, judge_clock};
+
+impl Inner {
+    pub(super) async fn tick_as_leader(&self, leadership: &Leadership) {
+        let now = self.clock.instant();
+        self.refresh_leader_state(leadership, now);
+        self.check_quorum(leadership.term, now).await;
+        let (verdict, transfer_to) = {
+            let mut state = self.state();
+            state.liveness.measured = None;
+            let Some(verdict) = self.clock_verdict(&state, now) else { return };
+            let due =
+                state.liveness.transferred_at.is_none_or(|at| now.saturating_duration_since(at) >= TRANSFER_INTERVAL);
+            let transfer_to = verdict.successor.filter(|_| !verdict.trusted && due);
+            if transfer_to.is_some() {
+                state.liveness.transferred_at = Some(now);
+            }
+            (verdict, transfer_to)
+        };
+        if self.clock_guard.record_verdict(verdict.trusted) {
+            if verdict.trusted {
+                tracing::info!("clock is inside the bound again; stamping goes on");
+            } else {
+                tracing::error!(
+                    off_ms = verdict.off_us / 1000,
+                    "clock is too far from the other voters'; stamping stops"
+                );
+            }
+        }
+        if let Some(successor) = transfer_to {
+            tracing::warn!(to = %successor, "handing leadership to a node with a better clock");
+            // If openraft has stopped there is nothing to hand over.
+            drop(self.transfer_leader(successor).await);
+        }
+    }
+
+    /// Gives up the term if too few voters have been heard for too long.
+    async fn check_quorum(&self, term: u64, now: Instant) {
+        let others = self.other_voters();
+        let timeout = self.timing.beat * STEP_DOWN_INTERVALS;
+        {
+            let mut state = self.state();
+            let live = state.liveness.count_live(&others, timeout, now);
+            if is_quorum(1 + live, 1 + others.len()) || state.stepped_down == Some(term) {
+                return;
+            }
+            state.stepped_down = Some(term);
+        }
+        sometimes!(LeaderGaveUp);
+        let furthest = self.most_up_to_date(&others);
+        tracing::warn!(term, to = ?furthest, "too few voters are heard; giving up leadership");
+        // From here on it sends no heartbeats and takes no writes in this term: a node that hears the others can be elected,
+        // the one that is asked or another. If openraft has stopped there is nothing to give up.
+        if let Some(to) = furthest {
+            drop(self.transfer_leader(to).await);
+        }
+    }
+
+    /// Of these voters the one that is known to have most of the log.
+    fn most_up_to_date(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let matched =
+            |voter: &NodeId| metrics.replication.as_ref().and_then(|all| all.get(&voter.0).copied().flatten());
+        voters.iter().copied().max_by_key(|voter| (matched(voter).map(|id| id.index), std::cmp::Reverse(*voter)))
+    }
+
+    /// What the voters that are heard say of this leader's clock. `None` while there are others and none is heard: then
+    /// what was said before goes on to count, and nothing can be committed anyway. `None` as well where the first to say
+    /// something to a new leader disagree with it: who of them is wrong, those that are still to be heard will tell.
+    fn clock_verdict(&self, state: &State, now: Instant) -> Option<ClockVerdict> {
+        let measured_within = self.timing.beat * MEASUREMENT_INTERVALS;
+        let others = self.other_voters();
+        let ahead = state.liveness.clock_offsets(&others, measured_within, now);
+        if ahead.is_empty() && !others.is_empty() {
+            return None;
+        }
+        let verdict = judge_clock(&ahead, self.max_skew_us);
+        let is_new = state.leading_since.is_some_and(|since| now.saturating_duration_since(since) < measured_within);
+        (verdict.trusted || ahead.len() == others.len() || !is_new).then_some(verdict)
+    }
+}
+
+/// Whether so many of the voters are more than half of them.
+fn is_quorum(count: usize, voters: usize) -> bool {
+    count > voters / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_is_more_than_half() {
+        for (voters, quorum) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)] {
+            assert!(is_quorum(quorum, voters) && !is_quorum(quorum - 1, voters), "{voters}");
+        }
+    }
+}

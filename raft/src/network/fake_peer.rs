@@ -1,0 +1,44 @@
+//! Somebody who says that he is a node: for the simulator, which wants to know who is let in.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{Level, NodeId, Partition};
+use campanile_seam::tls::Tls;
+use campanile_store::engine::MemDisk;
+
+use super::channel::{CallError, Channel};
+use super::wire::{HELLO, HelloResponse, READ_INDEX, ReadIndexResponse};
+use crate::identity::{Build, ClusterId, DiskContents, Identity};
+use crate::levels::Levels;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Calls a node as `says`, and shows it these papers. Whether it has answered as if he were that; nothing, if it has not been heard.
+pub async fn is_accepted_as_peer(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
+    let channel = Channel::new(identity(tls, claimed)?, Arc::default(), to, address, TIMEOUT);
+    was_accepted(channel.call_empty::<HelloResponse>(HELLO, TIMEOUT).await)
+}
+
+/// The same with a question that only members of the cluster may ask. Which cluster it is, he learns from the node.
+pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
+    let identity = identity(tls, claimed)?;
+    let channel = Channel::new(identity.clone(), Arc::default(), to, address, TIMEOUT);
+    let hello: HelloResponse = channel.call_empty(HELLO, TIMEOUT).await.ok()?;
+    identity.join(ClusterId(hello.cluster?)).ok()?;
+    was_accepted(channel.call_empty::<ReadIndexResponse>(READ_INDEX, TIMEOUT).await)
+}
+
+/// That of a node with an empty disk.
+fn identity(tls: Tls, claimed: NodeId) -> Option<Identity> {
+    let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: Some(tls) };
+    Identity::open(MemDisk::new().attach(), claimed, build, DiskContents { log: None, state: false }).ok()
+}
+
+fn was_accepted<A>(response: Result<A, CallError>) -> Option<bool> {
+    match response {
+        Ok(_) => Some(true),
+        Err(CallError::Refused { .. }) => Some(false),
+        Err(_) => None,
+    }
+}

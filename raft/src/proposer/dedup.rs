@@ -1,0 +1,102 @@
+//! Sees to it that a forwarded proposal takes effect once, even if the network delivers it twice.
+//!
+//! Every forwarded proposal names the term of the leader it is meant for, and carries a number from its sender's life.
+//! A leader takes each number once in its term. What arrives late finds another term, and a leader that was restarted
+//! leads a new one; so nothing has to be remembered beyond a term, and of each sender only the latest numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use campanile_seam::{knob, probe_fill};
+
+/// Numbers remembered of each sender. What is older than the oldest of them counts as taken.
+const MAX_PER_SENDER: usize = 16_384;
+/// Numbers remembered of all senders together: of a node that is started again and again each life is one.
+const MAX_TOTAL: usize = 8 * MAX_PER_SENDER;
+
+/// The numbers taken in a term.
+#[derive(Debug, Default)]
+pub struct Dedup {
+    term: u64,
+    senders: BTreeMap<u64, SeenNumbers>,
+    /// Numbers above the floors, of all senders.
+    remembered: usize,
+}
+
+#[derive(Debug, Default)]
+struct SeenNumbers {
+    /// Everything up to here counts as taken.
+    floor: u64,
+    above: BTreeSet<u64>,
+}
+
+impl SeenNumbers {
+    fn forget_oldest(&mut self) {
+        self.floor = self.above.pop_first().unwrap_or(self.floor);
+    }
+}
+
+impl Dedup {
+    /// Whether number `sequence` of the sender whose life is `origin`, meant for the leader of `term`, arrives for the
+    /// first time. Ask whatever will be answered: a proposal that is refused must not be taken when it arrives again.
+    pub fn insert(&mut self, term: u64, origin: u64, sequence: u64) -> bool {
+        if term < self.term {
+            return false;
+        }
+        if term > self.term {
+            *self = Self { term, ..Self::default() };
+        }
+        let seen = self.senders.entry(origin).or_default();
+        if sequence <= seen.floor || !seen.above.insert(sequence) {
+            return false;
+        }
+        if seen.above.len() > knob!(ForwardedRemembered, MAX_PER_SENDER) {
+            seen.forget_oldest();
+        } else {
+            self.remembered += 1;
+        }
+        probe_fill!("forwarded proposals remembered", seen.above.len(), knob!(ForwardedRemembered, MAX_PER_SENDER));
+        if self.remembered > 8 * knob!(ForwardedRemembered, MAX_TOTAL / 8)
+            && let Some(longest) = self.senders.values_mut().max_by_key(|seen| seen.above.len())
+        {
+            longest.forget_oldest();
+            self.remembered -= 1;
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_is_accepted_once_in_a_term() {
+        let mut dedup = Dedup::default();
+        assert!(
+            dedup.insert(3, 7, 1) && dedup.insert(3, 7, 2) && dedup.insert(3, 8, 1),
+            "senders count for themselves"
+        );
+        assert!(!dedup.insert(3, 7, 1) && !dedup.insert(3, 8, 1));
+        assert!(dedup.insert(4, 7, 1) && !dedup.insert(4, 7, 1));
+        assert!(!dedup.insert(3, 7, 9), "what was meant for an earlier term comes too late");
+    }
+
+    #[test]
+    fn memory_is_bounded_and_forgotten_numbers_are_rejected() {
+        let mut dedup = Dedup::default();
+        let limit = MAX_PER_SENDER as u64;
+        assert!((1..=2 * limit).all(|sequence| dedup.insert(1, 7, sequence)));
+        assert_eq!(dedup.senders[&7].above.len(), MAX_PER_SENDER);
+        assert!((1..=2 * limit).all(|sequence| !dedup.insert(1, 7, sequence)));
+    }
+    #[test]
+    fn memory_is_bounded_across_sender_restarts() {
+        let mut dedup = Dedup::default();
+        for origin in 0..20 {
+            assert!((1..=MAX_PER_SENDER as u64).all(|sequence| dedup.insert(1, origin, sequence)));
+        }
+        let remembered: usize = dedup.senders.values().map(|seen| seen.above.len()).sum();
+        assert_eq!((remembered, dedup.remembered), (MAX_TOTAL, MAX_TOTAL));
+        assert!((0..20).all(|origin| !dedup.insert(1, origin, 1)), "what is forgotten is refused");
+    }
+}

@@ -1,0 +1,107 @@
+//! What a replica starts from: its disk, opened; its configuration, checked; and what openraft is told of it.
+
+use std::sync::Arc;
+
+use campanile_seam::{Supervisor, planted, sometimes};
+use campanile_store::Store;
+use campanile_store::engine::Disk;
+use openraft::{Config, StepDownPolicy};
+
+use crate::config::ReplicaConfig;
+use crate::error::StartError;
+use crate::identity::Build;
+use crate::log_store::LogStore;
+use crate::metrics::Metrics;
+
+pub(super) fn open(
+    disk: Arc<dyn Disk>,
+    build: &Build,
+    cache_bytes: usize,
+    metrics: Arc<Metrics>,
+    supervisor: Supervisor,
+) -> Result<(LogStore, Store), StartError> {
+    let log = LogStore::open(disk.as_ref(), build, cache_bytes, metrics, supervisor.clone())?;
+    // The log's writer ends with a refusal, and that is no fault of its own.
+    let store = open_state(disk, build, &log).inspect_err(|_| supervisor.begin_shutdown())?;
+    Ok((log, store))
+}
+
+/// The state that goes with this log.
+fn open_state(disk: Arc<dyn Disk>, build: &Build, log: &LogStore) -> Result<Store, StartError> {
+    let store = Store::open(disk, build.partition)?;
+    // openraft is told that the state is durable as it is found, and may purge the log up to there.
+    let (applied, applied_meta) = if planted!(FoundStateNotSynced) { store.last_applied()? } else { store.flush()? };
+    // What a quorum had is applied before this node's own disk has it; a power failure may then have kept the state and
+    // not the end of the log. openraft closes that hole by purging the log up to the state.
+    if applied_meta.is_some() && log.last_index().is_none_or(|last| last < applied) {
+        sometimes!(StateAheadOfLog);
+        tracing::warn!(applied, last = ?log.last_index(), "the state is ahead of the log, which begins after it");
+    }
+    Ok(store)
+}
+
+pub(super) fn check(config: &ReplicaConfig) -> Result<(), StartError> {
+    let refuse = |reason: &str| Err(StartError::Config(reason.to_owned()));
+    if config.node.0 == 0 {
+        return refuse("node ids begin at 1");
+    }
+    if !config.join && !config.cluster.contains_key(&config.node) {
+        return refuse("the list of nodes does not have this node in it");
+    }
+    if config.join && config.cluster.keys().all(|node| *node == config.node) {
+        return refuse("a node that joins needs the address of a member");
+    }
+    Ok(())
+}
+
+pub(super) fn raft_config(config: &ReplicaConfig) -> Result<Config, StartError> {
+    let timing = &config.timing;
+    let millis = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let scale = 1;
+    Config {
+        cluster_name: "campanile".into(),
+        heartbeat_interval: millis(timing.heartbeat),
+        election_timeout_min: millis(timing.election_min * scale),
+        election_timeout_max: millis(timing.election_max * scale),
+        enable_pre_vote: Some(true),
+        // Reads and appends are bounded by bytes in the log store; entries vary too much in size to count.
+        max_payload_entries: 256,
+        // Snapshots and purges are triggered by `snapshots`, by bytes and time.
+        snapshot_policy: openraft::SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // Not a deadline for a whole snapshot: the transfer has its own, chunk by chunk.
+        install_snapshot_timeout: 3_600_000,
+        removed_leader_step_down: StepDownPolicy::After(millis(timing.heartbeat) * 3),
+        // Followers get an entry while the leader's own disk still syncs it.
+        broadcast_submitted_on_append: Some(true),
+        // Hence a leader that lost its power may have sent entries that it no longer has. Were it to lead the same term
+        // again, it would write others in their places: two logs with one index and term.
+        enable_leader_restore: Some(planted!(LeaderRestored)),
+        // A follower whose log has lost what it acknowledged is refused by name (`standing`). Until it is, the leader is not to
+        // fail, or send it the same entry again and again.
+        allow_log_reversion: Some(true),
+        ..Config::default()
+    }
+    .validate()
+    .map_err(|error| StartError::Config(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Level, Partition};
+    use campanile_store::engine::mem::MemDisk;
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::levels::Levels;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_damaged_state_is_not_reported_as_a_log_failure() {
+        let (disk, supervisor) = (MemDisk::new().attach(), Supervisor::default());
+        disk.write_file("state/CURRENT", b"").unwrap();
+        let build = Build { partition: Partition(0), levels: Levels::new(Level::NEWEST), tls: None };
+        let refused = open(disk, &build, 0, Arc::default(), supervisor.clone()).map(drop).unwrap_err();
+        assert!(refused.to_string().contains("state/CURRENT"), "{refused}");
+        assert_eq!(supervisor.failed().now_or_never(), None);
+    }
+}

@@ -1,0 +1,86 @@
+//! What a website has a browser send: it comes from the right machine, or with the right certificate, and the browser's user knows
+//! nothing of it. A token is nothing that a browser sends by itself.
+
+use std::net::IpAddr;
+
+use campanile_model::Code;
+use http::header::{HOST, HeaderName, ORIGIN};
+use http::request::Parts;
+use http::uri::Authority;
+
+use crate::service::ServiceError;
+
+/// Refuses what a website of another origin has sent (RFC 6454).
+pub fn check_origin(parts: &Parts) -> Result<(), ServiceError> {
+    match header_text(parts, ORIGIN) {
+        Some(origin) if origin.rsplit("://").next() != request_authority(parts) => {
+            let message =
+                format!("a website has sent this ({origin}): it takes a token, and a node that asks for tokens");
+            Err(ServiceError::new(Code::Forbidden, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses what was sent to a name that is not this node's: the owner of a name can have it stand for any machine. `names` are its
+/// own, as `host:port`, where it matters: a node on loopback is there for this machine alone.
+pub fn check_host(parts: &Parts, names: Option<&[String]>) -> Result<(), ServiceError> {
+    let Some((requested, names)) = request_authority(parts).zip(names) else { return Ok(()) };
+    let authority = requested.parse::<Authority>();
+    let host = authority.as_ref().map(Authority::host).unwrap_or_default().trim_matches(['[', ']', '.']);
+    let host = host.to_ascii_lowercase();
+    let matches_host = |name: &String| name.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(&host));
+    if host == "localhost"
+        || host.ends_with(".localhost")
+        || host.parse::<IpAddr>().is_ok()
+        || names.iter().any(matches_host)
+    {
+        return Ok(());
+    }
+    let message =
+        format!("a website may have sent this: {requested:?} is no name of this node; --advertise-api gives it one");
+    Err(ServiceError::new(Code::Forbidden, message))
+}
+
+/// Whom the request is for. Every browser says that.
+fn request_authority(parts: &Parts) -> Option<&str> {
+    parts.uri.authority().map(Authority::as_str).or_else(|| header_text(parts, HOST))
+}
+
+fn header_text(parts: &Parts, name: HeaderName) -> Option<&str> {
+    parts.headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    #[test]
+    fn foreign_origins_and_hosts_are_rejected() {
+        let names = ["node-1:7701".to_owned()];
+        for (host, origin, is_accepted) in [
+            ("127.0.0.1:7701", "", true),
+            ("[::1]:7701", "", true),
+            ("localhost:7701", "http://localhost:7701", true),
+            ("NODE-1.:7701", "", true),
+            ("", "", true),
+            ("127.0.0.1:7701", "http://evil.example", false),
+            ("127.0.0.1:7701", "http://127.0.0.1:8080", false),
+            ("127.0.0.1:7701", "null", false),
+            ("evil.example:7701", "http://evil.example:7701", false),
+            ("é", "", false),
+        ] {
+            let mut request = Request::post("/v1/namespaces/default/tasks");
+            for (name, value) in [(HOST, host), (ORIGIN, origin)] {
+                if !value.is_empty() {
+                    request = request.header(name, value);
+                }
+            }
+            let (parts, ()) = request.body(()).unwrap().into_parts();
+            let checked = check_origin(&parts).and_then(|()| check_host(&parts, Some(&names)));
+            assert_eq!(checked.is_ok(), is_accepted, "{host:?}, {origin:?}");
+        }
+    }
+}

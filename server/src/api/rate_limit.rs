@@ -1,0 +1,170 @@
+//! How fast requests may come: of a caller, and for a namespace, as its quota says. Each node counts those that it
+//! answers, and has a share of the quota.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use campanile_model::{Code, NodeId, NodeState, Right, limits};
+use campanile_seam::sometimes;
+
+use crate::service::ServiceError;
+
+/// What comes in this time may come at once.
+const BURST: Duration = Duration::from_secs(1);
+/// Names remembered. Beyond that all others are taken together.
+const MAX_KEYS: usize = 4096;
+
+/// When each may ask again: the generic cell rate algorithm of ATM (I.371), as for runs. `governor` would do, but has one rate for
+/// all keys and no bound on how many it keeps.
+#[derive(Default)]
+struct Gcra(Mutex<BTreeMap<String, Instant>>);
+
+impl Gcra {
+    /// Counts one more, if it may come now.
+    fn try_acquire(&self, name: &str, per_second: u32, now: Instant) -> bool {
+        let Some(interval) = BURST.checked_div(per_second) else { return false };
+        let mut arrivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if arrivals.len() >= MAX_KEYS && !arrivals.contains_key(name) {
+            arrivals.retain(|_, arrival| *arrival > now);
+        }
+        let name = if arrivals.len() >= MAX_KEYS && !arrivals.contains_key(name) { "" } else { name };
+        let arrival = arrivals.get(name).copied().unwrap_or(now).max(now);
+        let next = arrival + interval;
+        let is_allowed = next - now <= BURST;
+        if is_allowed {
+            arrivals.insert(name.to_owned(), next);
+        }
+        is_allowed
+    }
+}
+
+/// Requests of each class are counted apart, so that reads and submissions cannot use up what keeps runs alive or what
+/// an operator needs to stop a flood.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestClass {
+    Ordinary,
+    /// Heartbeats and completions.
+    WorkerReport,
+    /// Pausing, cancelling, deleting, and changes of queues, workers, quotas and access.
+    Control,
+}
+
+impl RequestClass {
+    /// The class of a route that takes this right.
+    pub fn of(method: &str, route: &str, right: Option<Right>) -> Self {
+        let action = route.rsplit('/').next().unwrap_or_default();
+        match (method, action, right) {
+            ("GET", ..) => Self::Ordinary,
+            (_, "beats" | "completions", _) => Self::WorkerReport,
+            ("DELETE", ..) | (_, "pause" | "cancel", _) => Self::Control,
+            (.., Some(right)) if right == Right::Operate || right.is_cluster_wide() => Self::Control,
+            _ => Self::Ordinary,
+        }
+    }
+
+    /// The rate of this class, where ordinary requests may come at `allowed` a second.
+    fn rate(self, allowed: u32) -> u32 {
+        if self == Self::Ordinary { allowed } else { allowed.max(limits::RESERVED_REQUESTS) }
+    }
+}
+
+/// Of all callers, and of all namespaces.
+pub struct RateLimiter {
+    per_caller: Option<u32>,
+    /// By class.
+    callers: [Gcra; 3],
+    namespaces: [Gcra; 3],
+}
+
+impl RateLimiter {
+    pub fn new(per_caller: Option<u32>) -> Self {
+        Self { per_caller, callers: Default::default(), namespaces: Default::default() }
+    }
+
+    /// Refuses what comes too fast from somebody.
+    pub fn check_caller(&self, caller: &str, class: RequestClass, now: Instant) -> Result<(), ServiceError> {
+        match self.per_caller.map(|allowed| class.rate(allowed)) {
+            Some(allowed) if !self.callers[class as usize].try_acquire(caller, allowed, now) => {
+                sometimes!(CallerRateLimited);
+                let message =
+                    format!("{caller} has sent more than {allowed} requests a second, which this node allows");
+                Err(ServiceError::new(Code::RateLimited, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same for what is asked of a namespace that may be asked so often, by all nodes together and by this one.
+    pub fn check_namespace(
+        &self,
+        name: &str,
+        class: RequestClass,
+        (allowed, node_share): (u32, u32),
+        now: Instant,
+    ) -> Result<(), ServiceError> {
+        let (allowed, node_share) = (class.rate(allowed), class.rate(node_share));
+        if self.namespaces[class as usize].try_acquire(name, node_share, now) {
+            return Ok(());
+        }
+        sometimes!(NamespaceRateLimited);
+        let exceeded = format!("namespace {name:?} gets more than {allowed} requests a second, which are allowed");
+        let message = format!("{exceeded}; this node answers {node_share} of them");
+        Err(ServiceError::new(Code::RateLimited, message))
+    }
+}
+
+/// What a node answers of the requests that a namespace may get in a second. Those that are up share them evenly, the
+/// first ones what is left over, and each may always answer one. So they need not ask each other.
+pub fn node_share(allowed: u32, nodes: &[NodeState], this_node: NodeId) -> u32 {
+    let others: Vec<NodeId> = nodes.iter().filter(|node| node.up && node.id != this_node).map(|node| node.id).collect();
+    let (count, before) = (others.len() as u32 + 1, others.iter().filter(|node| **node < this_node).count() as u32);
+    (allowed / count + u32::from(before < allowed % count)).max(allowed.min(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_caller_over_its_rate_is_limited() {
+        let (limiter, start) = (RateLimiter::new(Some(4)), campanile_seam::clock::instant());
+        let at = |millis| start + Duration::from_millis(millis);
+        let accepted =
+            (0..9).filter(|_| limiter.check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok()).count();
+        assert_eq!(accepted, 4, "what comes in a second may come at once");
+        assert!(limiter.check_caller("token:other", RequestClass::Ordinary, at(0)).is_ok());
+        assert!(
+            limiter.check_caller("token:ci", RequestClass::Ordinary, at(249)).is_err()
+                && limiter.check_caller("token:ci", RequestClass::Ordinary, at(250)).is_ok()
+        );
+        assert!(RateLimiter::new(None).check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok());
+        let accepted =
+            (0..9).filter(|_| limiter.check_namespace("a", RequestClass::Ordinary, (5, 2), at(0)).is_ok()).count();
+        assert_eq!(accepted, 2, "of five that are allowed");
+        assert!(limiter.check_namespace("b", RequestClass::Ordinary, (0, 0), at(0)).is_err(), "none at all");
+    }
+
+    #[test]
+    fn nodes_that_are_up_split_the_limit() {
+        let node = |id, up| NodeState { id: NodeId(id), up, ..NodeState::default() };
+        let shares =
+            |allowed, nodes: &[NodeState]| [1, 2, 3].map(|this_node| node_share(allowed, nodes, NodeId(this_node)));
+        let all = [node(1, true), node(2, true), node(3, true)];
+        assert_eq!(shares(5, &all), [2, 2, 1]);
+        assert_eq!(shares(200, &all), [67, 67, 66]);
+        assert_eq!((shares(1, &all), shares(0, &all)), ([1; 3], [0; 3]), "each may answer one, if any");
+        // Those that answer count themselves, whatever the log says of them.
+        assert_eq!(shares(5, &[node(1, true), node(2, false), node(3, false)]), [5, 2, 2]);
+    }
+
+    #[test]
+    fn the_number_of_tracked_keys_is_bounded() {
+        let (limiter, now) = (Gcra::default(), campanile_seam::clock::instant());
+        for number in 0..10_000 {
+            limiter.try_acquire(&number.to_string(), 1, now);
+        }
+        assert!(limiter.0.lock().unwrap().len() <= MAX_KEYS + 1);
+        assert!(limiter.try_acquire("late", 1, now + BURST * 2), "those that are over make room");
+    }
+}

@@ -1,0 +1,96 @@
+//! Callers that the nodes' files know, by a token or a certificate: the first ones of a cluster, and a way in when all others are lost.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use campanile_model::{Grant, SecretHash};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// What a file says of a caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileToken {
+    /// What its secret comes to, in hexadecimal digits.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "write_hash",
+        deserialize_with = "read_hash"
+    )]
+    pub hash: Option<SecretHash>,
+    /// Instead of a secret: a name that a certificate is for, which the caller shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<String>,
+    pub grants: Vec<Grant>,
+}
+
+/// All of them, by name. Clones are the same; they are replaced while the node runs, when their file has changed.
+#[derive(Clone, Debug, Default)]
+pub struct FileTokens(Arc<RwLock<BTreeMap<String, FileToken>>>);
+
+impl FileTokens {
+    pub fn new(tokens: BTreeMap<String, FileToken>) -> Self {
+        Self(Arc::new(RwLock::new(tokens)))
+    }
+
+    /// Whether they were others before.
+    pub fn replace(&self, tokens: BTreeMap<String, FileToken>) -> bool {
+        let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let changed = *current != tokens;
+        *current = tokens;
+        changed
+    }
+
+    pub fn get(&self, name: &str) -> Option<FileToken> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
+    /// All roles that they have.
+    pub fn roles(&self) -> Vec<String> {
+        let current = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        current.values().flat_map(|token| &token.grants).map(|grant| grant.role.clone()).collect()
+    }
+
+    /// The first one of which that is true.
+    pub fn find(&self, predicate: impl Fn(&FileToken) -> bool) -> Option<(String, FileToken)> {
+        let current = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        current.iter().find(|(_, token)| predicate(token)).map(|(name, token)| (name.clone(), token.clone()))
+    }
+}
+
+fn write_hash<S: Serializer>(hash: &Option<SecretHash>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&hash.iter().flatten().fold(String::new(), |text, byte| text + &format!("{byte:02x}")))
+}
+
+fn read_hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SecretHash>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let invalid = || serde::de::Error::custom(format!("{text:?} is not a hash of 64 hexadecimal digits"));
+    if text.len() != 64 || !text.is_ascii() {
+        return Err(invalid());
+    }
+    let mut hash = [0; 32];
+    for (index, byte) in hash.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid())?;
+    }
+    Ok(Some(hash))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_round_trips_and_invalid_hashes_are_rejected() {
+        let token = FileToken {
+            hash: Some([0xa7; 32]),
+            grants: vec![Grant { role: "admin".into(), ..Grant::default() }],
+            ..FileToken::default()
+        };
+        let text = serde_json::to_string(&token).unwrap();
+        assert_eq!(serde_json::from_str::<FileToken>(&text).unwrap(), token);
+        for bad in ["a7".repeat(31), "xy".repeat(32), "é".repeat(32)] {
+            let text = serde_json::json!({"hash": bad, "grants": []}).to_string();
+            assert!(serde_json::from_str::<FileToken>(&text).unwrap_err().to_string().contains("not a hash"));
+        }
+    }
+}

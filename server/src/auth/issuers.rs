@@ -1,0 +1,491 @@
+//! Callers whom somebody else vouches for: an identity provider, with signed tokens (JWT, RFC 7519) and the keys to check them by
+//! (RFC 7517).
+//!
+//! A token says who someone is, and which groups he belongs to. What those may do is said by the nodes' own files, so that the leader
+//! asks again by name and groups, as with every other caller. Nobody revokes such a token: it holds until it expires.
+
+mod claims;
+mod jwks;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use campanile_model::{Actor, Grant, Millis, Timestamp};
+use http::Uri;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tokio::sync::watch;
+
+use super::jwt::{self, Keys};
+use claims::Allowed;
+use jwks::FetchRounds;
+
+/// By how much clocks may differ.
+const LEEWAY: Millis = Millis::from_secs(60);
+/// Bytes of a caller's name.
+const NAME_BYTES: usize = 256;
+/// Begins the names of these callers in the audit.
+const JWT_PREFIX: &str = "jwt:";
+
+/// An issuer, as the file of `--issuers` describes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct IssuerConfig {
+    /// What its tokens have as `iss`.
+    pub issuer: String,
+    /// What has to be in their `audience_claim`.
+    pub audience: String,
+    /// The claim that says whom a token is for. Some issuers have `client_id` in place of `aud`.
+    #[serde(default = "default_audience_claim")]
+    pub audience_claim: String,
+    /// Claims that a token must have, each with its allowed values. In a value, `*` stands for any text.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub require: BTreeMap<String, Allowed>,
+    /// Where its keys are, as a JWK set: a URL, or a file.
+    pub keys: String,
+    /// The claim that names the caller.
+    #[serde(default = "default_name")]
+    pub name: String,
+    /// The claim that lists the caller's groups. See [`claims::find`].
+    #[serde(default = "default_groups")]
+    pub groups: String,
+    /// What each group may do; `*` is everybody.
+    pub grants: BTreeMap<String, Vec<Grant>>,
+}
+
+/// An [`IssuerConfig`] without its optional checks. The fields have the same meaning.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Issuer {
+    pub issuer: String,
+    pub audience: String,
+    pub keys: String,
+    #[serde(default = "default_name")]
+    pub name: String,
+    #[serde(default = "default_groups")]
+    pub groups: String,
+    pub grants: BTreeMap<String, Vec<Grant>>,
+}
+
+impl Issuer {
+    /// See [`IssuerConfig::is_asked`].
+    pub fn is_asked(&self) -> bool {
+        IssuerConfig::from(self.clone()).is_asked()
+    }
+
+    /// See [`IssuerConfig::check`].
+    pub fn check(&self) -> Result<(), String> {
+        IssuerConfig::from(self.clone()).check()
+    }
+}
+
+impl From<Issuer> for IssuerConfig {
+    fn from(Issuer { issuer, audience, keys, name, groups, grants }: Issuer) -> Self {
+        let (audience_claim, require) = (default_audience_claim(), BTreeMap::new());
+        Self { issuer, audience, audience_claim, require, keys, name, groups, grants }
+    }
+}
+
+fn default_audience_claim() -> String {
+    "aud".into()
+}
+
+fn default_name() -> String {
+    "sub".into()
+}
+
+fn default_groups() -> String {
+    "groups".into()
+}
+
+impl IssuerConfig {
+    /// Whether a node asks for its keys by itself.
+    pub fn is_asked(&self) -> bool {
+        self.keys.starts_with("https://") || self.keys.starts_with("http://")
+    }
+
+    /// Refuses keys that come over plain HTTP: an attacker on the way could put in his own, and sign any name with it.
+    pub fn check(&self) -> Result<(), String> {
+        if !self.keys.starts_with("http://") {
+            return Ok(());
+        }
+        let uri: Uri = self.keys.parse().map_err(|_| format!("{:?} is no URL", self.keys))?;
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+            return Ok(());
+        }
+        Err(format!("its keys come from {host} over http, where others can change them: name an https URL, or a file"))
+    }
+}
+
+/// All of them, by the name that the audit knows them by. Clones are the same; they are replaced when their file has changed.
+#[derive(Clone, Default)]
+pub struct Issuers(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    entries: RwLock<BTreeMap<String, IssuerEntry>>,
+    fetches: watch::Sender<FetchRounds>,
+}
+
+struct IssuerEntry {
+    issuer: IssuerConfig,
+    /// Nothing before they were read for the first time. An issuer that cannot be reached keeps those it had.
+    keys: Keys,
+}
+
+/// Whom a token is for.
+pub struct JwtIdentity {
+    pub actor: Actor,
+    /// When it is taken no more, as far as clocks may differ.
+    pub expires_at: Timestamp,
+    /// Why the caller has no grants, if it has none.
+    pub hint: Option<String>,
+}
+
+impl Issuers {
+    /// Like [`Self::configure`], for issuers without optional checks.
+    pub fn replace(&self, issuers: BTreeMap<String, Issuer>) -> bool {
+        self.configure(issuers.into_iter().map(|(name, issuer)| (name, issuer.into())).collect())
+    }
+
+    /// Replaces all issuers. Returns whether anything changed.
+    pub fn configure(&self, issuers: BTreeMap<String, IssuerConfig>) -> bool {
+        let mut entries = self.0.entries.write().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() == issuers.len()
+            && issuers.iter().all(|(name, new)| entries.get(name).is_some_and(|old| old.issuer == *new))
+        {
+            return false;
+        }
+        let mut before = std::mem::take(&mut *entries);
+        let with_keys = |(name, issuer): (String, IssuerConfig)| {
+            let keys = before.remove(&name).filter(|old| old.issuer.keys == issuer.keys).map(|old| old.keys);
+            (name, IssuerEntry { issuer, keys: keys.unwrap_or_default() })
+        };
+        *entries = issuers.into_iter().map(with_keys).collect();
+        drop(entries);
+        self.0.fetches.send_modify(|fetches| fetches.is_requested = true);
+        true
+    }
+
+    /// Takes over an issuer's keys, if that is still where they are: another issuer may have come in its place while it was asked.
+    /// Whether they were others before.
+    pub fn learn(&self, name: &str, source: &str, text: &str) -> Result<bool, String> {
+        let keys = Keys::parse(text)?;
+        let mut entries = self.0.entries.write().unwrap_or_else(PoisonError::into_inner);
+        let is_new = |entry: &&mut IssuerEntry| entry.issuer.keys == source && entry.keys != keys;
+        let Some(entry) = entries.get_mut(name).filter(is_new) else { return Ok(false) };
+        entry.keys = keys;
+        Ok(true)
+    }
+
+    /// Who a token is for, if it is right. It may have expired.
+    pub(super) fn verify(&self, token: &str, now: Timestamp) -> Result<JwtIdentity, String> {
+        // Believed once a key has shown that it is true.
+        let unverified = jwt::unverified_claims(token).map_err(|invalid| invalid.to_string())?;
+        let token_issuer = unverified.get("iss").and_then(Value::as_str);
+        let (entries, mut errors) = (self.entries(), Vec::new());
+        // One may stand there several times, for different audiences.
+        for (name, IssuerEntry { issuer, keys }) in
+            entries.iter().filter(|(_, entry)| token_issuer == Some(&entry.issuer.issuer))
+        {
+            let claims = keys.verify(token).map_err(|invalid| invalid.to_string());
+            match claims.and_then(|claims| issuer.identity(name, &claims, now)) {
+                Ok(identity) => return Ok(identity),
+                Err(why) => errors.push(why),
+            }
+        }
+        if errors.is_empty() { Err("nobody here knows the issuer of the token".into()) } else { Err(errors.join("; ")) }
+    }
+
+    /// What a caller may do who was known by these groups.
+    pub(super) fn grants(&self, actor: &Actor) -> Option<Vec<Grant>> {
+        let (name, _) = actor.name.strip_prefix(JWT_PREFIX)?.split_once(':')?;
+        let name = name.replace("%3A", ":").replace("%25", "%");
+        let entries = self.entries();
+        let grants = &entries.get(&name)?.issuer.grants;
+        let all = actor.groups.iter().map(String::as_str).chain(["*"]).filter_map(|group| grants.get(group));
+        Some(all.flatten().cloned().collect())
+    }
+
+    /// The issuers whose keys were asked for, and never read.
+    pub(super) fn without_keys(&self) -> Vec<String> {
+        let has_fetched = self.0.fetches.borrow().has_finished_once();
+        let entries = self.entries();
+        entries
+            .iter()
+            .filter(|(_, entry)| has_fetched && entry.keys == Keys::default())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// All roles that somebody may have by them.
+    pub(super) fn roles(&self) -> Vec<String> {
+        let entries = self.entries();
+        let grants = entries.values().flat_map(|entry| entry.issuer.grants.values().flatten());
+        grants.map(|grant| grant.role.clone()).collect()
+    }
+
+    fn entries(&self) -> RwLockReadGuard<'_, BTreeMap<String, IssuerEntry>> {
+        self.0.entries.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl IssuerConfig {
+    /// What is to be known of a caller, from claims that hold.
+    fn identity(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<JwtIdentity, String> {
+        if !claims::strings(claims, &self.audience_claim).contains(&self.audience.as_str()) {
+            let claim = &self.audience_claim;
+            let hint = match claims::find(claims, claim) {
+                None => format!(": it has no claim {claim:?}; `audience_claim` names another claim, such as client_id"),
+                Some(_) => String::new(),
+            };
+            return Err(format!("the token is not for {:?}{hint}", self.audience));
+        }
+        if let Some((claim, _)) = self.require.iter().find(|(claim, allowed)| !allowed.admits(claims, claim)) {
+            return Err(format!("the token's claim {claim:?} does not have a value that this cluster requires"));
+        }
+        let instant = |claim: &str| {
+            let seconds = claims
+                .get(claim)
+                .map(|value| value.as_f64().ok_or_else(|| format!("the token's {claim} is no number")));
+            // An instant beyond all times is the last one.
+            let at = |seconds: f64| Timestamp::from_millis((seconds * 1000.0) as i64).min(Timestamp::LAST);
+            seconds.transpose().map(|seconds| seconds.map(at))
+        };
+        let expires = instant("exp")?.ok_or("the token has no exp")?;
+        let expires_at = expires.saturating_add(LEEWAY).min(Timestamp::LAST);
+        if let Some(not_before) = instant("nbf")?.filter(|not_before| not_before.saturating_sub(LEEWAY) > now) {
+            return Err(format!("the token does not hold before {not_before}"));
+        }
+        let is_name =
+            |subject: &&str| !subject.is_empty() && subject.len() <= NAME_BYTES && !subject.contains(char::is_control);
+        let subject = claims::find(claims, &self.name).and_then(Value::as_str).filter(is_name).ok_or_else(|| {
+            format!("the token's claim {:?} names nobody, in 1 to {NAME_BYTES} bytes that can be read", self.name)
+        })?;
+        let groups = claims::strings(claims, &self.groups);
+        let has_grants = |group: &&str| self.grants.contains_key(*group) && *group != "*";
+        let groups: Vec<String> = groups.into_iter().filter(has_grants).map(str::to_owned).collect();
+        let hint =
+            (groups.is_empty() && !self.grants.contains_key("*")).then(|| match claims::find(claims, &self.groups) {
+                None => format!(
+                    "the token has no claim {:?}; `groups` in --issuers names the claim with the caller's groups",
+                    self.groups
+                ),
+                Some(_) => format!("no value of the token's claim {:?} has grants in --issuers", self.groups),
+            });
+        // Its name ends where the caller's begins: no issuer has what another one gives.
+        let name = name.replace('%', "%25").replace(':', "%3A");
+        let actor = Actor { name: format!("{JWT_PREFIX}{name}:{subject}"), groups, ..Actor::default() };
+        Ok(JwtIdentity { actor, expires_at, hint })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use ring::rand::SystemRandom;
+    use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+
+    pub const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+
+    pub fn issuer(audience: &str) -> Issuer {
+        let grant = |role: &str| vec![Grant { role: role.into(), ..Grant::default() }];
+        let grants = [("platform".to_owned(), grant("admin")), ("*".to_owned(), grant("viewer"))].into();
+        Issuer {
+            issuer: "https://login.example".into(),
+            audience: audience.into(),
+            keys: "keys.json".into(),
+            name: default_name(),
+            groups: default_groups(),
+            grants,
+        }
+    }
+
+    fn configure_corp(issuers: &Issuers, keys: &str) {
+        assert!(issuers.replace([("corp".to_owned(), issuer("campanile"))].into()));
+        assert_eq!(issuers.learn("corp", "keys.json", keys), Ok(true));
+    }
+
+    fn base64(bytes: impl AsRef<[u8]>) -> String {
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    /// A key, and the set that has it under this id.
+    pub fn es256(id: &str) -> (EcdsaKeyPair, String) {
+        let random = SystemRandom::new();
+        let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref(), &random).unwrap();
+        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+        let public = json!({"kty": "EC", "crv": "P-256", "kid": id, "x": base64(x), "y": base64(y)});
+        let other = json!({"kty": "oct", "kid": "shared", "k": "c2VjcmV0"});
+        (key, json!({"keys": [other, public]}).to_string())
+    }
+
+    fn signed(key: &EcdsaKeyPair, header: Value, claims: &Value) -> String {
+        let text = format!("{}.{}", base64(header.to_string()), base64(claims.to_string()));
+        let signature = key.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
+        format!("{text}.{}", base64(signature))
+    }
+
+    pub fn token(key: &EcdsaKeyPair, id: &str, changed: Value) -> String {
+        let mut claims = json!({"iss": "https://login.example", "aud": "campanile", "sub": "anna", "exp": 1_800_000_600,
+            "groups": ["staff", "platform", "*"]});
+        for (claim, value) in changed.as_object().unwrap() {
+            claims[claim] = value.clone();
+        }
+        claims.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        signed(key, json!({"alg": "ES256", "kid": id}), &claims)
+    }
+
+    #[test]
+    fn identity_has_the_subject_and_the_groups_with_grants() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        let identity = issuers.verify(&token(&key, "k1", json!({})), NOW).unwrap_or_else(|why| panic!("{why}"));
+        assert_eq!(
+            (identity.actor.name.as_str(), &*identity.actor.groups),
+            ("jwt:corp:anna", &["platform".to_owned()][..])
+        );
+        let roles: Vec<_> = issuers.grants(&identity.actor).unwrap().into_iter().map(|grant| grant.role).collect();
+        assert_eq!(roles, ["admin", "viewer"]);
+        // A group is not believed because somebody is called like one, nor an issuer that is gone.
+        for name in ["jwt:corp:platform", "jwt:other:anna", "token:corp:anna"] {
+            let actor = Actor { name: name.into(), ..Actor::default() };
+            let roles = issuers.grants(&actor).map(|grants| grants.len());
+            assert_eq!(roles, name.starts_with("jwt:corp").then_some(1), "{name}");
+        }
+    }
+
+    #[test]
+    fn invalid_tokens_are_rejected_with_a_reason() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        let good = token(&key, "k1", json!({}));
+        let old = issuers.verify(&token(&key, "k1", json!({"exp": 1_799_999_000})), NOW);
+        assert!(old.is_ok_and(|identity| identity.expires_at <= NOW), "it is known whose it was");
+        let claims = json!({"iss": "https://login.example", "aud": "campanile", "sub": "anna", "exp": 1_800_000_600});
+        let headed = |header: Value| signed(&key, header, &claims);
+        for (token, why) in [
+            (token(&key, "k1", json!({"exp": null})), "no exp"),
+            (token(&key, "k1", json!({"exp": "soon"})), "exp is no number"),
+            (token(&key, "k1", json!({"nbf": 1_800_000_100})), "does not hold before"),
+            (token(&key, "k1", json!({"aud": "another"})), "not for"),
+            (token(&key, "k1", json!({"aud": null})), "not for"),
+            (token(&key, "k1", json!({"iss": "https://other.example"})), "nobody here knows the issuer"),
+            (token(&key, "k1", json!({"sub": ""})), "names nobody"),
+            (token(&key, "k2", json!({})), "not among those"),
+            (token(&es256("k1").0, "k1", json!({})), "signature is wrong"),
+            (good[..good.len() - 4].to_owned(), "token"),
+            (headed(json!({"alg": "none"})), "none"),
+            (headed(json!({"alg": "HS256", "kid": "shared"})), "HS256"),
+            (headed(json!({"alg": "RS256", "kid": "k1"})), "not among those"),
+            (headed(json!({"alg": "ES256", "kid": "k1", "crit": ["b64"]})), "crit"),
+            (headed(json!({"alg": "ES256", "kid": "k1", "crit": null})), "crit"),
+            ("a.b.c".into(), "no token"),
+            (String::new(), "no token"),
+        ] {
+            let refused = issuers.verify(&token, NOW).err().unwrap_or_else(|| panic!("{why}: it was taken: {token}"));
+            assert!(refused.contains(why), "{refused}, and not {why}");
+        }
+    }
+
+    #[test]
+    fn keys_over_plain_http_are_allowed_only_on_loopback() {
+        let check = |keys: &str| Issuer { keys: keys.into(), ..issuer("campanile") }.check().is_ok();
+        for fine in [
+            "https://login.example/jwks",
+            "keys.json",
+            "http://127.0.0.1:8080/jwks",
+            "http://[::1]/",
+            "http://localhost/",
+        ] {
+            assert!(check(fine), "{fine}");
+        }
+        for open in ["http://login.example/jwks", "http://10.0.0.1/", "http://localhost:80@login.example/", "http://"] {
+            assert!(!check(open), "{open}");
+        }
+    }
+
+    #[test]
+    fn expiry_allows_for_clock_skew() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        let identity = issuers.verify(&token(&key, "k1", json!({"exp": 1_799_999_970})), NOW);
+        assert!(identity.unwrap_or_else(|why| panic!("{why}")).expires_at > NOW);
+    }
+
+    #[test]
+    fn an_issuer_may_have_several_audiences() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        issuers.replace(["campanile", "ops"].map(|audience| (audience.to_owned(), issuer(audience))).into());
+        for name in ["campanile", "ops"] {
+            issuers.learn(name, "keys.json", &keys).unwrap();
+            let identity = issuers.verify(&token(&key, "k1", json!({"aud": name})), NOW);
+            assert_eq!(identity.unwrap_or_else(|why| panic!("{why}")).actor.name, format!("jwt:{name}:anna"));
+        }
+        let refused = issuers.verify(&token(&key, "k1", json!({"aud": "another"})), NOW).err();
+        assert!(refused.is_some_and(|why| why.contains("campanile") && why.contains("ops")));
+    }
+
+    #[test]
+    fn a_colon_in_an_issuer_name_does_not_leak_grants() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let eu = Issuer { issuer: "https://eu.example".into(), grants: BTreeMap::new(), ..issuer("campanile") };
+        issuers.replace([("corp".to_owned(), issuer("campanile")), ("corp:eu".to_owned(), eu)].into());
+        issuers.learn("corp:eu", "keys.json", &keys).unwrap();
+        let identity = issuers.verify(&token(&key, "k1", json!({"iss": "https://eu.example"})), NOW);
+        let actor = identity.unwrap_or_else(|why| panic!("{why}")).actor;
+        assert_eq!((actor.name.as_str(), issuers.grants(&actor)), ("jwt:corp%3Aeu:anna", Some(Vec::new())));
+    }
+
+    #[test]
+    fn a_huge_expiry_is_clamped() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        let identity = issuers.verify(&token(&key, "k1", json!({"exp": 1e300})), NOW);
+        assert_eq!(identity.unwrap_or_else(|why| panic!("{why}")).expires_at, Timestamp::LAST);
+    }
+
+    #[test]
+    fn keys_rotate_and_an_invalid_key_set_keeps_the_old_keys() {
+        let (issuers, (old, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        for bad in ["", "{}", r#"{"keys": []}"#, "<html>"] {
+            assert!(issuers.learn("corp", "keys.json", bad).is_err(), "{bad}");
+        }
+        assert!(issuers.verify(&token(&old, "k1", json!({})), NOW).is_ok());
+        let (new, keys) = es256("k2");
+        for is_new in [true, false] {
+            assert_eq!(issuers.learn("corp", "keys.json", &keys), Ok(is_new));
+        }
+        assert!(issuers.verify(&token(&new, "k2", json!({})), NOW).is_ok());
+        assert!(issuers.verify(&token(&old, "k1", json!({})), NOW).is_err());
+    }
+
+    #[test]
+    fn keys_from_a_replaced_source_are_ignored() {
+        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        configure_corp(&issuers, &keys);
+        let new = Issuer { keys: "new.json".into(), ..issuer("campanile") };
+        assert!(issuers.replace([("corp".to_owned(), new)].into()));
+        assert_eq!(issuers.learn("corp", "keys.json", &keys), Ok(false), "the old one was asked");
+        assert!(issuers.verify(&token(&key, "k1", json!({})), NOW).is_err());
+        assert_eq!(issuers.learn("corp", "new.json", &keys), Ok(true));
+    }
+
+    #[test]
+    fn an_rs256_token_from_openssl_is_accepted() {
+        let fixture: Value = serde_json::from_str(include_str!("fixtures/rs256.json")).unwrap();
+        let issuers = Issuers::default();
+        configure_corp(&issuers, &fixture["keys"].to_string());
+        let identity = issuers.verify(fixture["token"].as_str().unwrap(), NOW).unwrap_or_else(|why| panic!("{why}"));
+        assert_eq!(identity.actor.groups, ["platform"]);
+    }
+}

@@ -1,0 +1,102 @@
+//! Finds claims in a JWT, however its issuer names and nests them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// Claims whose single string is a list separated by spaces (RFC 8693, section 4.2).
+const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
+
+/// A claim by its literal name, such as `https://corp.example/groups`, or else by a path into objects, such as
+/// `realm_access.roles`. Names along a path may contain dots too: `kubernetes.io.namespace`.
+pub fn find<'c>(claims: &'c Map<String, Value>, name: &str) -> Option<&'c Value> {
+    claims.get(name).or_else(|| {
+        let mut dots = name.match_indices('.');
+        dots.find_map(|(dot, _)| find(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]))
+    })
+}
+
+/// The strings of a claim that is a string or a list.
+pub fn strings<'c>(claims: &'c Map<String, Value>, name: &str) -> Vec<&'c str> {
+    match find(claims, name) {
+        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
+        Some(Value::String(list)) if SPACE_SEPARATED.contains(&name) => list.split_whitespace().collect(),
+        Some(Value::String(text)) => vec![text],
+        _ => Vec::new(),
+    }
+}
+
+/// The value that a required claim must have, or a list of such values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "a string, a number, true or false, or a list of them; write a claim with a dot in quotes"
+)]
+pub enum Allowed {
+    Text(String),
+    Number(i64),
+    Flag(bool),
+    Any(Vec<Allowed>),
+}
+
+impl Allowed {
+    pub fn admits(&self, claims: &Map<String, Value>, name: &str) -> bool {
+        match self {
+            Self::Text(pattern) => strings(claims, name).iter().any(|text| matches(pattern, text)),
+            Self::Number(number) => find(claims, name).and_then(Value::as_i64) == Some(*number),
+            Self::Flag(flag) => find(claims, name).and_then(Value::as_bool) == Some(*flag),
+            Self::Any(all) => all.iter().any(|allowed| allowed.admits(claims, name)),
+        }
+    }
+}
+
+/// Whether a text fits a pattern in which `*` stands for any text.
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = text.strip_prefix(head).and_then(|text| text.strip_suffix(tail));
+    between.and_then(|text| middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1))).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims() -> Map<String, Value> {
+        let claims = json!({
+            "https://corp.example/groups": ["ops"], "realm": {"roles": ["dev"]}, "kubernetes.io": {"namespace": "jobs"},
+            "scope": "read write", "team": "site reliability", "sub": "repo:corp/app:ref:refs/heads/main", "verified": true,
+        });
+        claims.as_object().unwrap().clone()
+    }
+
+    #[test]
+    fn a_claim_is_found_by_its_name_or_by_a_path() {
+        for (name, expected) in [
+            ("https://corp.example/groups", &["ops"][..]),
+            ("realm.roles", &["dev"]),
+            ("kubernetes.io.namespace", &["jobs"]),
+            ("scope", &["read", "write"]),
+            ("team", &["site reliability"]),
+            ("realm.other", &[]),
+        ] {
+            assert_eq!(strings(&claims(), name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_required_claim_must_have_an_allowed_value() {
+        for (name, allowed, expected) in [
+            ("sub", json!("repo:corp/*:ref:*/main"), true),
+            ("sub", json!("repo:corp/app"), false),
+            ("sub", json!(["repo:other/*", "repo:corp/*"]), true),
+            ("verified", json!(true), true),
+            ("missing", json!("*"), false),
+            ("team", json!([]), false),
+        ] {
+            let allowed: Allowed = serde_json::from_value(allowed).unwrap();
+            assert_eq!(allowed.admits(&claims(), name), expected, "{name} {allowed:?}");
+        }
+    }
+}

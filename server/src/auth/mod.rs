@@ -1,0 +1,562 @@
+//! Who asks, and what he may do.
+//!
+//! A node that guards its API asks every request for a token and finds out here whose it is. What a token may do is replicated; the
+//! first ones are in the nodes' own files ([`FileTokens`]). The leader asks again, by the name that came with the command: a node
+//! that has not heard yet that a token was revoked lets nothing into the log.
+//!
+//! Nothing here knows a route. The node keeps only the hash of a secret.
+
+mod auth_failures;
+mod denials;
+mod file_tokens;
+mod issuers;
+mod jwt;
+mod principal;
+mod token_format;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use campanile_model::{
+    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Level, Millis, Rejection, Reply, Right, Rights,
+    RunId, SecretHash, Timestamp, built_in_role, limits, parse_private_queue,
+};
+use campanile_raft::{Lane, Replica};
+use campanile_seam::tls::PeerCertificate;
+use campanile_seam::{self as seam, Clock, knob, planted, sometimes};
+use campanile_store::{StoreError, View};
+use tokio::sync::Semaphore;
+
+use crate::delivery::Egress;
+use crate::error::{ServiceError, ServiceResult};
+use crate::metrics::Metrics;
+use auth_failures::AuthFailures;
+pub use denials::Denial;
+use denials::{Denials, UNKNOWN_CALLER};
+pub use file_tokens::{FileToken, FileTokens};
+use issuers::JwtIdentity;
+pub use issuers::{Issuer, IssuerConfig, Issuers};
+pub use principal::{Principal, check_no_escalation};
+pub use token_format::{check_no_token, hide as hide_tokens, new_token, read as read_token};
+
+/// How often it is written down what was refused, which tokens were used, and whether old rows of the audit may go.
+const AUDIT_FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+const USAGE_FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a node that stops tries to write down the last of it.
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Requests with tokens that this node does not know, and that wait for it to ask the leader. Without a leader that takes
+/// seconds, in which none of them gives way to others.
+const MAX_UNKNOWN_TOKEN_WAITERS: usize = 1000;
+/// Rows of the audit that go with one entry.
+const TRIM_BATCH: u32 = 1000;
+
+/// What a node knows of callers. Clones are the same. By default it asks nobody who he is, and lets everybody do everything.
+#[derive(Clone, Default)]
+pub struct Auth(Option<Arc<AuthState>>);
+
+struct AuthState {
+    file: FileTokens,
+    issuers: Issuers,
+    failures: AuthFailures,
+    unknown_token_slots: Semaphore,
+    denials: Denials,
+    /// Tokens that were used since that was written down.
+    used: Mutex<BTreeSet<String>>,
+}
+
+/// What a request shows of its sender.
+#[derive(Clone, Copy, Default)]
+pub struct Credentials<'r> {
+    pub token: Option<&'r str>,
+    pub certificate: Option<&'r PeerCertificate>,
+    pub from: Option<IpAddr>,
+}
+
+/// Somebody who is known.
+struct Identity {
+    actor: Actor,
+    grants: Vec<Grant>,
+    expires_at: Option<Timestamp>,
+}
+
+impl Auth {
+    /// It asks everybody, if there are tokens.
+    pub fn new(file: Option<FileTokens>, issuers: Issuers) -> Self {
+        Self(file.map(|file| {
+            let (failures, denials) = (AuthFailures::default(), Denials::default());
+            let (unknown_token_slots, used) = (Semaphore::new(MAX_UNKNOWN_TOKEN_WAITERS), Mutex::default());
+            Arc::new(AuthState { file, issuers, failures, unknown_token_slots, denials, used })
+        }))
+    }
+
+    /// A token of this node's file.
+    pub fn file_token(&self, name: &str) -> Option<FileToken> {
+        self.0.as_ref()?.file.get(name)
+    }
+
+    /// Why a JWT gives its caller no grants, if it gives none.
+    pub fn hint(&self, token: &str, now: Timestamp) -> Option<String> {
+        self.0.as_ref()?.issuers.verify(token, now).ok()?.hint
+    }
+
+    /// The issuers whose keys could never be read.
+    pub fn issuers_without_keys(&self) -> Vec<String> {
+        self.0.as_ref().map(|state| state.issuers.without_keys()).unwrap_or_default()
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Has a token's issuer asked for its key, if that is not known. To be called before [`Self::identify`]. Callers
+    /// who have sent many wrong tokens do not wait for the answer.
+    pub async fn fetch_missing_key(&self, token: &str, from: Option<IpAddr>, now: Instant) {
+        if let Some(state) = &self.0 {
+            state.issuers.fetch_missing_key(token, !state.failures.is_throttled(from, now)).await;
+        }
+    }
+
+    /// A caller, with what his roles let him do by now. It takes time where somebody may have changed them.
+    pub async fn refresh_roles(&self, by: Principal, replica: &Replica) -> ServiceResult<Principal> {
+        let is_custom = |grant: &Grant| built_in_role(&grant.role).is_none();
+        if !by.grants().iter().any(is_custom) || replica.read_barrier().await.is_err() {
+            return Ok(by);
+        }
+        let rights = rights(&replica.store().view(), by.grants())?;
+        Ok(Principal::new(by.actor().clone(), rights, by.grants().to_vec(), by.expires_at()))
+    }
+
+    /// Who sends a request; or why he is not let in, and by what name he is known all the same.
+    pub async fn identify(
+        &self,
+        replica: &Replica,
+        credentials: Credentials<'_>,
+        (now, instant): (Timestamp, Instant),
+    ) -> Result<Principal, (String, ServiceError)> {
+        let Some(state) = &self.0 else { return Ok(Principal::anonymous()) };
+        let unknown_caller = |error: ServiceError| (UNKNOWN_CALLER.to_owned(), error);
+        let (view, identity) =
+            state.authenticate(replica, credentials, (now, instant)).await.map_err(unknown_caller)?;
+        if let Some(at) = identity.expires_at.filter(|at| *at <= now) {
+            let kind = if credentials.token.is_some() { "token" } else { "certificate" };
+            let error = ServiceError::new(Code::Unauthenticated, format!("the {kind} has expired at {at}"));
+            return Err((identity.actor.name, error));
+        }
+        if let Some(name) = identity.actor.name.strip_prefix(TOKEN_PREFIX) {
+            state.used().insert(name.to_owned());
+        }
+        let rights = rights(&view, &identity.grants).map_err(|error| unknown_caller(error.into()))?;
+        let actor = Actor { from: credentials.from.map(|from| from.to_string()), ..identity.actor };
+        Ok(Principal::new(actor, rights, identity.grants, identity.expires_at))
+    }
+
+    /// Whether the one behind a command may still do what it says: the leader's last word.
+    pub fn authorize(&self, view: &View, now: Timestamp, command: &Command) -> Result<(), Rejection> {
+        let (Some(state), Some(action)) = (&self.0, command.audit_action()) else { return Ok(()) };
+        if view.level() < Level::ACCESS || planted!(PrincipalUnchecked) {
+            return Ok(());
+        }
+        let Command::By(acting) = command else {
+            // Who reads this has asked a node that asks nobody. One that did not know yet that it has to say, says it now.
+            let why = "this node runs without --tokens, and the leader wants to know who asks: try another node";
+            return Err(Rejection::new(Code::LevelTooLow, why));
+        };
+        let Authenticated { by, command } = &**acting;
+        let rights = state.rights(view, now, by);
+        sometimes!(ForwardedRefused, rights.as_ref().is_err_and(|refused| refused.code == Code::Unauthenticated));
+        let rights = rights?;
+        principal::check(&rights, action.right, action.namespace)?;
+        for right in command.extra_rights() {
+            principal::check(&rights, right, action.namespace)?;
+        }
+        check_command(view, &rights, command)
+    }
+
+    /// Whether somebody who was let in may still do a thing: he may have been revoked since, or have other roles.
+    pub fn reauthorize(
+        &self,
+        view: &View,
+        now: Timestamp,
+        by: &Principal,
+        right: Right,
+        namespace: Option<&str>,
+    ) -> Result<(), Rejection> {
+        let Some(state) = &self.0 else { return Ok(()) };
+        if by.expires_at().is_some_and(|at| at <= now) {
+            return Err(Rejection::new(Code::Unauthenticated, format!("the token or certificate of {by} has expired")));
+        }
+
+        principal::check(&state.rights(view, now, by.actor())?, right, namespace)
+    }
+
+    /// Somebody was refused. It is written down, but not once for each time.
+    pub fn record_denial(&self, denial: Denial) {
+        if let Some(state) = &self.0 {
+            state.denials.add(denial);
+        }
+    }
+
+    /// Something was done, or refused, and could not be written down.
+    pub fn queue_audit_row(&self, row: AuditRow) {
+        if let Some(state) = &self.0 {
+            state.denials.put(row);
+        }
+    }
+
+    /// Asks issuers for their keys, again and again. Never ends.
+    pub async fn run_key_fetcher(self, clock: Clock, egress: Egress) -> Result<(), StoreError> {
+        match self.0 {
+            Some(state) => state.issuers.run_fetcher(&clock, egress).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Writes down what is left of what was refused, before the node stops.
+    pub async fn flush_on_shutdown(&self, replica: &Replica) {
+        if let Some(state) = &self.0
+            && replica.levels().current() >= Level::ACCESS
+        {
+            let _ = seam::timeout(FINAL_FLUSH_TIMEOUT, state.flush_audit(replica, false)).await;
+        }
+    }
+
+    /// Writes down what there is to tell, names roles that are missing, and has the leader remove what is too old. Never ends.
+    pub async fn run_audit_flusher(
+        self,
+        replica: Replica,
+        clock: Clock,
+        retention: Millis,
+        metrics: Arc<Metrics>,
+    ) -> Result<(), StoreError> {
+        let Some(state) = self.0 else { return std::future::pending().await };
+        let (mut usage_flushed_at, mut missing) = (clock.instant(), BTreeSet::new());
+        loop {
+            clock.sleep(AUDIT_FLUSH_INTERVAL).await;
+            if replica.levels().current() < Level::ACCESS {
+                continue;
+            }
+            let with_usage = clock.instant() - usage_flushed_at >= USAGE_FLUSH_INTERVAL;
+            if with_usage {
+                usage_flushed_at = clock.instant();
+            }
+            state.flush_audit(&replica, with_usage).await;
+            let before = std::mem::replace(&mut missing, state.missing_roles(&replica.store().view())?);
+            for role in missing.difference(&before) {
+                tracing::warn!(%role, "the files of --tokens and --issuers name a role that is not there");
+            }
+            metrics.set_missing_roles(&missing);
+            if replica.leadership().borrow().is_leader {
+                trim_audit(&replica, clock.now().saturating_sub(knob!(AuditKept, retention))).await?;
+            }
+        }
+    }
+}
+
+/// Removes rows of the audit that are too old, or too many.
+async fn trim_audit(replica: &Replica, before: Timestamp) -> Result<(), StoreError> {
+    let max_kept = knob!(AuditRows, limits::AUDIT_ROWS);
+    while replica.store().view().has_old_audit(before, max_kept)? {
+        let trim = Command::TrimAudit { before, kept: max_kept, max_rows: TRIM_BATCH };
+        match replica.propose_as_leader(Lane::Backlog, vec![trim]).await.as_deref() {
+            Ok([Reply::Lines { done }]) if *done > 0 => {}
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+/// What the names of tokens begin with in the audit: those of the log, and those of the nodes' files.
+const TOKEN_PREFIX: &str = "token:";
+const FILE_PREFIX: &str = "file:";
+
+impl AuthState {
+    fn used(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Roles that this node's files name, and that nobody has made, or somebody has deleted.
+    fn missing_roles(&self, view: &View) -> Result<BTreeSet<String>, StoreError> {
+        let mut missing = BTreeSet::new();
+        for role in self.file.roles().into_iter().chain(self.issuers.roles()) {
+            if built_in_role(&role).is_none() && view.role(&role)?.is_none() {
+                missing.insert(role);
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Writes down what was refused and, if it is time, which tokens were used.
+    async fn flush_audit(&self, replica: &Replica, with_usage: bool) {
+        let rows = self.denials.take();
+        let used = if with_usage { std::mem::take(&mut *self.used()) } else { BTreeSet::new() };
+        let pending = [
+            (!rows.is_empty()).then(|| Command::Audit { rows: rows.clone() }),
+            (!used.is_empty()).then(|| Command::UseTokens { names: used.iter().cloned().collect() }),
+        ];
+        let commands: Vec<Command> = pending.into_iter().flatten().collect();
+        if commands.is_empty() {
+            return;
+        }
+        if let Err(error) = replica.propose(Lane::Backlog, commands).await {
+            tracing::warn!(%error, "what was refused is not written down yet");
+            // The next time, then: rather twice than never.
+            rows.into_iter().for_each(|row| self.denials.put(row));
+            self.used().extend(used);
+        }
+    }
+
+    /// Whose token or certificate a request shows, and the state that says so. It may have expired.
+    async fn authenticate(
+        &self,
+        replica: &Replica,
+        Credentials { token, certificate, from }: Credentials<'_>,
+        (now, instant): (Timestamp, Instant),
+    ) -> ServiceResult<(View, Identity)> {
+        let mut view = replica.store().view();
+        let unauthenticated = |why: &str| Err(ServiceError::new(Code::Unauthenticated, why));
+        let identity = if let Some(token) = token {
+            let mut identity = self.identity_by_token(&view, token, now)?;
+            if identity.is_err() && self.catch_up_for_token(replica, token, from, instant).await? {
+                view = replica.store().view();
+                identity = self.identity_by_token(&view, token, now)?;
+            }
+            identity
+        } else if let Some(identity) = certificate.and_then(|certificate| self.identity_by_certificate(certificate)) {
+            Ok(identity)
+        } else {
+            let why = "this cluster wants to know who asks: send a token, as in Authorization: Bearer cmp_…";
+            return match certificate.map(PeerCertificate::names).filter(|names| !names.is_empty()) {
+                Some(names) => {
+                    unauthenticated(&format!("nobody in the file of --tokens has the certificate for {names}"))
+                }
+                None => unauthenticated(why),
+            };
+        };
+        match identity {
+            Ok(identity) => Ok((view, identity)),
+            Err(_) if self.failures.record(from, instant) => {
+                Err(ServiceError::new(Code::TooManyAttempts, "too many wrong tokens have come from this address"))
+            }
+            Err(why) => unauthenticated(&why),
+        }
+    }
+
+    /// Whether this node has heard more of the log, in which a token that it does not know may have been written a moment
+    /// ago. Callers who have sent many wrong ones do not wait for that, nor does anybody where many do. All others who come
+    /// meanwhile share one question to the leader.
+    async fn catch_up_for_token(
+        &self,
+        replica: &Replica,
+        token: &str,
+        from: Option<IpAddr>,
+        now: Instant,
+    ) -> ServiceResult<bool> {
+        if token_format::read(token).is_none() || self.failures.is_throttled(from, now) {
+            return Ok(false);
+        }
+        let Ok(_permit) = self.unknown_token_slots.try_acquire() else { return Ok(false) };
+        let Err(error) = replica.read_barrier().await else { return Ok(true) };
+        // Nobody can say that it is wrong. It counts as such all the same: those who make tokens up would else wait here for
+        // as long as there is no leader.
+        self.failures.record(from, now);
+        Err(ServiceError::new(Code::NoLeader, format!("this node does not know this token, and cannot ask: {error}")))
+    }
+
+    /// By a token; or why nobody is known by it.
+    fn identity_by_token(
+        &self,
+        view: &View,
+        token: &str,
+        now: Timestamp,
+    ) -> Result<Result<Identity, String>, StoreError> {
+        let Some((name, hash)) = token_format::read(token) else {
+            let issued = self.issuers.verify(token, now);
+            return Ok(issued.map(|JwtIdentity { actor, expires_at, hint: _ }| {
+                let grants = self.issuers.grants(&actor).unwrap_or_default();
+                Identity { actor, grants, expires_at: Some(expires_at) }
+            }));
+        };
+        // The hashes can be compared as they are: who does not know the secret cannot choose what it comes to.
+        if let Some(stored) = self.file_token(view, name)?.filter(|stored| stored.hash == Some(hash)) {
+            return Ok(Ok(file_tokens(name, stored)));
+        }
+        let stored = view.token(name)?.filter(|stored| stored.hash == hash);
+        Ok(stored
+            .map(|stored| replicated_identity(name, stored))
+            .ok_or_else(|| "nobody has this token, or it was revoked".into()))
+    }
+
+    /// A token of this node's file, with the secret that replaced the file's secret, if that is retired.
+    fn file_token(&self, view: &View, name: &str) -> Result<Option<FileToken>, StoreError> {
+        let Some(mut token) = self.file.get(name) else { return Ok(None) };
+        if let Some(hash) = &mut token.hash
+            && let Some(replacement) = view.token_replacement(name)?.filter(|row| row.retired.contains(hash))
+        {
+            *hash = replacement.current;
+        }
+        Ok(Some(token))
+    }
+
+    /// By a certificate.
+    fn identity_by_certificate(&self, certificate: &PeerCertificate) -> Option<Identity> {
+        let (name, stored) =
+            self.file.find(|stored| stored.certificate.as_ref().is_some_and(|name| certificate.has_name(name)))?;
+        Some(Identity {
+            expires_at: certificate.expires_at(),
+            ..file_tokens(&name, FileToken { hash: None, ..stored })
+        })
+    }
+
+    /// What he may do who is known by what came with a command, if he still is.
+    fn rights(&self, view: &View, now: Timestamp, by: &Actor) -> Result<Rights, Rejection> {
+        match self.identity_by_actor(view, by).map_err(storage_error)? {
+            _ if by.name == principal::CLUSTER => Ok(Rights::All),
+            Some(identity) if identity.expires_at.is_none_or(|at| at > now) => {
+                rights(view, &identity.grants).map_err(storage_error)
+            }
+            _ => Err(revoked(by)),
+        }
+    }
+
+    /// By what came with a command.
+    fn identity_by_actor(&self, view: &View, by: &Actor) -> Result<Option<Identity>, StoreError> {
+        // A node of an older build does not say which secret it was.
+        let has_same_secret = |identity: &Identity| by.groups.is_empty() || identity.actor.groups == by.groups;
+        if let Some(name) = by.name.strip_prefix(FILE_PREFIX) {
+            return Ok(self.file_token(view, name)?.map(|stored| file_tokens(name, stored)).filter(has_same_secret));
+        }
+        if let Some(grants) = self.issuers.grants(by) {
+            return Ok(Some(Identity { actor: by.clone(), grants, expires_at: None }));
+        }
+        let Some(name) = by.name.strip_prefix(TOKEN_PREFIX) else { return Ok(None) };
+        let stored = view.token(name)?.map(|stored| replicated_identity(name, stored));
+        Ok(stored.filter(has_same_secret))
+    }
+}
+
+fn file_tokens(name: &str, token: FileToken) -> Identity {
+    let groups = token.hash.as_ref().map(fingerprint).unwrap_or_default();
+    let by = Actor { name: format!("{FILE_PREFIX}{name}"), groups, ..Actor::default() };
+    Identity { actor: by, grants: token.grants, expires_at: None }
+}
+
+fn replicated_identity(name: &str, token: AccessToken) -> Identity {
+    let by = Actor { name: format!("{TOKEN_PREFIX}{name}"), groups: fingerprint(&token.hash), ..Actor::default() };
+    Identity { actor: by, grants: token.grants, expires_at: token.expires_at }
+}
+
+/// Tells a token from others that have its name before or after it: see [`Actor::groups`].
+fn fingerprint(hash: &SecretHash) -> Vec<String> {
+    let first = hash.first_chunk().map(|first| format!("{:016x}", u64::from_be_bytes(*first)));
+    first.into_iter().collect()
+}
+
+fn revoked(by: &Actor) -> Rejection {
+    Rejection::new(Code::Unauthenticated, format!("{} was revoked, or has expired", by.name))
+}
+
+/// Refuses what the node that was asked should have refused by now: the leader believes it who it is, and no more.
+fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Rejection> {
+    match command {
+        Command::Claim(claim) => claim.queues.iter().try_for_each(|queue| {
+            let shared = parse_private_queue(queue).map_or(queue.as_str(), |(shared, _)| shared);
+            principal::check_work(by, &claim.worker.namespace, shared)
+        }),
+        Command::Beat(beat) => check_runs(view, by, &beat.worker.namespace, beat.lines.iter().map(|line| line.run)),
+        Command::Complete(complete) => {
+            check_runs(view, by, &complete.worker.namespace, complete.lines.iter().map(|line| line.run))
+        }
+        Command::CreateToken { token, .. } => {
+            principal::check_no_escalation(by, &rights(view, &token.grants).map_err(storage_error)?, "token")
+        }
+        // The caller learns the new secret, and the nodes' files may give it any rights.
+        Command::ReplaceFileToken { .. } => {
+            principal::check_no_escalation(by, &Rights::everywhere(Right::ALL.to_vec()), "token")
+        }
+        Command::PutRole { role, .. } => {
+            principal::check_no_escalation(by, &Rights::everywhere(role.rights.clone()), "role")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Who may work for some queues only has nothing to say of runs of others.
+pub fn check_runs(
+    view: &View,
+    by: &Rights,
+    namespace: &str,
+    runs: impl Iterator<Item = RunId>,
+) -> Result<(), Rejection> {
+    if by.may_work(namespace, "") {
+        return Ok(());
+    }
+    for run in runs {
+        // One that is not known is answered as such.
+        let work = view.run(run).map_err(storage_error)?.and_then(|run| run.work);
+        if let Some(work) = work.filter(|work| work.route.namespace == namespace) {
+            principal::check_work(by, namespace, &work.route.queue)?;
+        }
+    }
+    Ok(())
+}
+
+fn rights(view: &View, grants: &[Grant]) -> Result<Rights, StoreError> {
+    Rights::of(grants, |role| view.role(role))
+}
+
+fn storage_error(error: StoreError) -> Rejection {
+    tracing::error!(%error, "reading who may do what failed");
+    Rejection::new(Code::Internal, "reading state failed; see the leader's log")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::OneNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn waiters_with_unknown_tokens_are_bounded_without_a_leader() {
+        let node = OneNode::start().await;
+        let replica = node.replica.clone();
+        node.stop().await;
+        let auth = Auth::new(Some(FileTokens::default()), Issuers::default());
+        let (token, _) = new_token("ci");
+        let error_code = async || {
+            let credentials = Credentials { token: Some(&token), ..Credentials::default() };
+            let result = auth.identify(&replica, credentials, (Timestamp::MIN, seam::clock::instant())).await;
+            result.err().map(|(_, refusal)| refusal.0.code)
+        };
+        assert_eq!(error_code().await, Some(Code::NoLeader));
+        let state = auth.0.as_ref().unwrap();
+        let _others = state.unknown_token_slots.try_acquire_many(MAX_UNKNOWN_TOKEN_WAITERS as u32).unwrap();
+        assert_eq!(error_code().await, Some(Code::Unauthenticated), "it is told at once");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_expired_token_is_rejected_under_its_name() {
+        let node = OneNode::start().await;
+        let (secret, hash) = new_token("ci");
+        let token = AccessToken {
+            makers: Vec::new(),
+            hash,
+            grants: Vec::new(),
+            created_at: Timestamp::MIN,
+            created_by: "cluster".into(),
+            expires_at: Some(Timestamp::from_millis(7)),
+            used_at: None,
+        };
+        node.write(Command::CreateToken { name: "ci".into(), token: Box::new(token) }).await;
+        let auth = Auth::new(Some(FileTokens::default()), Issuers::default());
+        let identify_at = async |millis: i64| {
+            let credentials = Credentials { token: Some(&secret), ..Credentials::default() };
+            let now = (Timestamp::from_millis(millis), seam::clock::instant());
+            let result = auth.identify(&node.replica, credentials, now).await;
+            result.map(|by| by.to_string()).map_err(|(name, refusal)| (name, refusal.0.code))
+        };
+        assert_eq!(identify_at(6).await, Ok("token:ci".to_owned()));
+        assert_eq!(identify_at(7).await, Err(("token:ci".to_owned(), Code::Unauthenticated)));
+        node.stop().await;
+    }
+}

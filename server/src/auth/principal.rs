@@ -1,0 +1,125 @@
+//! Who acts, and what he may do: what every use case is told of its caller.
+
+use std::fmt;
+use std::sync::Arc;
+
+use campanile_model::{Actor, Code, Grant, Rejection, Right, Rights, Timestamp};
+
+use crate::error::{ServiceError, ServiceResult};
+
+/// What nodes are called that go on with something by themselves.
+pub const CLUSTER: &str = "cluster";
+
+/// Who acts. Clones are the same.
+#[derive(Clone, Debug)]
+pub struct Principal(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    actor: Actor,
+    rights: Rights,
+    grants: Vec<Grant>,
+    expires_at: Option<Timestamp>,
+}
+
+impl Principal {
+    pub fn new(actor: Actor, rights: Rights, grants: Vec<Grant>, expires_at: Option<Timestamp>) -> Self {
+        Self(Arc::new(Inner { actor, rights, grants, expires_at }))
+    }
+
+    /// Anyone who reaches the API of a node that asks nobody who he is.
+    pub fn anonymous() -> Self {
+        Self::unrestricted("anonymous")
+    }
+
+    /// The cluster itself, going on with what somebody asked for; or the service that a node is embedded in.
+    pub fn cluster() -> Self {
+        Self::unrestricted(CLUSTER)
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        self.0.actor.name == CLUSTER
+    }
+
+    fn unrestricted(name: &str) -> Self {
+        let actor = Actor { name: name.to_owned(), ..Actor::default() };
+        let grants = vec![Grant { role: "admin".into(), ..Grant::default() }];
+        Self::new(actor, Rights::All, grants, None)
+    }
+
+    /// The same, with what the request says of itself.
+    pub fn with_request_info(&self, reason: Option<String>, request: Option<String>) -> Self {
+        if reason.is_none() && request.is_none() {
+            return self.clone();
+        }
+        let Inner { actor, rights, grants, expires_at } = &*self.0;
+        let actor = Actor { reason, request, ..actor.clone() };
+        Self::new(actor, rights.clone(), grants.clone(), *expires_at)
+    }
+
+    pub fn actor(&self) -> &Actor {
+        &self.0.actor
+    }
+
+    pub fn rights(&self) -> &Rights {
+        &self.0.rights
+    }
+
+    pub fn grants(&self) -> &[Grant] {
+        &self.0.grants
+    }
+
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.0.expires_at
+    }
+
+    /// Refuses what he may not do: in a namespace, or without one.
+    pub fn check(&self, right: Right, namespace: Option<&str>) -> ServiceResult<()> {
+        check(&self.0.rights, right, namespace).map_err(ServiceError)
+    }
+
+    /// Whether he may see what is in a namespace. Who may only change something there is not told more of it in the answer.
+    pub fn may_read(&self, namespace: &str) -> bool {
+        self.0.rights.may(Right::Read, Some(namespace))
+    }
+
+    /// Refuses a queue that he may not work for.
+    pub fn check_work(&self, namespace: &str, queue: &str) -> Result<(), Rejection> {
+        check_work(&self.0.rights, namespace, queue)
+    }
+}
+
+pub fn check_work(rights: &Rights, namespace: &str, queue: &str) -> Result<(), Rejection> {
+    if rights.may_work(namespace, queue) {
+        return Ok(());
+    }
+    Err(Rejection::new(Code::Forbidden, format!("this takes the right work for queue {queue:?}")))
+}
+
+/// Nobody gives what he does not have himself.
+pub fn check_no_escalation(rights: &Rights, given: &Rights, kind: &str) -> Result<(), Rejection> {
+    if rights.cover(given) {
+        return Ok(());
+    }
+    Err(Rejection::new(Code::Forbidden, format!("a {kind} may have no rights that its maker does not have")))
+}
+
+/// Names the right that is missing; but not a namespace that is none of his business.
+pub fn check(rights: &Rights, right: Right, namespace: Option<&str>) -> Result<(), Rejection> {
+    if rights.may(right, namespace) {
+        return Ok(());
+    }
+    Err(match namespace.filter(|_| !right.is_cluster_wide()) {
+        Some(name) if !rights.can_see(name) => {
+            Rejection::new(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))
+        }
+        Some(name) => Rejection::new(Code::Forbidden, format!("this takes the right {right} in namespace {name:?}")),
+        None => Rejection::new(Code::Forbidden, format!("this takes the right {right} for all namespaces")),
+    })
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.actor.name)
+    }
+}

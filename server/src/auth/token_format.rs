@@ -1,0 +1,90 @@
+//! The text of tokens: `cmp_NAME_SECRET`, which scanners for secrets find by `cmp_[a-z0-9.-]+_[A-Za-z0-9_-]{43}`. The secret has
+//! 256 random bits; only its hash is ever kept.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use campanile_model::{Code, Rejection, SecretHash};
+use campanile_seam::{self as seam};
+use rand::Rng;
+use sha2::{Digest, Sha256};
+
+const PREFIX: &str = "cmp_";
+/// Of a secret's text.
+const SECRET_LEN: usize = 43;
+
+/// Makes a token of this name: its text, and what is kept of it.
+pub fn new_token(name: &str) -> (String, SecretHash) {
+    let mut secret = [0; 32];
+    seam::secure_rng().fill_bytes(&mut secret);
+    let secret = URL_SAFE_NO_PAD.encode(secret);
+    (format!("{PREFIX}{name}_{secret}"), hash(&secret))
+}
+
+/// The name in a token's text, and what its secret comes to. A shorter one was made by somebody who can be guessed, too.
+pub fn read(text: &str) -> Option<(&str, SecretHash)> {
+    let (name, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
+    (secret.len() == SECRET_LEN).then(|| (name, hash(secret)))
+}
+
+/// A text without the secrets of tokens that stand in it. People paste them where a name belongs, and others read what was asked for.
+pub fn hide(text: &str) -> String {
+    let (mut redacted, mut rest) = (String::new(), text);
+    while let Some(begin) = rest.find(PREFIX) {
+        let (before, token) = rest.split_at(begin + PREFIX.len());
+        redacted.push_str(before);
+        rest = token;
+        if let Some((name, secret)) = token.split_once('_') {
+            let end = secret.find(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter));
+            let end = end.unwrap_or(secret.len());
+            if end >= SECRET_LEN {
+                redacted.push_str(name);
+                redacted.push_str("_***");
+                rest = &secret[end..];
+            }
+        }
+    }
+    redacted + rest
+}
+
+/// Refuses a token where a name belongs: it would stand in the log, and in the audit for all who may read that.
+pub fn check_no_token(name: &str) -> Result<(), Rejection> {
+    let redacted = hide(name);
+    if redacted == name {
+        return Ok(());
+    }
+    Err(Rejection::new(Code::InvalidField, format!("{redacted:?} is a token with its secret, and no name")))
+}
+
+fn hash(secret: &str) -> SecretHash {
+    Sha256::digest(secret.as_bytes()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_parses_to_its_name_and_hash() {
+        let (text, stored_hash) = new_token("ci.eu-1");
+        assert_eq!(read(&text), Some(("ci.eu-1", stored_hash)));
+        assert_eq!(text.len(), "cmp_ci.eu-1_".len() + SECRET_LEN);
+        assert_ne!(new_token("ci.eu-1").0, text);
+        let end = if text.ends_with('A') { "B" } else { "A" };
+        let damaged = format!("{}{end}", &text[..text.len() - 1]);
+        assert_ne!(read(&damaged).unwrap().1, stored_hash);
+        let (shorter, longer) = (&text[..text.len() - 1], format!("{text}A"));
+        for foreign in ["", "cmp_", "cmp_x", "cmp_admin_test", "ghp_x_y", "Bearer x", shorter, &longer] {
+            assert_eq!(read(foreign), None, "{foreign}");
+        }
+    }
+
+    #[test]
+    fn secrets_are_redacted_anywhere_in_a_text() {
+        let (one, other) = (new_token("ci.eu-1").0, new_token("leaky").0);
+        assert_eq!(hide(&one), "cmp_ci.eu-1_***");
+        assert_eq!(hide(&format!("cmp_x, {one} and \"{other}\"")), "cmp_x, cmp_ci.eu-1_*** and \"cmp_leaky_***\"");
+        for name in ["", "backup", "cmp_", "cmp_daily_report", "cmp_a_b cmp_c_d", "für_cmp_ü"] {
+            assert_eq!(hide(name), name);
+        }
+    }
+}

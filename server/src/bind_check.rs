@@ -1,0 +1,94 @@
+//! Whether other machines reach a node that asks nobody who he is, or on whose connections others can listen in. No such node
+//! starts unless somebody says that it is meant so.
+
+use std::net::IpAddr;
+
+use crate::delivery::Networks;
+
+/// Where a node listens, and what it asks for there.
+#[derive(Clone, Copy, Debug)]
+pub struct Ports<'a> {
+    /// Of the HTTP API, if it has a port of its own.
+    pub api: Option<&'a str>,
+    pub has_tokens: bool,
+    pub has_tls: bool,
+    /// Of the other nodes.
+    pub peer: &'a str,
+    pub peers_have_tls: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    Api,
+    Peer,
+}
+
+/// A port that is open to more than it should be.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{address} can be reached from other machines, and anyone who does {risk}")]
+pub struct Exposed {
+    pub port: Port,
+    address: String,
+    risk: &'static str,
+}
+
+impl Ports<'_> {
+    /// A caller from another machine has to say who he is, and nobody is to listen in.
+    pub fn check(self) -> Result<(), Exposed> {
+        let exposed = |port, address: &str, risk| Err(Exposed { port, address: address.to_owned(), risk });
+        match self.api.filter(|address| !is_loopback(address)) {
+            Some(address) if !self.has_tokens => return exposed(Port::Api, address, "may do everything"),
+            Some(address) if !self.has_tls => return exposed(Port::Api, address, "may read the tokens on their way"),
+            _ => {}
+        }
+        if is_loopback(self.peer) || self.peers_have_tls {
+            return Ok(());
+        }
+        exposed(Port::Peer, self.peer, "is taken for a node")
+    }
+
+    /// What it asks for, and where its webhooks may not go, in words.
+    pub fn describe(self, networks: &Networks) -> String {
+        let auth = if self.has_tokens { "asks callers who they are" } else { "asks no caller who he is" };
+        let tls = match (self.has_tls, self.peers_have_tls) {
+            (true, true) => "speaks TLS with callers and nodes",
+            (true, false) => "speaks TLS with callers alone",
+            (false, true) => "speaks TLS with nodes alone",
+            (false, false) => "speaks no TLS",
+        };
+        format!("{auth}, {tls}, and lets webhooks go to {networks}")
+    }
+}
+
+/// Whether only this machine reaches an address.
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_ports_need_tokens_and_tls() {
+        let local = Ports { api: None, has_tokens: false, has_tls: false, peer: "127.0.0.1:0", peers_have_tls: false };
+        let port = |ports: Ports<'_>| ports.check().err().map(|exposed| exposed.port);
+        for api in [None, Some("[::1]:7701"), Some("localhost:7701"), Some("127.0.0.9:1")] {
+            assert_eq!(port(Ports { api, ..local }), None, "{api:?}");
+        }
+        let open = Ports { api: Some("0.0.0.0:7701"), ..local };
+        assert_eq!(port(open), Some(Port::Api));
+        assert_eq!(port(Ports { has_tokens: true, ..open }), Some(Port::Api));
+        assert_eq!(port(Ports { has_tls: true, ..open }), Some(Port::Api));
+        assert_eq!(port(Ports { has_tokens: true, has_tls: true, ..open }), None);
+        let peer = Ports { peer: "node-1:7801", ..local };
+        assert_eq!((port(peer), port(Ports { peers_have_tls: true, ..peer })), (Some(Port::Peer), None));
+        let description = Ports { has_tokens: true, has_tls: true, ..local }.describe(&Networks::default());
+        assert!(
+            description.starts_with("asks callers who they are, speaks TLS with callers alone, and lets"),
+            "{description}"
+        );
+    }
+}

@@ -1,0 +1,182 @@
+//! Whether a webhook can be sent as it is defined: its URL says exactly where it goes, and its headers are headers.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use campanile_model::secrets::reference;
+use campanile_model::{HttpTarget, Rejection, TaskSpec, limits};
+
+use super::{check_max, check_secret_placeholders, invalid};
+use crate::redact;
+
+const INVALID_HEADER_NAME: &str = "this is not a header's name, which has letters, digits and - and no spaces";
+const INVALID_HEADER_VALUE: &str = "a header's value is one line, without control characters";
+
+pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection> {
+    check_max(&format!("{path}.url"), "the URL's length in bytes", http.url.len(), limits::URL_BYTES)?;
+    check_url(&http.url).map_err(|why| invalid(format!("{path}.url"), why))?;
+    if http.reach_denied && http.follow_redirects {
+        let why = "a webhook that may go into denied networks follows no redirections";
+        return Err(invalid(format!("{path}.reach_denied"), why));
+    }
+    check_max(&format!("{path}.headers"), "the number of headers", http.headers.len(), limits::HEADERS)?;
+    for (name, value) in &http.headers {
+        let field = format!("{path}.headers.{name}");
+        check_max(&field, "the header's length in bytes", name.len() + value.len(), limits::HEADER_BYTES)?;
+        if http.headers.keys().filter(|other| other.eq_ignore_ascii_case(name)).count() > 1 {
+            return Err(invalid(field, "this header is there twice: its name is the same in any case"));
+        }
+        let parsed: http::HeaderName = name.parse().map_err(|_| invalid(&field, INVALID_HEADER_NAME))?;
+        value.parse::<http::HeaderValue>().map_err(|_| invalid(&field, INVALID_HEADER_VALUE))?;
+        check_secret_placeholders(&field, value)?;
+        let reserved = parsed.as_str().starts_with("campanile-") || parsed.as_str().starts_with("webhook-");
+        let framing = matches!(parsed.as_str(), "host" | "content-length" | "transfer-encoding" | "connection");
+        if reserved || framing {
+            return Err(invalid(field, "this header is set by Campanile"));
+        }
+    }
+    let literal = http.signing_secret.as_deref().filter(|secret| *secret != redact::REDACTED);
+    if let Some(secret) = literal.filter(|secret| reference(secret).is_none()) {
+        redact::signing_key(secret).map_err(|why| invalid(format!("{path}.signing_secret"), why))?;
+    }
+    Ok(())
+}
+
+/// Writes a definition's URLs as they are kept: what holds by host then holds for all that goes there.
+pub fn unify_urls(spec: &mut TaskSpec) {
+    for http in spec.receivers_mut().into_iter().flatten() {
+        if let Some(url) = normalize_url(&http.url) {
+            http.url = url;
+        }
+    }
+}
+
+/// A URL as it is kept, if it is one: a host has no case, an address one form, and a port that goes without saying is
+/// not said.
+fn normalize_url(url: &str) -> Option<String> {
+    let uri: http::Uri = url.parse().ok()?;
+    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
+    let rest = url.split_once("://")?.1.strip_prefix(authority.as_str())?;
+    let default_port: u16 = if scheme == "https" { 443 } else { 80 };
+    let port = match authority.as_str().strip_prefix(authority.host())? {
+        "" => default_port,
+        port => port.strip_prefix(':').filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok()?,
+    };
+    let address = authority.host().trim_matches(['[', ']']).parse::<Ipv6Addr>();
+    let host = address.map_or_else(|_| authority.host().to_ascii_lowercase(), |address| format!("[{address}]"));
+    let port = if port == default_port { String::new() } else { format!(":{port}") };
+    Some(format!("{scheme}://{host}{port}{rest}"))
+}
+
+/// Whether a URL says exactly where a request goes. What it is parsed with here dials it later.
+pub fn check_url(url: &str) -> Result<(), String> {
+    // Some receivers take the last ones for others, and a backslash for the end of the host.
+    let is_forbidden = |c: &char| !c.is_ascii_graphic() || r#""<>\^`{|}"#.contains(*c);
+    if let Some(forbidden) = url.chars().find(is_forbidden) {
+        return Err(format!("{forbidden:?} cannot stand in a URL: percent-encode it, or write a host as xn--..."));
+    }
+    // Not repeated: there may be a password in it.
+    let uri: http::Uri = url
+        .parse()
+        .map_err(|_| "it is not a URL with http:// or https:// and a host, such as https://a.example/hook")?;
+    let authority = uri.authority().filter(|_| matches!(uri.scheme_str(), Some("http" | "https")));
+    let Some(authority) = authority.filter(|authority| !authority.host().is_empty()) else {
+        return Err(format!("{url:?} is not an http or https URL with a host"));
+    };
+    if authority.as_str().contains('@') {
+        // Not repeated: it may be a password.
+        return Err("a URL with a user in it would show the password to everybody who reads the task; send an \
+                    Authorization header"
+            .into());
+    }
+    let port = authority.as_str().strip_prefix(authority.host()).unwrap_or_default();
+    let is_port =
+        |port: &str| port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
+    if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {
+        return Err(format!("{:?} in {url:?} is not a port from 1 to 65535", port.trim_start_matches(':')));
+    }
+    if !is_host(authority.host()) {
+        let why = "is neither a host's name nor an address such as 192.0.2.1 or [2001:db8::1]";
+        return Err(format!("{:?} in {url:?} {why}", authority.host()));
+    }
+    Ok(())
+}
+
+/// A name that somebody may find, or an address as all read it: `127.1` and `0177.0.0.1` are others to others.
+fn is_host(host: &str) -> bool {
+    if let Some(address) = host.strip_prefix('[') {
+        return address.strip_suffix(']').is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
+    }
+    let is_label = |label: &str| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        (1..=63).contains(&label.len()) && label.bytes().all(is_plain)
+    };
+    let name = host.strip_suffix('.').unwrap_or(host);
+    // What ends in a number is looked up as an address.
+    let last = name.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
+    let is_number = last.starts_with("0x") || last.bytes().all(|byte| byte.is_ascii_digit());
+    name.len() <= 253 && name.split('.').all(is_label) && (!is_number || host.parse::<Ipv4Addr>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forbidden_character_is_named_in_the_error() {
+        for (url, forbidden) in
+            [("http://a/b c", "' '"), ("http://m\u{fc}nchen.example/", "'\u{fc}'"), ("http://a/\u{e9}", "'\u{e9}'")]
+        {
+            assert!(check_url(url).unwrap_err().starts_with(forbidden), "{url}");
+        }
+    }
+
+    #[test]
+    fn equivalent_urls_have_one_normal_form() {
+        for (url, normalized) in [
+            ("HTTPS://A.Example:443/B?C=D#E", "https://a.example/B?C=D#E"),
+            ("http://a.example:080", "http://a.example"),
+            ("http://a.example:443/", "http://a.example:443/"),
+            ("http://[0:0::0:1]:9000?x=1", "http://[::1]:9000?x=1"),
+            ("http://127.0.0.1:9000/%7Bid%7D", "http://127.0.0.1:9000/%7Bid%7D"),
+        ] {
+            assert_eq!(normalize_url(url).as_deref(), Some(normalized), "{url}");
+            assert_eq!(normalize_url(normalized).as_deref(), Some(normalized), "it stays so");
+        }
+        // What is refused is shown as it came.
+        for wrong in ["a.example/", "/hook", "http://User@a.example/", "http://A.b:99999/", "http://A.b:/"] {
+            assert_eq!(normalize_url(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_urls_are_rejected() {
+        for fine in [
+            "http://a/",
+            "HTTPS://A.Example.:443?x=1#y",
+            "http://127.0.0.1:9000/%7Bid%7D",
+            "http://[::1]:9000",
+            "http://worker_1.internal/a;b=c",
+            "http://xn--mnchen-3ya.example/",
+        ] {
+            assert_eq!(check_url(fine), Ok(()), "{fine}");
+        }
+        for (wrong, expected) in [
+            ("http://a..b/", "a host's name"),
+            ("http://256.1.1.1/", "nor an address"),
+            ("http://127.1/", "nor an address"),
+            ("http://0177.0.0.1/", "nor an address"),
+            ("http://0x7f000001/", "nor an address"),
+            ("http://127.0.0.1./", "nor an address"),
+            ("http://[127.0.0.1]/", "nor an address"),
+            ("http://a,b/", "a host's name"),
+            ("http://a.example\\@b.example/", "'\\\\'"),
+            ("http://a.example/{{secrets.x}}", "'{'"),
+            ("http://a.example:0/", "a port"),
+            ("http://a.example:99999/", "a port"),
+        ] {
+            assert!(check_url(wrong).is_err_and(|why| why.contains(expected)), "{wrong}: {:?}", check_url(wrong));
+        }
+        let long = format!("http://{}.example/", "a".repeat(64));
+        assert!(check_url(&long).is_err(), "no name has a part so long");
+    }
+}

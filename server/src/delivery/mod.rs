@@ -1,0 +1,519 @@
+//! Every node's delivering part: it sends the attempts that the log has given this node, and reports how they ended.
+//!
+//! 1. [`Ready`](Effect::AttemptReady) effects name attempts; those of this node are queued per receiving host.
+//! 2. An attempt is sent only under a valid lease: the leader has confirmed this incarnation of the node, which has
+//!    followed the log that far, and the lease it granted has not run out on this node's own monotonic clock. Without
+//!    one nothing is sent, and what was queued is forgotten, because the log gives it to somebody else.
+//! 3. Outcomes go back in batches ([`outcomes`]). The log refuses the ones whose token is stale.
+//! 4. A node that drains waits until its shards have gone to others, and then sends what it was given before.
+//! 5. What is too late before there is a connection for it is reported, and not sent.
+//!
+//! It decides nothing: whether and when to try again is policy, and happens only by the log.
+
+mod host_queues;
+mod inspect;
+mod outcomes;
+mod reload;
+mod specs;
+mod targets;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use campanile_model::{NodeId, Outcome, OutcomeItem, Run, RunId, TaskSpec, Token, limits};
+use campanile_raft::{Capacity, EffectEvent, EffectStream, Replica};
+use campanile_seam::{self as seam, Clock, knob, planted, probe_fill, sometimes};
+use campanile_store::{Effect, StoreError};
+use futures::FutureExt;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::drain::Drain;
+use crate::metrics::Metrics;
+use crate::policy;
+use crate::policy::attempt::{ResultKind, SendResult};
+use crate::ticker::AdaptiveTicker;
+use crate::vault::{Secrets, Vault};
+use host_queues::{Destination, HostQueues, QueueLimits};
+pub use inspect::DispatcherHandle;
+use inspect::Query;
+use outcomes::Reporter;
+use rand::Rng;
+use rand::rngs::SmallRng;
+use reload::Reload;
+use specs::DefinitionCache;
+pub(crate) use targets::{Connector, root_cause};
+pub use targets::{DENIED as DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls, parse_network};
+use targets::{NetworkPolicy, Targets};
+
+/// Batches of effects that may wait; beyond that the tables are read again.
+const MAX_EFFECTS: usize = 4096;
+/// Attempts queued in memory, in all and for one receiver; beyond that they stay in the tables, and are read when there is
+/// room again. Of their definitions no more than [`limits::DEFINITIONS_BYTES`] wait with them.
+const MAX_QUEUED: usize = 100_000;
+const MAX_QUEUED_PER_DESTINATION: usize = 10_000;
+/// Attempts that have ended and wait for their places to be given back.
+const MAX_ENDED: usize = 1024;
+/// A node that comes so late to look after its deliveries has too many, or too little of the processor.
+const MAX_TICK_LAG: Duration = Duration::from_millis(100);
+/// Between two looks at how much namespaces may have in flight.
+const QUOTA_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node that drains, and has nothing in flight, waits until its shards have gone to others, if any may stay.
+const SHARD_MOVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub struct DispatcherConfig {
+    pub node: NodeId,
+    /// How much it offers to deliver: see [`Capacity`].
+    pub weight: u16,
+    /// Attempts in flight at once.
+    pub connections: usize,
+    /// Attempts in flight at once to one host.
+    pub connections_per_host: usize,
+    /// With so many connections open none is kept for the next attempt.
+    pub max_open_connections: usize,
+    /// Signs webhooks whose target has no secret of its own.
+    pub webhook_secret: Option<String>,
+    /// Where the node's own API listens.
+    pub api: Option<SocketAddr>,
+    /// Where webhooks may go, and how.
+    pub networks: Networks,
+    pub egress: Egress,
+    /// Opens what definitions have sealed.
+    pub vault: Vault,
+    /// Between two looks at what nothing announces: the lease above all.
+    pub tick: Duration,
+}
+
+/// One attempt to be sent.
+pub(crate) struct Attempt {
+    pub run: Run,
+    pub spec: Arc<TaskSpec>,
+    pub task_name: Arc<str>,
+    /// The task's.
+    pub namespace: Arc<str>,
+    /// When its run's deadline comes.
+    pub ends_by: Option<Instant>,
+    /// When its run has to have begun. Only of the first one.
+    pub starts_by: Option<Instant>,
+}
+
+impl Attempt {
+    /// When it is too late to send it, and how its run ends then.
+    fn expiry(&self) -> Option<(Instant, Outcome)> {
+        let starts_by = self.starts_by.map(|at| (at, Outcome::Missed));
+        starts_by.into_iter().chain(self.ends_by.map(|at| (at, Outcome::Failed))).min_by_key(|(at, _)| *at)
+    }
+}
+
+pub struct Dispatcher {
+    config: DispatcherConfig,
+    replica: Replica,
+    clock: Clock,
+    metrics: Arc<Metrics>,
+    targets: Targets,
+    rng: SmallRng,
+    effects: EffectStream,
+    reports: Reporter,
+    ended: mpsc::Sender<(RunId, Token)>,
+    ended_inbox: mpsc::Receiver<(RunId, Token)>,
+    /// This node's fence, while the log says that this incarnation of it is up.
+    fence: Option<Token>,
+    queues: HostQueues,
+    /// Aborts of the attempts in flight, by run.
+    in_flight: BTreeMap<RunId, InFlight>,
+    /// Attempts that have been made and are being reported: to the tables they are still to be made. As many as reports
+    /// may wait, and those whose end was missed with the effects until the tables are read.
+    reported: BTreeMap<RunId, Token>,
+    /// This node knows what the log says of it up to this index, and up to the next entry that concerns it.
+    seen_index: u64,
+    reload: Option<Reload>,
+    /// Live runs that it reads in one step.
+    page_size: usize,
+    /// The tables have more that can be read now.
+    has_more_to_read: bool,
+    /// When it last looked how much each namespace may have in flight.
+    quotas_read_at: Option<Instant>,
+    specs: DefinitionCache,
+    /// The keys that there were when it last sent: what waits was sealed with them.
+    key_generation: u64,
+    draining: Option<Draining>,
+}
+
+/// What is to be waited for before the node stops, other than attempts in flight.
+struct Draining {
+    /// Shards are still this node's: whatever is fired for them is, too, and there would be no end to it.
+    owns_shards: bool,
+    /// It stops in spite of them from here on.
+    deadline: Instant,
+}
+
+struct InFlight {
+    token: Token,
+    destination: Destination,
+    /// Dropped or sent: the attempt is abandoned.
+    abandon: oneshot::Sender<()>,
+}
+
+/// What of the log it acts on.
+fn is_relevant(effect: &Effect) -> bool {
+    let is_about_attempts =
+        matches!(effect, Effect::AttemptReady { .. } | Effect::RunEnded { .. } | Effect::RunTimerArmed { .. });
+    is_about_attempts || matches!(effect, Effect::NodeFenced { .. } | Effect::ShardsMoved)
+}
+
+impl Dispatcher {
+    pub fn new(config: DispatcherConfig, replica: Replica, clock: Clock, metrics: Arc<Metrics>, rng: SmallRng) -> Self {
+        let effects = replica.subscribe("dispatcher", knob!(DispatcherEffects, MAX_EFFECTS), is_relevant);
+        let reports = Reporter::start(replica.clone(), clock.clone(), metrics.clone());
+        let (ended, ended_inbox) = mpsc::channel(MAX_ENDED);
+        let policy = NetworkPolicy::new(config.networks.clone(), replica.clone(), config.api);
+        let secrets = Secrets::new(config.vault.clone(), replica.clone());
+        let (default_secret, outbound) = (config.webhook_secret.clone(), (policy, config.egress.clone()));
+        let targets = Targets::new(
+            replica.clone(),
+            clock.clone(),
+            default_secret,
+            outbound,
+            secrets,
+            config.max_open_connections,
+        );
+        Self {
+            queues: HostQueues::new(QueueLimits {
+                connections: config.connections,
+                connections_per_host: config.connections_per_host,
+                queue: knob!(DispatcherQueue, MAX_QUEUED),
+                queue_per_destination: knob!(DispatcherQueuePerHost, MAX_QUEUED_PER_DESTINATION),
+                bytes: knob!(DispatcherQueueBytes, limits::DEFINITIONS_BYTES),
+            }),
+            key_generation: config.vault.generation(),
+            config,
+            replica,
+            clock,
+            metrics,
+            targets,
+            rng,
+            effects,
+            reports,
+            ended,
+            ended_inbox,
+            fence: None,
+            in_flight: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            seen_index: 0,
+            reload: None,
+            page_size: knob!(DispatcherPage, reload::PAGE),
+            has_more_to_read: false,
+            quotas_read_at: None,
+            specs: DefinitionCache::default(),
+            draining: None,
+        }
+    }
+
+    /// Runs until it is told to drain: then it takes nothing more and ends when all that it has been given has ended and
+    /// been reported.
+    pub async fn run(mut self, mut drain: Drain, mut queries: mpsc::Receiver<Query>) -> Result<(), StoreError> {
+        self.resync()?;
+        let mut ticker = AdaptiveTicker::new(self.config.tick);
+        while !self.is_drained() {
+            tokio::select! {
+                biased;
+                Some((run, token)) = self.ended_inbox.recv() => {
+                    self.finish(run, token);
+                    // Whatever else has ended meanwhile, before the next sends.
+                    while let Ok((run, token)) = self.ended_inbox.try_recv() {
+                        self.finish(run, token);
+                    }
+                    self.send()?;
+                }
+                event = self.effects.next() => match event {
+                    Some(event) => {
+                        self.on_effects(event)?;
+                        self.send()?;
+                    }
+                    None => break,
+                },
+                () = drain.requested(), if self.draining.is_none() => self.drain()?,
+                Some((run, reply)) = queries.recv() => {
+                    // Nobody may wait for it any more.
+                    let _ = reply.send(self.blocking_limit(run)?);
+                    continue;
+                }
+                () = ticker.due() => {
+                    self.refresh_quotas()?;
+                    self.send()?;
+                    self.report_capacity(ticker.due_at());
+                    ticker.ticked(self.is_idle());
+                    continue;
+                }
+                // Last, so that everything else goes before it.
+                () = tokio::task::yield_now(), if self.has_more_to_read => {
+                    self.reload_step()?;
+                    self.send()?;
+                }
+            }
+            ticker.reset();
+        }
+        // Whoever asks now is not to wait until the log has taken the last report.
+        drop(queries);
+        self.reports.close().await;
+        Ok(())
+    }
+
+    /// From here on it waits for its shards to go to others, if there are any.
+    fn drain(&mut self) -> Result<(), StoreError> {
+        let others = self.replica.store().view().nodes()?.iter().any(|node| node.up && node.id != self.config.node);
+        let timeout = if others { SHARD_MOVE_TIMEOUT } else { Duration::ZERO };
+        let draining = Draining { owns_shards: self.owns_shards()?, deadline: self.clock.instant() + timeout };
+        let (in_flight, queued) = (self.in_flight.len(), self.queues.queued());
+        tracing::info!(in_flight, queued, owns_shards = draining.owns_shards, "draining");
+        self.draining = Some(draining);
+        Ok(())
+    }
+
+    fn owns_shards(&self) -> Result<bool, StoreError> {
+        Ok(self.replica.store().view().shards()?.shards.iter().any(|shard| shard.owner == self.config.node))
+    }
+
+    fn is_drained(&self) -> bool {
+        let Some(draining) = &self.draining else { return false };
+        let nothing_more = if draining.owns_shards {
+            self.clock.instant() >= draining.deadline || self.replica.all_draining()
+        } else {
+            let has_pending = self.queues.queued() > 0 || self.queues.has_spilled() || self.reload.is_some();
+            !has_pending || !self.may_deliver()
+        };
+        self.in_flight.is_empty() && nothing_more
+    }
+
+    /// Whether there is nothing to deliver, and nobody waits for that.
+    fn is_idle(&self) -> bool {
+        let has_pending = self.queues.queued() > 0 || self.queues.has_spilled() || self.reload.is_some();
+        self.in_flight.is_empty() && !has_pending && self.draining.is_none()
+    }
+
+    fn may_deliver(&self) -> bool {
+        self.fence.is_some() && self.replica.may_deliver(self.effects.cursor().current_index(self.seen_index))
+    }
+
+    fn on_effects(&mut self, event: EffectEvent) -> Result<(), StoreError> {
+        let effects = match event {
+            EffectEvent::Effects(effects) => effects,
+            EffectEvent::Lagged { .. } => {
+                tracing::warn!("dispatcher fell behind the log; reading the tables again");
+                return self.resync();
+            }
+        };
+        // Gathered, because their definitions are read together.
+        let mut ready = Vec::new();
+        for effect in &effects.list {
+            match effect {
+                Effect::AttemptReady { run }
+                    if run.owner == self.config.node && self.fence.is_some_and(|fence| run.token >= fence) =>
+                {
+                    ready.push(Run::clone(run));
+                }
+                Effect::RunEnded { run, token, owner } => {
+                    self.reported.remove(run);
+                    if *owner == self.config.node {
+                        self.queue(std::mem::take(&mut ready))?;
+                        self.abandon(*run, *token);
+                    }
+                }
+                Effect::RunTimerArmed { run, .. } => drop(self.reported.remove(run)),
+                Effect::NodeFenced { node, .. } if *node == self.config.node => {
+                    ready.clear();
+                    self.resync()?;
+                }
+                Effect::ShardsMoved => {
+                    if self.fence.is_none() {
+                        self.resync()?;
+                    }
+                    let owns_shards = self.draining.is_some() && self.owns_shards()?;
+                    if let Some(draining) = &mut self.draining {
+                        draining.owns_shards = owns_shards;
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.seen_index = self.seen_index.max(effects.index);
+        self.queue(ready)
+    }
+
+    /// Reads from the tables whether this incarnation is up, and if so every attempt that is this node's.
+    fn resync(&mut self) -> Result<(), StoreError> {
+        let view = self.replica.store().view();
+        self.seen_index = view.index();
+        let incarnation = self.replica.incarnation();
+        let row = view.nodes()?.into_iter().find(|node| node.id == self.config.node);
+        let current = row.filter(|row| row.up && row.incarnation == incarnation).map(|row| row.fence);
+        if current != self.fence {
+            match current {
+                Some(fence) => tracing::info!(%fence, "delivering"),
+                None => tracing::warn!("not delivering: this node is not up in the cluster's tables"),
+            }
+            // Whatever is older than the fence is somebody else's now.
+            let fence = current.unwrap_or(Token(u64::MAX));
+            let fenced: Vec<RunId> =
+                self.in_flight.iter().filter(|(_, flight)| flight.token < fence).map(|(run, _)| *run).collect();
+            for run in fenced {
+                sometimes!(SendAbandoned);
+                self.abandon(run, Token(u64::MAX));
+            }
+            self.fence = current;
+        }
+        self.queues.clear();
+        self.start_reload();
+        Ok(())
+    }
+
+    /// Starts as many attempts as bounds and lease allow.
+    fn send(&mut self) -> Result<(), StoreError> {
+        self.metrics.delivery_lease_held.set(i64::from(self.may_deliver()));
+        if self.fence.is_none() || self.draining.as_ref().is_some_and(|draining| draining.owns_shards) {
+            return Ok(());
+        }
+        self.reload_if_keys_changed();
+        self.report_expired();
+        self.has_more_to_read |= self.reload.is_some() || self.queues.needs_refill();
+        while self.queues.has_ready() && self.may_deliver() {
+            let Some((destination, waiting)) = self.queues.pop() else { break };
+            match self.load_attempt(waiting)? {
+                Some(attempt) => self.start(destination, attempt),
+                None => self.queues.release(&destination),
+            }
+        }
+        probe_fill!("dispatcher miscounted", self.queues.inconsistencies(self.in_flight.len()), 0);
+        self.metrics.attempts_queued.set(self.queues.queued() as i64);
+        self.metrics.attempts_in_flight.set(self.in_flight.len() as i64);
+        Ok(())
+    }
+
+    /// Reports attempts that are too late to be sent, as far as there is room for reports: their runs do not wait for a connection.
+    fn report_expired(&mut self) {
+        let now = self.clock.instant();
+        while let Some(permit) = self.reports.try_reserve()
+            && let Some((run, token, result)) = self.queues.pop_expired(now)
+        {
+            let field = if result == Outcome::Missed { "start_by" } else { "deadline" };
+            let error = format!("it had not been sent when the run's {field} had passed");
+            self.metrics.count_attempt(&result);
+            self.reported.insert(run, token);
+            permit.send(OutcomeItem { run, token, result, status: None, error });
+        }
+    }
+
+    /// What keeps an attempt from being sent, whether it waits in memory or in the tables.
+    fn blocking_limit(&mut self, run: RunId) -> Result<Option<String>, StoreError> {
+        if self.in_flight.contains_key(&run) || self.reported.contains_key(&run) {
+            return Ok(None);
+        }
+        let Some(run) = self.replica.store().view().run(run)? else { return Ok(None) };
+        let cached = self.specs.get(&self.replica, &self.targets, &[run])?.pop().flatten();
+        Ok(cached.and_then(|(_, destination, _)| self.queues.blocking_limit(&destination)))
+    }
+
+    /// An attempt may wait for longer than the key is there that has sealed its definition. In the tables that is sealed anew.
+    fn reload_if_keys_changed(&mut self) {
+        let generation = self.config.vault.generation();
+        if std::mem::replace(&mut self.key_generation, generation) != generation {
+            self.queues.clear();
+            self.start_reload();
+        }
+    }
+
+    /// Of what a namespace may have in flight this node has as large a share as of all webhooks.
+    fn refresh_quotas(&mut self) -> Result<(), StoreError> {
+        let now = self.clock.instant();
+        if self.quotas_read_at.is_some_and(|at| now.saturating_duration_since(at) < QUOTA_REFRESH_INTERVAL) {
+            return Ok(());
+        }
+        self.quotas_read_at = Some(now);
+        let view = self.replica.store().view();
+        let bounded =
+            view.namespaces()?.into_iter().filter_map(|(name, row)| Some((name, row.quota().webhooks_in_flight?)));
+        let bounded: Vec<(String, u32)> = bounded.collect();
+        let shards = if bounded.is_empty() { Vec::new() } else { view.shards()?.shards };
+        let owned = shards.iter().filter(|shard| shard.owner == self.config.node).count();
+        let share = |allowed: u32| (allowed as usize * owned / shards.len().max(1)).max(1);
+        self.queues.set_quotas(bounded.into_iter().map(|(name, allowed)| (name.into(), share(allowed))).collect());
+        Ok(())
+    }
+
+    /// Tells the leader whether this node keeps up: it has connections left, and comes in time to what was due at `due_at`.
+    fn report_capacity(&self, due_at: Instant) {
+        let is_late = seam::clock::instant().saturating_duration_since(due_at) > MAX_TICK_LAG;
+        self.replica
+            .set_capacity(Capacity { weight: self.config.weight, overloaded: is_late || self.queues.is_saturated() });
+    }
+
+    fn start(&mut self, destination: Destination, attempt: Attempt) {
+        let (run, token) = (attempt.run.id, attempt.run.token);
+        let (abandon, mut abandoned) = oneshot::channel();
+        if let Some(earlier) = self.in_flight.insert(run, InFlight { token, destination, abandon }) {
+            // An earlier attempt of the same run: void, since the log has given out a higher token.
+            self.queues.release(&earlier.destination);
+            let _ = earlier.abandon.send(());
+        }
+        let (targets, reports, ended_sender) = (self.targets.clone(), self.reports.sender(), self.ended.clone());
+        let (clock, metrics, random) = (self.clock.clone(), self.metrics.clone(), self.rng.next_u64());
+        seam::spawn(async move {
+            let lateness_ms = clock.now().millis_from(attempt.run.due_at).max(0);
+            if attempt.run.attempt == 1 {
+                metrics.delivery_lateness.observe(lateness_ms as f64 / 1000.0);
+            }
+            let ended = tokio::select! {
+                biased;
+                _ = &mut abandoned => {
+                    if planted!(SentAfterEnd) {
+                        clock.sleep(Duration::from_millis(200)).await;
+                        targets.deliver(&attempt).await;
+                    }
+                    return;
+                }
+                ended = async {
+                    if planted!(SentTwice) {
+                        targets.deliver(&attempt).await;
+                    }
+                    // What one definition or receiver brings about is no other's trouble, and its run is not left behind.
+                    std::panic::AssertUnwindSafe(targets.deliver(&attempt)).catch_unwind().await.unwrap_or_else(|_| {
+                        let error = "the node failed while it delivered; see its log".to_owned();
+                        SendResult { kind: ResultKind::Failed { wait: None }, status: None, error }
+                    })
+                } => ended,
+            };
+            let item = policy::attempt::report(&attempt.run, &attempt.spec, ended, clock.now(), random);
+            metrics.count_attempt(&item.result);
+            // The channel is bounded, so a log that does not answer holds up deliveries, not memory.
+            let _ = reports.send(item).await;
+            let _ = ended_sender.send((run, token)).await;
+        });
+    }
+
+    /// An attempt in flight has ended by itself.
+    fn finish(&mut self, run: RunId, token: Token) {
+        // A later attempt of the run may be in flight by now.
+        if self.in_flight.get(&run).is_some_and(|flight| flight.token == token)
+            && let Some(flight) = self.in_flight.remove(&run)
+        {
+            self.queues.release(&flight.destination);
+            self.reported.insert(run, token);
+        }
+    }
+
+    /// The run ended otherwise: cancelled, or void.
+    fn abandon(&mut self, run: RunId, token: Token) {
+        if self.in_flight.get(&run).is_some_and(|flight| flight.token <= token)
+            && let Some(flight) = self.in_flight.remove(&run)
+        {
+            self.queues.release(&flight.destination);
+            let _ = flight.abandon.send(());
+        }
+        self.queues.forget(run);
+    }
+}
+
+#[cfg(test)]
+mod tests;

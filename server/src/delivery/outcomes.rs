@@ -1,0 +1,147 @@
+//! Reports of ended attempts on their way to the log: gathered while the batch before them is being committed, so that
+//! one entry carries many, and tried again until the log has answered. A report whose attempt was taken away meanwhile
+//! is refused by its token, which is as it should be.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{Command, OutcomeItem, Reply};
+use campanile_raft::{Lane, ProposeError, Replica};
+use campanile_seam::{Clock, knob, probe_fill};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::metrics::Metrics;
+
+/// Reports that may wait; beyond that deliveries wait.
+const MAX_QUEUED: usize = 8192;
+/// Reports of one command.
+const MAX_BATCH: usize = 1000;
+/// Commits in flight.
+const IN_FLIGHT: usize = 2;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Takes reports for the log.
+pub(crate) struct Reporter {
+    inbox: mpsc::Sender<OutcomeItem>,
+    idle: oneshot::Receiver<()>,
+}
+
+impl Reporter {
+    pub fn start(replica: Replica, clock: Clock, metrics: Arc<Metrics>) -> Self {
+        let (inbox, reports) = mpsc::channel(knob!(OutcomesWaiting, MAX_QUEUED));
+        let (done, idle) = oneshot::channel();
+        replica.supervisor().clone().spawn("the reports", async move {
+            run(reports, replica, clock, metrics).await;
+            let _ = done.send(());
+        });
+        Self { inbox, idle }
+    }
+
+    pub fn sender(&self) -> mpsc::Sender<OutcomeItem> {
+        self.inbox.clone()
+    }
+
+    /// Room for one report, if there is any now.
+    pub fn try_reserve(&self) -> Option<mpsc::Permit<'_, OutcomeItem>> {
+        self.inbox.try_reserve().ok()
+    }
+
+    /// Ends when every report has been answered.
+    pub async fn close(self) {
+        drop(self.inbox);
+        let _ = self.idle.await;
+    }
+}
+
+async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Clock, metrics: Arc<Metrics>) {
+    let permits = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT));
+    while let Some(first) = inbox.recv().await {
+        // While this waits for its place, more reports gather.
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
+        let mut items = vec![first];
+        while items.len() < knob!(OutcomeItems, MAX_BATCH) {
+            match inbox.try_recv() {
+                Ok(item) => items.push(item),
+                Err(_) => break,
+            }
+        }
+        probe_fill!("outcome lines", items.len(), knob!(OutcomeItems, MAX_BATCH));
+        let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
+        replica.supervisor().clone().spawn("the reports", async move {
+            commit(items, &replica, &clock, &metrics).await;
+            drop(permit);
+        });
+    }
+    // All places free: nothing is in flight.
+    let _ = permits.acquire_many(IN_FLIGHT as u32).await;
+}
+
+async fn commit(items: Vec<OutcomeItem>, replica: &Replica, clock: &Clock, metrics: &Metrics) {
+    let command = Command::Outcomes { lines: items };
+    loop {
+        match replica.propose(Lane::Outcome, vec![command.clone()]).await {
+            Ok(replies) => {
+                for reply in replies {
+                    if let Reply::Outcomes { accepted } = reply {
+                        let refused = accepted.iter().filter(|accepted| !**accepted).count();
+                        metrics.outcomes_refused.inc_by(refused as u64);
+                    }
+                }
+                return;
+            }
+            Err(ProposeError::ShuttingDown) => return,
+            Err(error) => {
+                tracing::debug!(%error, "outcomes were not committed; trying again");
+                clock.sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Outcome, RunId, RunState};
+
+    use super::*;
+    use crate::testing::{OneNode, webhook};
+
+    /// Reports the end of a new run of `a`.
+    async fn report_new_run(node: &OneNode, reports: &mpsc::Sender<OutcomeItem>) -> RunId {
+        let run = node.trigger("a").await;
+        let (token, result) = (node.run(run).token, Outcome::Succeeded);
+        reports.try_send(OutcomeItem { run, token, result, status: None, error: String::new() }).unwrap();
+        run
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn queued_outcomes_share_one_entry() {
+        let node = OneNode::start().await;
+        node.put("a", webhook(Vec::new())).await;
+        let ((sender, inbox), mut runs) = (mpsc::channel(9), Vec::new());
+        for _ in 0..5 {
+            runs.push(report_new_run(&node, &sender).await);
+        }
+        drop(sender);
+        let before = node.replica.store().view().index();
+        run(inbox, node.replica.clone(), node.clock.clone(), Arc::default()).await;
+        assert_eq!(node.replica.store().view().index(), before + 1, "one entry has them all");
+        let reporter = Reporter::start(node.replica.clone(), node.clock.clone(), Arc::default());
+        runs.push(report_new_run(&node, &reporter.sender()).await);
+        reporter.close().await;
+        assert!(runs.into_iter().all(|run| node.run(run).state == RunState::Succeeded), "all have been answered");
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn rejected_outcomes_are_counted() {
+        let node = OneNode::start().await;
+        node.put("a", webhook(Vec::new())).await;
+        let run = node.trigger("a").await;
+        let (token, result) = (node.run(run).token, Outcome::Succeeded);
+        let item = OutcomeItem { run, token, result, status: None, error: String::new() };
+        let metrics = Metrics::default();
+        commit(vec![item; 3], &node.replica, &node.clock, &metrics).await;
+        assert_eq!(metrics.outcomes_refused.get(), 2, "a run ends once");
+        node.stop().await;
+    }
+}

@@ -1,0 +1,157 @@
+//! What the dispatcher reads from the tables: all attempts that are this node's, when it begins to serve or has missed
+//! effects; and those of a receiver that found no room in memory. A page at a time, so that a long list holds up nobody.
+//!
+//! Pages are of the current state, and may be ahead of the effects that are still to come. That does no harm: whatever
+//! attempt is queued, in flight or reported is known by run and token, and is not taken again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use campanile_model::{Level, Run, RunId, RunState, TaskSpec, Token};
+use campanile_seam::{probe_fill, sometimes};
+use campanile_store::{RunBlob, StoreError};
+
+use super::host_queues::{Destination, QueuedAttempt};
+use super::{Attempt, Dispatcher};
+
+/// Rows read in one step.
+pub(super) const PAGE: usize = 4096;
+/// Definitions read together: as many are in memory beside what waits.
+const SPEC_BATCH: usize = 512;
+
+/// All live runs are being read.
+pub(super) struct Reload {
+    after: Option<RunId>,
+    /// Reports whose run has not been seen yet. The end of those that never are was missed.
+    unseen: BTreeSet<RunId>,
+}
+
+impl Dispatcher {
+    /// Reads all tables again, from the start.
+    pub(super) fn start_reload(&mut self) {
+        self.reload = Some(Reload { after: None, unseen: self.reported.keys().copied().collect() });
+        self.has_more_to_read = true;
+    }
+
+    /// Reads a page, if there is reason to. Whether more is to be read is in `has_more_to_read`.
+    pub(super) fn reload_step(&mut self) -> Result<(), StoreError> {
+        self.has_more_to_read = false;
+        let Some(fence) = self.fence else { return Ok(()) };
+        if let Some(reload) = self.reload.take() {
+            self.has_more_to_read = true;
+            return self.read_page(reload, fence);
+        }
+        if let Some((destination, from)) = self.queues.next_refill() {
+            self.has_more_to_read = true;
+            return self.refill(&destination, from, fence);
+        }
+        Ok(())
+    }
+
+    fn read_page(&mut self, mut reload: Reload, fence: Token) -> Result<(), StoreError> {
+        let (page, last) = self.page(reload.after)?;
+        for run in &page {
+            reload.unseen.remove(&run.id);
+        }
+        self.queue(self.owned_runs(page, fence))?;
+        if last.is_some() {
+            reload.after = last;
+            self.reload = Some(reload);
+        } else {
+            self.reported.retain(|run, _| !reload.unseen.contains(run));
+        }
+        Ok(())
+    }
+
+    /// Attempts to one receiver, from a run on.
+    fn refill(&mut self, destination: &Destination, from: RunId, fence: Token) -> Result<(), StoreError> {
+        let (page, last) = self.page(Some(RunId(from.0.saturating_sub(1))))?;
+        self.push(self.owned_runs(page, fence), Some(destination))?;
+        if let Some(last) = last {
+            self.queues.spill(destination, RunId(last.0 + 1));
+        }
+        Ok(())
+    }
+
+    /// Live runs, and the last of them if there are more.
+    fn page(&self, after: Option<RunId>) -> Result<(Vec<Run>, Option<RunId>), StoreError> {
+        let page = self.replica.store().view().live_runs(after, self.page_size)?;
+        let last = page.last().filter(|_| page.len() == self.page_size).map(|run| run.id);
+        Ok((page, last))
+    }
+
+    /// Those that this node is to send.
+    fn owned_runs(&self, runs: Vec<Run>, fence: Token) -> Vec<Run> {
+        let is_owned =
+            |run: &Run| run.owner == self.config.node && run.state == RunState::Running && run.token >= fence;
+        runs.into_iter().filter(is_owned).collect()
+    }
+
+    /// Queues attempts, as far as there is room for their receivers; the others stay in the tables.
+    pub(super) fn queue(&mut self, runs: Vec<Run>) -> Result<(), StoreError> {
+        self.push(runs, None)
+    }
+
+    /// The same of those to one receiver only, if one is named.
+    fn push(&mut self, mut runs: Vec<Run>, only: Option<&Destination>) -> Result<(), StoreError> {
+        while !runs.is_empty() {
+            let later = runs.split_off(runs.len().min(SPEC_BATCH));
+            for (destination, attempt) in self.attempts(std::mem::replace(&mut runs, later))? {
+                if only.is_none_or(|only| destination == *only) {
+                    self.queues.push(destination, attempt);
+                }
+            }
+            probe_fill!("dispatcher miscounted", self.queues.inconsistencies(self.in_flight.len()), 0);
+        }
+        Ok(())
+    }
+
+    /// An attempt whose turn has come. One that has waited without its definition is read now: nothing comes of it if it is over by
+    /// the tables.
+    pub(super) fn load_attempt(&mut self, waiting: QueuedAttempt) -> Result<Option<Attempt>, StoreError> {
+        if waiting.attempt.is_some() {
+            return Ok(waiting.attempt);
+        }
+        sometimes!(DefinitionDeferred);
+        let is_current = |run: &Run| run.token == waiting.token && run.state == RunState::Running;
+        let run = self.replica.store().view().run(waiting.run)?.filter(is_current);
+        Ok(self.attempts(run.into_iter().collect())?.pop().map(|(_, attempt)| attempt))
+    }
+
+    /// The attempts of these runs that are not taken yet, with those they go to.
+    fn attempts(&mut self, mut runs: Vec<Run>) -> Result<Vec<(Destination, Attempt)>, StoreError> {
+        runs.retain(|run| !self.is_tracked(run.id, run.token));
+        self.specs.set_key_generation(self.config.vault.generation());
+        let cached = self.specs.get(&self.replica, &self.targets, &runs)?;
+        let mut attempts = Vec::with_capacity(runs.len());
+        // By the log, as the run was fired: this node's own clock may be wrong.
+        let (time, now) = (self.replica.store().view().time(), self.clock.instant());
+        // To others a run has begun when a node has it.
+        let supports_missed = self.replica.levels().current() >= Level::ACCOUNTS;
+        for (run, cached) in runs.into_iter().zip(cached) {
+            let Some((mut spec, destination, task_name)) = cached else {
+                tracing::error!(run = %run.id, task = %run.task, version = run.version, "a run's version is gone");
+                continue;
+            };
+            if run.own_payload {
+                let payload = self.replica.store().view().run_blob(run.id, RunBlob::Payload)?;
+                spec = Arc::new(TaskSpec { payload, ..TaskSpec::clone(&spec) });
+            }
+            let namespace = destination.namespace.clone();
+            let deadline = spec.deadline;
+            let ends_by = deadline.map(|deadline| now + run.fired_at.saturating_add(deadline).since(time).to_std());
+            let start_by = spec.start_by.filter(|_| run.attempt == 1 && supports_missed);
+            let starts_by = start_by.map(|span| now + run.due_at.saturating_add(span).since(time).to_std());
+            attempts.push((destination, Attempt { run, spec, task_name, namespace, ends_by, starts_by }));
+        }
+        Ok(attempts)
+    }
+
+    /// Whether this attempt, or a later one of its run, is queued, in flight or being reported.
+    fn is_tracked(&self, run: RunId, token: Token) -> bool {
+        let is_reported = self.reported.get(&run).is_some_and(|reported| *reported >= token);
+        self.queues.is_queued(run, token)
+            || self.in_flight.get(&run).is_some_and(|flight| flight.token >= token)
+            || is_reported
+    }
+}

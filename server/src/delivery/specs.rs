@@ -1,0 +1,108 @@
+//! The definitions of what is sent, at hand: a burst of one task's runs reads its definition once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use campanile_model::{Run, TaskId, TaskSpec, TaskState};
+use campanile_raft::Replica;
+use campanile_seam::{knob, probe_fill};
+use campanile_store::StoreError;
+
+use super::host_queues::Destination;
+use super::targets::Targets;
+use crate::spec_cache::SpecCache;
+
+/// Versions of tasks at hand, so that a burst of one task's runs reads its definition once.
+#[derive(Default)]
+pub(super) struct DefinitionCache {
+    entries: SpecCache<CachedSpec>,
+    /// The keys that there were when they were read: what they have sealed may be sealed anew by now.
+    key_generation: u64,
+}
+
+/// A definition, to whom it goes, and the task's name.
+pub(super) type CachedSpec = (Arc<TaskSpec>, Destination, Arc<str>);
+
+impl DefinitionCache {
+    /// Definitions kept; then the one that was not sent for longest makes room.
+    const MAX: usize = 4096;
+
+    /// Forgets them all if there are other keys.
+    pub fn set_key_generation(&mut self, generation: u64) {
+        if std::mem::replace(&mut self.key_generation, generation) != generation {
+            self.entries.clear();
+        }
+    }
+
+    /// Of each run.
+    pub fn get(
+        &mut self,
+        replica: &Replica,
+        targets: &Targets,
+        runs: &[Run],
+    ) -> Result<Vec<Option<CachedSpec>>, StoreError> {
+        let key = |run: &Run| (run.task, run.version);
+        let cached: Vec<Option<CachedSpec>> = runs.iter().map(|run| self.entries.get(key(run))).collect();
+        let missing: BTreeSet<_> =
+            runs.iter().zip(&cached).filter(|(_, cached)| cached.is_none()).map(|(run, _)| key(run)).collect();
+        let missing = Vec::from_iter(missing);
+        let mut read = BTreeMap::new();
+        if !missing.is_empty() {
+            let view = replica.store().view();
+            let tasks: Vec<TaskId> = missing.iter().map(|(task, _)| *task).collect();
+            let rows = view.specs(&missing)?.into_iter().zip(view.tasks(&tasks)?);
+            for (version, (spec, state)) in missing.iter().zip(rows) {
+                if let Some(spec) = spec {
+                    read.insert(*version, self.insert(*version, spec, state, targets));
+                }
+            }
+        }
+        let resolve = |(run, cached): (&Run, Option<CachedSpec>)| cached.or_else(|| read.get(&key(run)).cloned());
+        Ok(runs.iter().zip(cached).map(resolve).collect())
+    }
+
+    fn insert(
+        &mut self,
+        key: (TaskId, u32),
+        spec: TaskSpec,
+        state: Option<TaskState>,
+        targets: &Targets,
+    ) -> CachedSpec {
+        let namespace = state.as_ref().map(|state| state.namespace.clone()).unwrap_or_default();
+        let name = state.map_or_else(|| key.0.to_string(), |state| state.display_name());
+        let destination = Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() };
+        let entry: CachedSpec = (Arc::new(spec), destination, name.into());
+        // A one-shot is sent once: remembering it would only push others out.
+        if !entry.0.is_one_shot() {
+            self.entries.put(key, entry.clone(), &entry.0, knob!(DispatcherSpecs, Self::MAX));
+            probe_fill!("definitions at hand", self.entries.count(), knob!(DispatcherSpecs, Self::MAX));
+        }
+        entry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Millis, Schedule};
+
+    use super::super::targets::{Egress, NetworkPolicy, Networks};
+    use super::*;
+    use crate::testing::{OneNode, webhook};
+    use crate::vault::{Secrets, Vault};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn cache_evicts_the_oldest_definition_when_full() {
+        let node = OneNode::start().await;
+        let outbound = (NetworkPolicy::new(Networks::default(), node.replica.clone(), None), Egress::default());
+        let secrets = Secrets::new(Vault::default(), node.replica.clone());
+        let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, outbound, secrets, usize::MAX);
+        let mut specs = DefinitionCache::default();
+        for task in 0..=DefinitionCache::MAX as u64 {
+            let spec = webhook(vec![Schedule::Every(Millis::from_secs(60))]);
+            specs.insert((TaskId(task), 1), spec, None, &targets);
+        }
+        let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get((TaskId(*task), 1)).is_some());
+        assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest has made room");
+        node.stop().await;
+    }
+}

@@ -1,0 +1,493 @@
+//! Webhooks: the request that carries an attempt, and what its answer means.
+//!
+//! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`); the `campanile-` ones carry what a
+//! receiver needs to make the effect exactly-once: run, attempt and fencing token.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use base64::Engine as _;
+use bytes::Bytes;
+use campanile_model::{Delivery, HttpTarget, Millis, NetworkRules, Target, Timestamp};
+use campanile_raft::Replica;
+use campanile_seam::{self as seam, Clock};
+use futures::future::BoxFuture;
+use hmac::{Hmac, KeyInit, Mac};
+use http::header::{
+    CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
+};
+use http::{Extensions, HeaderMap, Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
+use lru::LruCache;
+use sha2::Sha256;
+
+use super::connect::{Connector, RawStatus, ReuseState, root_cause};
+use super::egress::{Egress, Proxies};
+use super::network_policy::{Denied, NetworkPolicy};
+use super::{Attempt, Deliver, redirect};
+use crate::policy::attempt::{ResultKind, SendResult};
+use crate::redact;
+use crate::vault::Secrets;
+
+/// Bytes of an answer that are read, so that its connection can be used again; what is longer costs the connection.
+const MAX_BODY_BYTES: usize = 64 << 10;
+/// How long such an answer may take after its head, for the same.
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Lines of an answer's head, and room for each is made with every answer. Of one with more only the status is known.
+const MAX_RESPONSE_HEADERS: usize = 1024;
+/// Idle connections kept per host, and for how long.
+const IDLE_PER_HOST: usize = 512;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Different rules of namespaces for which connections are kept.
+const MAX_RULE_POOLS: usize = 64;
+/// Redirections that are followed.
+const MAX_REDIRECTS: usize = 3;
+/// The header that shows a receiver who sends this.
+pub const SIGNATURE: &str = "webhook-signature";
+
+pub(super) struct Http {
+    clients: Clients,
+    /// Of namespaces that say where their webhooks go, and of tasks that may go into denied networks, which is the second half of a key:
+    /// a connection that one may use is not for all.
+    clients_by_rules: Mutex<LruCache<(NetworkRules, bool), Clients>>,
+    policy: NetworkPolicy,
+    egress: Egress,
+    /// With so many connections open none is kept for the next attempt. Those to many receivers would take the files that
+    /// databases need.
+    max_open: usize,
+    clock: Clock,
+    default_secret: Option<String>,
+    secrets: Secrets,
+    replica: Replica,
+}
+
+/// The connections of those who may go to the same places. Clones are the same.
+#[derive(Clone)]
+struct Clients {
+    connector: Connector,
+    /// Keeps connections.
+    pooled: Client<Connector, Full<Bytes>>,
+    /// Makes one for each request: whatever was wrong with a connection that was kept is not wrong with the next attempt.
+    /// Nor is it with one that no other follows.
+    fresh: Client<Connector, Full<Bytes>>,
+}
+
+impl Clients {
+    fn new(connector: Connector) -> Self {
+        let client = |idle_per_host| {
+            Client::builder(seam::Executor)
+                .pool_timer(seam::Timer)
+                .timer(seam::Timer)
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .pool_max_idle_per_host(idle_per_host)
+                // Odd, and perhaps not legal: a receiver that answers so has answered.
+                .http1_allow_obsolete_multiline_headers_in_responses(true)
+                .http1_allow_spaces_after_header_name_in_responses(true)
+                .http1_ignore_invalid_headers_in_responses(true)
+                .http1_max_headers(MAX_RESPONSE_HEADERS)
+                .build(connector.clone())
+        };
+        Self { pooled: client(IDLE_PER_HOST), fresh: client(0), connector }
+    }
+}
+
+/// An answer's status and headers, or why there is none.
+type ResponseHead = Result<(StatusCode, HeaderMap), AttemptResult>;
+
+impl Deliver for Http {
+    fn host(&self, target: &Target) -> String {
+        let Target::Http(http) = target else { unreachable!("only webhooks come here") };
+        http.url.parse::<http::Uri>().ok().and_then(|uri| uri.authority().map(ToString::to_string)).unwrap_or_default()
+    }
+
+    fn deliver<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, SendResult> {
+        let Target::Http(target) = &attempt.spec.target else { unreachable!("only webhooks come here") };
+        Box::pin(self.send(attempt, target))
+    }
+}
+
+impl Http {
+    pub fn new(
+        replica: Replica,
+        clock: Clock,
+        default_secret: Option<String>,
+        (policy, egress): (NetworkPolicy, Egress),
+        secrets: Secrets,
+        max_open: usize,
+    ) -> Self {
+        let clients = Clients::new(Connector::restricted(policy.clone(), egress.clone()));
+        let clients_by_rules = Mutex::new(LruCache::new(NonZeroUsize::new(MAX_RULE_POOLS).expect("it is not zero")));
+        Self { clients, clients_by_rules, policy, egress, max_open, clock, default_secret, secrets, replica }
+    }
+
+    /// Those of a namespace that has rules of its own, or of a task that may go into denied networks.
+    fn clients_for(&self, namespace: &str, may_reach_denied: bool) -> Result<Option<Clients>, String> {
+        let found = self.policy.rules_of(namespace)?;
+        let Some(mut rules) = found.or_else(|| may_reach_denied.then(NetworkRules::default)) else { return Ok(None) };
+        if let Some(proxy) = &mut rules.proxy {
+            *proxy = self.secrets.fill_in_url(namespace, proxy)?;
+        }
+        let mut cache = self.clients_by_rules.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (rules, may_reach_denied);
+        if let Some(cached) = cache.get(&key) {
+            return Ok(Some(cached.clone()));
+        }
+        let rules = &key.0;
+        let connector = Connector::restricted(self.policy.with_rules(rules, may_reach_denied), self.egress.clone());
+        let mut connector = connector.sharing_count_with(&self.clients.connector);
+        if let Some(proxy) = &rules.proxy {
+            connector = connector.with_namespace_proxy(Proxies::all(proxy)?);
+        }
+        let clients = Clients::new(connector);
+        cache.put(key, clients.clone());
+        Ok(Some(clients))
+    }
+
+    async fn send(&self, attempt: &Attempt, target: &HttpTarget) -> SendResult {
+        let (custom, mut request) = match self.request(attempt, target) {
+            Ok(request) => request,
+            Err(ended) => return ended,
+        };
+        let clients = custom.as_ref().unwrap_or(&self.clients);
+        let use_pool = may_use_pool(attempt) && clients.connector.open_connections() < self.max_open;
+        let client = if use_pool { &clients.pooled } else { &clients.fresh };
+        let started_at = self.clock.instant();
+        let timeout = attempt_timeout(attempt, started_at);
+        let mut followed = 0;
+        loop {
+            if let Some(authorization) = clients.connector.proxy_authorization(request.uri()) {
+                request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
+            }
+            let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
+            let follows = target.follow_redirects && followed < MAX_REDIRECTS;
+            let sent = if follows { request.clone() } else { std::mem::take(&mut request) };
+            let (status, headers) = match self.exchange(client, sent, remaining).await {
+                Some(Ok(head)) => head,
+                Some(Err(ended)) => return ended,
+                None => {
+                    let is_late = timeout < attempt.spec.timeout.to_std();
+                    let until = if is_late { ", when the run's deadline had come" } else { "" };
+                    let error = format!("no answer within {}{until}", Millis::from(timeout));
+                    return SendResult { kind: ResultKind::TimedOut, status: None, error };
+                }
+            };
+            let redirect_to = if follows { redirect::next(request.uri(), status, &headers) } else { None };
+            match redirect_to {
+                None => return self.classify(status, &headers),
+                Some(Err(error)) => {
+                    return SendResult { kind: ResultKind::Permanent, status: Some(status.as_u16().into()), error };
+                }
+                Some(Ok(to)) => {
+                    redirect::retarget(&mut request, to, target);
+                    followed += 1;
+                }
+            }
+        }
+    }
+
+    /// Sends a request and waits for its answer. `None`: none came in time.
+    async fn exchange(
+        &self,
+        client: &Client<Connector, Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
+        timeout: Duration,
+    ) -> Option<ResponseHead> {
+        let started_at = self.clock.instant();
+        let connection = capture_connection(&mut request);
+        let response = match seam::timeout(timeout, client.request(request)).await? {
+            Ok(response) => response,
+            Err(error) => {
+                if let Some(status) = salvage_status(&error, &connection) {
+                    return Some(Ok((status, HeaderMap::new())));
+                }
+                let (how, why) = if is_denied(&error) {
+                    // Nothing that is tried again changes where webhooks may go.
+                    (ResultKind::Permanent, "")
+                } else if was_stale(&connection) {
+                    (
+                        ResultKind::RetryAfter { wait: Millis(0) },
+                        ", on a connection that was kept: at once again on another",
+                    )
+                } else {
+                    (ResultKind::Failed { wait: None }, "")
+                };
+                return Some(Err(SendResult { kind: how, status: None, error: describe(&error) + why }));
+            }
+        };
+        let (head, body) = response.into_parts();
+        // The status is the answer, whatever becomes of the body, and however long that takes.
+        let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
+        let remaining = remaining.min(BODY_TIMEOUT);
+        drop(seam::timeout(remaining, Limited::new(body, MAX_BODY_BYTES).collect()).await);
+        Some(Ok((head.status, head.headers)))
+    }
+
+    fn request(
+        &self,
+        attempt: &Attempt,
+        target: &HttpTarget,
+    ) -> Result<(Option<Clients>, Request<Full<Bytes>>), AttemptResult> {
+        // A secret, or the key that opens it, may be put in its place yet.
+        let retryable = |error| AttemptResult { kind: ResultKind::Failed { wait: None }, status: None, error };
+        let task_headers = self.secrets.fill_in_headers(&attempt.namespace, target).map_err(retryable)?;
+        let signing = self.secrets.signing_secrets(&attempt.namespace, target, self.clock.now()).map_err(retryable)?;
+        let clients = self.clients_for(&attempt.namespace, target.reach_denied).map_err(retryable)?;
+        let permanent = |error| AttemptResult { kind: ResultKind::Permanent, status: None, error };
+        Ok((clients, self.build_request(attempt, target, &task_headers, signing).map_err(permanent)?))
+    }
+
+    fn build_request(
+        &self,
+        attempt: &Attempt,
+        target: &HttpTarget,
+        task_headers: &BTreeMap<String, String>,
+        mut signing: Vec<String>,
+    ) -> Result<Request<Full<Bytes>>, String> {
+        let run = &attempt.run;
+        let payload = attempt.spec.payload.as_ref();
+        let body = Bytes::from(payload.map_or(String::new(), |json| json.as_str().to_owned()));
+        let mut request = Request::builder()
+            .method(target.method.as_str())
+            .uri(&target.url)
+            .body(Full::new(body.clone()))
+            .map_err(|error| format!("target cannot be called: {error}"))?;
+        let expects_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
+        let headers = request.headers_mut();
+        if expects_body {
+            // hyper leaves it out for an empty body, and many front ends then answer 411.
+            headers.insert(CONTENT_LENGTH, body.len().into());
+        }
+        headers.insert(USER_AGENT, HeaderValue::from_static(concat!("campanile/", env!("CARGO_PKG_VERSION"))));
+        if attempt.spec.payload.is_some() {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        }
+        for (name, value) in task_headers {
+            let name: HeaderName = name.parse().map_err(|_| format!("header name {name:?} cannot be sent"))?;
+            let value: HeaderValue = value.parse().map_err(|_| format!("header {name} cannot be sent"))?;
+            headers.insert(name, value);
+        }
+        let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
+        let id = cluster.webhook_id(run.occurrence());
+        let timestamp = self.clock.now().as_millis().div_euclid(1000).to_string();
+        if signing.is_empty() {
+            signing.extend(self.default_secret.clone());
+        }
+        if !signing.is_empty() {
+            let signatures = signing.iter().map(|secret| sign(secret, &id, &timestamp, &body));
+            set(headers, SIGNATURE, &signatures.collect::<Result<Vec<_>, _>>()?.join(" "));
+        }
+        if let Some((parent, state)) = run.trace() {
+            set(headers, "traceparent", parent);
+            state.into_iter().for_each(|state| set(headers, "tracestate", state));
+        }
+        set(headers, "webhook-id", &id);
+        set(headers, "webhook-timestamp", &timestamp);
+        set(headers, "campanile-cluster-id", &cluster.to_string());
+        set(headers, "campanile-occurrence-id", &run.occurrence().to_string());
+        set(headers, "campanile-run-id", &run.id.to_string());
+        set(headers, "campanile-task", run.task_name(&attempt.task_name));
+        set(headers, "campanile-task-id", &run.task.to_string());
+        set(headers, "campanile-attempt", &run.attempt.to_string());
+        set(headers, "campanile-fencing-token", &run.token.to_string());
+        set(headers, "campanile-scheduled-at", &run.scheduled_for().to_string());
+        if let Some(part) = run.part() {
+            set(headers, "campanile-part-index", &part.index.to_string());
+            set(headers, "campanile-part-total", &part.total.to_string());
+        }
+        Ok(request)
+    }
+
+    fn classify(&self, status: StatusCode, headers: &HeaderMap) -> SendResult {
+        let (how, error) = if status.is_success() {
+            (ResultKind::Succeeded, String::new())
+        } else if status == StatusCode::GONE {
+            (ResultKind::Gone, "receiver is gone (410): the task is paused".into())
+        } else if is_retryable(status) {
+            let honours_retry_after = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+            let header = headers.get(RETRY_AFTER).filter(|_| honours_retry_after);
+            let wait = header.and_then(|value| retry_after(value, self.clock.now()));
+            (ResultKind::Failed { wait }, describe_status(status))
+        } else {
+            (ResultKind::Permanent, describe_status(status))
+        };
+        SendResult { kind: how, status: Some(status.as_u16().into()), error }
+    }
+}
+
+/// What the connector says of the connection that a request had.
+fn connection_extra<T: Send + Sync + 'static>(connection: &CaptureConnection) -> Option<T> {
+    let mut extensions = Extensions::new();
+    connection.connection_metadata().as_ref()?.get_extras(&mut extensions);
+    extensions.remove()
+}
+
+/// Whether the receiver may have forgotten the connection before the request came.
+fn was_stale(connection: &CaptureConnection) -> bool {
+    connection_extra(connection).is_some_and(|reuse: ReuseState| reuse.is_unanswered())
+}
+
+/// The status of an answer whose head is refused further down: for a length that is none, or for too many lines or bytes. It is the
+/// answer all the same.
+fn salvage_status(error: &hyper_util::client::legacy::Error, connection: &CaptureConnection) -> Option<StatusCode> {
+    let http: &hyper::Error = error.source()?.downcast_ref()?;
+    let has_status = http.is_parse() && !http.is_parse_status();
+    connection_extra(connection).filter(|_| has_status).and_then(|raw: RawStatus| raw.status())
+}
+
+/// Whether an attempt may meet a receiver that has forgotten the connection: the first one may, if another can follow it.
+fn may_use_pool(attempt: &Attempt) -> bool {
+    let spec = &attempt.spec;
+    attempt.run.attempt == 1 && spec.delivery == Delivery::AtLeastOnce && spec.retry.max_attempts > 1
+}
+
+/// How long an attempt that begins now may take.
+fn attempt_timeout(attempt: &Attempt, now: Instant) -> Duration {
+    let timeout = attempt.spec.timeout.to_std();
+    attempt.ends_by.map_or(timeout, |ends_by| timeout.min(ends_by.saturating_duration_since(now)))
+}
+
+/// A status in words, as far as there are any.
+fn describe_status(status: StatusCode) -> String {
+    let phrase = status.canonical_reason().map_or_else(String::new, |phrase| format!(" {phrase}"));
+    format!("receiver answered {}{phrase}", status.as_str())
+}
+
+/// Whether the same request may succeed later: the server's trouble, a conflict in time, or too many requests. A status of 600 or more
+/// is none, and stands for the server's trouble (RFC 9110, section 15).
+fn is_retryable(status: StatusCode) -> bool {
+    status.as_u16() >= 500
+        || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS)
+}
+
+/// Seconds, or an HTTP date in any of its three forms (RFC 9110 §10.2.3).
+fn retry_after(value: &HeaderValue, now: Timestamp) -> Option<Millis> {
+    let text = value.to_str().ok()?.trim();
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        // However many digits: what is too long is cut where it is honoured.
+        let seconds = text.parse::<u32>().unwrap_or(u32::MAX);
+        return Some(Millis::from_secs(u64::from(seconds)));
+    }
+    let date = httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    Some(Timestamp::from_millis(i64::try_from(date.as_millis()).ok()?).since(now))
+}
+
+/// Standard Webhooks: `v1,` and the base64 HMAC-SHA256 of `id.timestamp.body`.
+fn sign(secret: &str, id: &str, timestamp: &str, body: &[u8]) -> Result<String, String> {
+    let key = redact::signing_key(secret)?;
+    let mut mac = Hmac::<Sha256>::new_from_slice(&key).map_err(|error| error.to_string())?;
+    mac.update(id.as_bytes());
+    mac.update(b".");
+    mac.update(timestamp.as_bytes());
+    mac.update(b".");
+    mac.update(body);
+    Ok(format!("v1,{}", base64::engine::general_purpose::STANDARD.encode(mac.finalize().into_bytes())))
+}
+
+fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    // Ids, numbers and validated names: always legal header values.
+    if let Ok(value) = HeaderValue::from_str(value) {
+        headers.insert(HeaderName::from_static(name), value);
+    }
+}
+
+/// Whether it was this node that did not let it go there.
+fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
+    let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    inner.is_some_and(|inner| inner.is::<Denied>()) || error.source().is_some_and(is_denied)
+}
+
+/// Why there is no answer, in words for people who look at the run.
+fn describe(error: &hyper_util::client::legacy::Error) -> String {
+    let reason = root_cause(error);
+    match error.source().and_then(|source| source.downcast_ref::<hyper::Error>()) {
+        _ if error.is_connect() => format!("the receiver cannot be reached: {reason}"),
+        Some(http) if http.is_incomplete_message() => "the receiver closed the connection before it answered".into(),
+        Some(http) if http.is_parse() => format!("the head of the receiver's answer cannot be read: {reason}"),
+        _ => format!("the connection to the receiver broke: {reason}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use campanile_model::{Retry, Run, TaskSpec};
+
+    use super::*;
+    use crate::testing::{running_run, webhook};
+
+    #[test]
+    fn signs_as_standard_webhooks_does() {
+        // The example of the specification's reference libraries.
+        let signature = sign(
+            "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
+            "msg_p5jXN8AQM9LWM0D4loKWxJek",
+            "1614265330",
+            br#"{"test": 2432232314}"#,
+        );
+        assert_eq!(signature.as_deref(), Ok("v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="));
+    }
+
+    #[test]
+    fn reads_both_forms_of_retry_after() {
+        let now: Timestamp = "2026-11-21T08:00:00Z".parse().unwrap();
+        let read = |text: &'static str| retry_after(&HeaderValue::from_static(text), now);
+        assert_eq!(read("120"), Some(Millis::from_secs(120)));
+        assert_eq!(read("Sat, 21 Nov 2026 08:02:00 GMT"), Some(Millis::from_secs(120)));
+        assert_eq!(read("Sat, 21 Nov 2026 07:00:00 GMT"), Some(Millis(0)));
+        assert!(read("99999999999999999999") > Some(Millis::from_days(1)), "long is not never");
+        assert_eq!(read("soon"), None);
+        assert_eq!(read(""), None);
+        assert_eq!(read("-5"), None);
+    }
+
+    #[test]
+    fn only_transient_statuses_are_retried() {
+        for status in [500, 502, 503, 504, 599, 600, 999, 408, 425, 429] {
+            assert!(is_retryable(StatusCode::from_u16(status).unwrap()), "{status}");
+        }
+        for status in [301, 302, 400, 401, 403, 404, 409, 410, 422] {
+            assert!(!is_retryable(StatusCode::from_u16(status).unwrap()), "{status}");
+        }
+    }
+
+    fn attempt(run: Run, spec: TaskSpec, ends_by: Option<Instant>) -> Attempt {
+        let (spec, starts_by) = (Arc::new(spec), None);
+        Attempt { run, spec, task_name: "a".into(), namespace: "default".into(), ends_by, starts_by }
+    }
+
+    #[test]
+    fn only_a_retryable_first_attempt_uses_the_pool() {
+        let cases = [
+            (1, Delivery::AtLeastOnce, 2, true),
+            (2, Delivery::AtLeastOnce, 3, false),
+            (1, Delivery::AtMostOnce, 2, false),
+            (1, Delivery::AtLeastOnce, 1, false),
+        ];
+        for (number, delivery, max_attempts, expected) in cases {
+            let retry = Retry { max_attempts, ..Retry::default() };
+            let spec = TaskSpec { delivery, retry, ..webhook(Vec::new()) };
+            let uses_pool = may_use_pool(&attempt(Run { attempt: number, ..running_run() }, spec, None));
+            assert_eq!(uses_pool, expected, "attempt {number} of {max_attempts}, {delivery:?}");
+        }
+    }
+
+    #[test]
+    fn an_attempt_lasts_no_longer_than_its_run() {
+        let (now, spec) = (seam::clock::instant(), TaskSpec { timeout: Millis::from_secs(30), ..webhook(Vec::new()) });
+        for (ends_in, expected) in [(None, 30), (Some(40), 30), (Some(7), 7), (Some(0), 0)] {
+            let ends_by = ends_in.map(|secs| now + Duration::from_secs(secs));
+            assert_eq!(
+                attempt_timeout(&attempt(running_run(), spec.clone(), ends_by), now),
+                Duration::from_secs(expected)
+            );
+        }
+    }
+}

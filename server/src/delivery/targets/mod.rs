@@ -1,0 +1,69 @@
+//! Where attempts go. Each kind of target makes them in its own way and tells how they ended; what follows is policy.
+
+mod connect;
+mod egress;
+mod http;
+#[cfg(test)]
+mod http_tests;
+mod network_policy;
+mod redirect;
+
+use std::sync::Arc;
+
+use campanile_model::Target;
+use campanile_raft::Replica;
+use campanile_seam::Clock;
+use futures::future::BoxFuture;
+
+use super::Attempt;
+use crate::policy::attempt::SendResult;
+use crate::vault::Secrets;
+pub(crate) use connect::{Connector, root_cause};
+pub use egress::{Egress, Proxies, ReceiverTls};
+pub use network_policy::{DENIED, NetworkPolicy, Networks, parse_network};
+
+/// A kind of target.
+trait Deliver: Send + Sync {
+    /// Whom an attempt goes to. Attempts wait, and are bounded, by receiver.
+    fn host(&self, target: &Target) -> String;
+
+    /// Makes an attempt. Takes no longer than its task's timeout.
+    fn deliver<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, SendResult>;
+}
+
+/// All kinds. Clones are the same.
+#[derive(Clone)]
+pub(super) struct Targets {
+    http: Arc<http::Http>,
+}
+
+impl Targets {
+    /// With `max_open` connections none is kept for the next attempt.
+    pub fn new(
+        replica: Replica,
+        clock: Clock,
+        default_secret: Option<String>,
+        outbound: (NetworkPolicy, Egress),
+        secrets: Secrets,
+        max_open: usize,
+    ) -> Self {
+        Self { http: Arc::new(http::Http::new(replica, clock, default_secret, outbound, secrets, max_open)) }
+    }
+
+    fn for_target(&self, target: &Target) -> &dyn Deliver {
+        match target {
+            Target::Http(_) => self.http.as_ref(),
+            Target::Queue(_) | Target::Exec(_) | Target::Handler(_) => {
+                unreachable!("its runs wait for workers that claim them; no node owns them")
+            }
+        }
+    }
+
+    pub fn host(&self, target: &Target) -> String {
+        self.for_target(target).host(target)
+    }
+
+    pub async fn deliver(&self, attempt: &Attempt) -> SendResult {
+        self.for_target(&attempt.spec.target).deliver(attempt).await
+    }
+}

@@ -1,0 +1,506 @@
+//! Where webhooks may go. The address that is connected to is what counts, and not the name in the URL: a name can mean another
+//! address a moment later, and an IPv4 address can be written as an IPv6 one.
+//!
+//! Denied in any case is what nobody means to call from a cluster: addresses of the link (where clouds tell machines their
+//! credentials), and the nodes themselves, whatever they are called. An operator who denies more does not open these by it: only what he
+//! allows goes before what is denied.
+//!
+//! A namespace may have rules of its own. They deny more, and allow what is denied to others, but for these two. So does a task that
+//! somebody with a right of its own has written: all is allowed to it but these two.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use campanile_model::NetworkRules;
+use campanile_raft::Replica;
+use campanile_seam::{self as seam, sometimes};
+use ipnet::IpNet;
+
+/// Networks that are denied unless an operator allows them: the link's, this host's "any", and where clouds answer beside that.
+pub const DENIED: [&str; 10] = [
+    "169.254.0.0/16",
+    "fe80::/10",
+    "0.0.0.0/8",
+    "::/128",
+    "fd00:ec2::/32",
+    "fd20:ce::254/128",
+    "fd00:c1::a9fe:a9fe/128",
+    "100.100.100.200/32",
+    "168.63.129.16/32",
+    "192.0.0.192/32",
+];
+
+/// Where most clouds tell machines their credentials.
+const METADATA_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
+/// What lifts a denial.
+const OVERRIDE_HINT: &str = " without reach_denied, which takes the right reach";
+/// How long it may take to find out where a node is.
+const NODE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What an operator says of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Networks {
+    /// Beside [`DENIED`].
+    pub denied: Vec<IpNet>,
+    /// Exceptions from all of those.
+    pub allowed: Vec<IpNet>,
+}
+
+impl Default for Networks {
+    fn default() -> Self {
+        let denied = DENIED.map(|net| net.parse().expect("it is a network"));
+        Self { denied: denied.into(), allowed: Vec::new() }
+    }
+}
+
+impl Networks {
+    /// Whether webhooks get at what most clouds tell their machines.
+    pub fn lead_to_credentials(&self) -> bool {
+        self.allowed.iter().any(|net| contains(*net, METADATA_ADDRESS))
+    }
+}
+
+impl fmt::Display for Networks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let listed = |nets: &[IpNet]| nets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let defaults = Self::default().denied;
+        let more: Vec<IpNet> = self.denied.iter().filter(|net| !defaults.contains(net)).copied().collect();
+        f.write_str("all networks but those of the link")?;
+        if !more.is_empty() {
+            write!(f, " and {}", listed(&more))?;
+        }
+        if self.allowed.is_empty() { Ok(()) } else { write!(f, ", and in any case to {}", listed(&self.allowed)) }
+    }
+}
+
+/// Whether an address is in a network. One of IPv4 may be written as one of IPv6: `::ffff:10.0.0.0/104`.
+fn contains(net: IpNet, address: IpAddr) -> bool {
+    match (net, address) {
+        (IpNet::V6(net), IpAddr::V4(ipv4)) => net.prefix_len() >= 96 && net.contains(&ipv4.to_ipv6_mapped()),
+        _ => net.contains(&address),
+    }
+}
+
+/// Where a webhook may not go, and why.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Denied(String);
+
+#[derive(Clone)]
+pub struct NetworkPolicy {
+    networks: Arc<Networks>,
+    /// What a namespace says of its own.
+    namespace_rules: Option<Arc<Networks>>,
+    /// For a task that may go into denied networks.
+    may_reach_denied: bool,
+    /// Whose nodes are denied, too.
+    replica: Option<Replica>,
+    /// Where this one listens.
+    listen_addresses: Vec<SocketAddr>,
+    /// Where nodes were that have names, when those were last looked up.
+    node_addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
+}
+
+impl NetworkPolicy {
+    /// `api` is where this node's API listens.
+    pub fn new(networks: Networks, replica: Replica, api: Option<SocketAddr>) -> Self {
+        let listen_addresses = api.into_iter().chain([replica.peer_addr()]).collect();
+        let (networks, node_addresses) = (Arc::new(networks), Arc::default());
+        Self {
+            networks,
+            namespace_rules: None,
+            may_reach_denied: false,
+            replica: Some(replica),
+            listen_addresses,
+            node_addresses,
+        }
+    }
+
+    /// One that knows of no nodes.
+    #[cfg(test)]
+    pub fn standalone(networks: Networks) -> Self {
+        let (networks, node_addresses) = (Arc::new(networks), Arc::default());
+        Self {
+            networks,
+            namespace_rules: None,
+            may_reach_denied: false,
+            replica: None,
+            listen_addresses: Vec::new(),
+            node_addresses,
+        }
+    }
+
+    /// What a namespace says of where its webhooks go, if it does.
+    pub fn rules_of(&self, namespace: &str) -> Result<Option<NetworkRules>, String> {
+        let view = self.replica.as_ref().map(|replica| replica.store().view());
+        let row = view.map(|view| view.namespace(namespace)).transpose().map_err(|error| error.to_string())?.flatten();
+        Ok(row.and_then(|row| row.networks.as_deref().cloned()))
+    }
+
+    /// The same under rules of a namespace, for a task that may go into denied networks or for one that may not.
+    pub fn with_rules(&self, rules: &NetworkRules, may_reach_denied: bool) -> Self {
+        // They were looked through when they were written.
+        let read = |nets: &[String]| nets.iter().filter_map(|net| parse_network(net)).collect();
+        let namespace_rules = Networks { denied: read(&rules.deny), allowed: read(&rules.allow) };
+        Self { namespace_rules: Some(Arc::new(namespace_rules)), may_reach_denied, ..self.clone() }
+    }
+
+    /// Why nothing may be sent there, if it may not.
+    pub async fn denial(&self, to: SocketAddr) -> Option<Denied> {
+        let address = to.ip().to_canonical();
+        for address in std::iter::once(address).chain(embedded_ipv4(address)) {
+            if let Some(denied) = self.denial_of_address(SocketAddr::new(address, to.port())).await {
+                return Some(denied);
+            }
+        }
+        None
+    }
+
+    /// The same of one of the addresses that it comes to.
+    async fn denial_of_address(&self, to: SocketAddr) -> Option<Denied> {
+        let address = to.ip();
+        let matching = |nets: &[IpNet]| nets.iter().copied().find(|net| contains(*net, address));
+        let is_excepted = self.may_reach_denied
+            || self
+                .namespace_rules
+                .as_ref()
+                .is_some_and(|namespace_rules| matching(&namespace_rules.allowed).is_some());
+        if let Some(net) = self
+            .namespace_rules
+            .as_ref()
+            .and_then(|namespace_rules| matching(&namespace_rules.denied))
+            .filter(|_| !is_excepted)
+        {
+            let subject = "webhooks of this namespace";
+            return Some(Denied(format!("{address} is in {net}, where {subject} may not go{OVERRIDE_HINT}")));
+        }
+        if matching(&self.networks.allowed).is_some() {
+            return None;
+        }
+        let default_denied = matching(&Networks::default().denied);
+        if let Some(net) = default_denied.or_else(|| matching(&self.networks.denied).filter(|_| !is_excepted)) {
+            let unless = if default_denied.is_some() { "" } else { OVERRIDE_HINT };
+            return Some(Denied(format!("{address} is in {net}, where webhooks may not go{unless}")));
+        }
+        let is_node = self.is_this_node(to).await || self.is_node(to).await;
+        sometimes!(WebhookToNodeBlocked, is_node);
+        is_node.then(|| Denied(format!("{to} is a node of this cluster, which webhooks may not call")))
+    }
+
+    /// Whether this node listens there, and not for its own machine alone.
+    async fn is_this_node(&self, to: SocketAddr) -> bool {
+        for listener in &self.listen_addresses {
+            if listener.port() != to.port() || listener.ip().is_loopback() {
+                continue;
+            }
+            // Who listens on all addresses has those on which somebody can listen here.
+            let probe = SocketAddr::new(to.ip(), 0).to_string();
+            if listener.ip() == to.ip()
+                || (listener.ip().is_unspecified() && seam::Listener::bind(&probe).await.is_ok())
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether a node listens there, as they tell each other. What they say of their API may be the address of something in front
+    /// of it: behind that they listen where this one does, because nodes are set up alike.
+    async fn is_node(&self, to: SocketAddr) -> bool {
+        let Some(replica) = self.replica.as_ref().filter(|_| !to.ip().is_loopback()) else { return false };
+        let nodes = replica.status().nodes;
+        let is_own_port =
+            self.listen_addresses.iter().any(|listener| listener.port() == to.port() && !listener.ip().is_loopback());
+        for node in &nodes {
+            if self.node_listens_on(&node.api, &node.peer, to, is_own_port).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether a node with these addresses is at `to`, whose port may be one that nodes usually have. Names are looked up as those of
+    /// receivers are, and only if the port is right.
+    async fn node_listens_on(&self, api: &str, peer: &str, to: SocketAddr, is_own_port: bool) -> bool {
+        let [api, peer] = [api, peer].map(|address| address.rsplit_once(':').unwrap_or_default());
+        let is_port = |port: &str| port.parse() == Ok(to.port());
+        for (host, port_matches) in [(api.0, is_port(api.1)), (peer.0, is_port(peer.1) || is_own_port)] {
+            if !port_matches {
+                continue;
+            }
+            // An API on all addresses is where the other nodes reach its node.
+            let host = if ["0.0.0.0", "[::]"].contains(&host) { peer.0 } else { host };
+            if self.resolve_node(host).await.iter().any(|found| found.ip().to_canonical() == to.ip()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The addresses of a node: the last that were found, while its name cannot be looked up, so that who keeps name servers busy
+    /// cannot call it. One that was never found holds up no webhooks: it may have a port that many receivers have.
+    async fn resolve_node(&self, host: &str) -> Vec<SocketAddr> {
+        let found = seam::resolve(&format!("{host}:0"), NODE_LOOKUP_TIMEOUT).await;
+        let mut cache = self.node_addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        match found {
+            Ok(found) => {
+                cache.insert(host.to_owned(), found.clone());
+                found
+            }
+            Err(_) => cache.get(host).cloned().unwrap_or_default(),
+        }
+    }
+}
+
+/// The IPv4 address that stands in an IPv6 one, in whose place it comes somewhere on the way: by NAT64 (RFC 6052 and 8215), by 6to4 (RFC
+/// 3056), or in the oldest forms (RFC 4291 and 2765).
+fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
+    let IpAddr::V6(address) = address else { return None };
+    let (high, low) = match address.segments() {
+        [0x2002, high, low, ..]
+        | [0x64, 0xff9b, 0, 0, 0, 0, high, low]
+        | [0x64, 0xff9b, 1, _, _, _, high, low]
+        | [0, 0, 0, 0, 0 | 0xffff, 0, high, low] => (high, low),
+        _ => return None,
+    };
+    let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+    Some(Ipv4Addr::new(a, b, c, d).into()).filter(|_| !address.is_loopback())
+}
+
+/// The address that stands in a URL, in whatever form machines read it: `169.254.169.254`, and `2852039166` as well as `0xa9.0376.43518`
+/// (`inet_aton`).
+pub fn parse_address(host: &str) -> Option<IpAddr> {
+    if let Ok(address) = host.parse() {
+        return Some(address);
+    }
+    let number = |text: &str| match text.strip_prefix('0') {
+        None | Some("") => text.parse().ok(),
+        Some(rest) => match rest.strip_prefix(['x', 'X']) {
+            Some(hex) => u32::from_str_radix(hex, 16).ok(),
+            None => u32::from_str_radix(rest, 8).ok(),
+        },
+    };
+    let parts: Vec<u32> = host.trim_end_matches('.').split('.').map(number).collect::<Option<_>>()?;
+    // The last one has all bytes that are left.
+    let (last, bytes) = parts.split_last().filter(|(_, bytes)| bytes.len() < 4)?;
+    if bytes.iter().any(|byte| *byte > 0xff) || u64::from(*last) >> (32 - 8 * bytes.len()) > 0 {
+        return None;
+    }
+    let whole = bytes.iter().enumerate().fold(*last, |whole, (place, byte)| whole | (byte << (24 - 8 * place)));
+    Some(Ipv4Addr::from(whole).into())
+}
+
+/// A network such as `10.0.0.0/8`, or a single address.
+pub fn parse_network(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn refused(policy: &NetworkPolicy, to: SocketAddr) -> Option<Denied> {
+        policy.denial(to).now_or_never().expect("nobody has to be asked")
+    }
+
+    #[test]
+    fn denied_address_is_matched_in_every_notation() {
+        let allowed = vec!["169.254.7.0/24".parse().unwrap()];
+        let networks = Networks { allowed, ..Networks::default() };
+        let policy = NetworkPolicy::standalone(networks);
+        let refuses = |to: &str| refused(&policy, to.parse().unwrap());
+        for denied in [
+            "169.254.169.254:80",
+            "[::ffff:169.254.169.254]:80",
+            "[fe80::1]:443",
+            "[fd00:ec2::254]:80",
+            "[64:ff9b::169.254.169.254]:80",
+            "[64:ff9b:1::169.254.169.254]:80",
+            "[2002:a9fe:a9fe::1]:80",
+            "[::169.254.169.254]:80",
+            "[::ffff:0:169.254.169.254]:80",
+            "0.0.0.0:9",
+            "[::]:9",
+        ] {
+            assert!(refuses(denied).is_some_and(|why| why.to_string().contains("may not go")), "{denied}");
+        }
+        for fine in [
+            "10.0.0.1:80",
+            "127.0.0.1:9000",
+            "[::1]:9000",
+            "169.254.7.1:80",
+            "[64:ff9b::169.254.7.1]:80",
+            "[2606:4700::1111]:443",
+        ] {
+            assert_eq!(refuses(fine), None, "{fine}");
+        }
+    }
+
+    #[test]
+    fn custom_deny_list_keeps_the_defaults() {
+        for denied in [vec!["10.0.0.0/8".parse().unwrap()], Vec::new()] {
+            let policy = NetworkPolicy::standalone(Networks { denied, allowed: Vec::new() });
+            for to in ["169.254.169.254:80", "[fd00:ec2::254]:80", "0.0.0.0:80"] {
+                assert!(refused(&policy, to.parse().unwrap()).is_some(), "{to}");
+            }
+        }
+    }
+
+    #[test]
+    fn ipv4_network_may_be_written_as_ipv6() {
+        let denied = vec!["::ffff:10.0.0.0/104".parse().unwrap(), "::/0".parse().unwrap()];
+        let policy =
+            NetworkPolicy::standalone(Networks { denied, allowed: vec!["::ffff:10.1.0.0/112".parse().unwrap()] });
+        for (to, is_denied) in
+            [("10.2.0.1:80", true), ("10.1.0.1:80", false), ("11.0.0.1:80", false), ("[::1]:80", true)]
+        {
+            assert_eq!(refused(&policy, to.parse().unwrap()).is_some(), is_denied, "{to}");
+        }
+    }
+
+    #[test]
+    fn only_ipv4_mapped_networks_contain_ipv4_addresses() {
+        for (net, is_within) in
+            [("::ffff:0:0/96", true), ("::ffff:10.0.0.0/128", false), ("::fffe:0:0/95", false), ("::/0", false)]
+        {
+            assert_eq!(contains(net.parse().unwrap(), [10, 0, 0, 1].into()), is_within, "{net}");
+        }
+    }
+
+    #[test]
+    fn networks_describe_what_they_allow() {
+        let networks = |denied: &[&str], allowed: &[&str]| {
+            let read = |nets: &[&str]| nets.iter().map(|net| parse_network(net).unwrap()).collect();
+            Networks { denied: read(denied), allowed: read(allowed) }
+        };
+        for (networks, description, reaches_metadata) in [
+            (Networks::default(), "all networks but those of the link", false),
+            (networks(&[], &[]), "all networks but those of the link", false),
+            (networks(&["10.0.0.0/8"], &[]), "all networks but those of the link and 10.0.0.0/8", false),
+            (
+                networks(&["::/0"], &["169.254.0.0/16"]),
+                "all networks but those of the link and ::/0, and in any case to 169.254.0.0/16",
+                true,
+            ),
+        ] {
+            assert_eq!(
+                (networks.to_string().as_str(), networks.lead_to_credentials()),
+                (description, reaches_metadata)
+            );
+        }
+    }
+
+    #[test]
+    fn addresses_are_parsed_like_inet_aton() {
+        let link: IpAddr = [169, 254, 169, 254].into();
+        for text in ["169.254.169.254.", "2852039166", "0xA9fea9fe", "0251.0376.0251.0376", "0xa9.254.43518"] {
+            assert_eq!(parse_address(text), Some(link), "{text}");
+        }
+        assert_eq!(parse_address("127.1"), Some([127, 0, 0, 1].into()));
+        assert_eq!(parse_address("0"), Some([0, 0, 0, 0].into()));
+        assert_eq!(parse_address("::1"), "::1".parse().ok());
+        assert_eq!(parse_address("255.65535"), Some([255, 0, 255, 255].into()));
+        for name in
+            ["", "a.example", "1.2.3.4.5", "1.2.3.4.0", "256.1.1.1", "1.2.65536", "4294967296", "0x", "09", "1..2"]
+        {
+            assert_eq!(parse_address(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn namespace_rules_extend_and_override_the_deny_list() {
+        let networks = Networks { denied: vec!["10.0.0.0/8".parse().unwrap()], ..Networks::default() };
+        let texts = |nets: &[&str]| nets.iter().map(|net| (*net).to_owned()).collect();
+        let rules = NetworkRules {
+            allow: texts(&["10.20.0.0/16", "169.254.169.254", "192.168.1.1"]),
+            deny: texts(&["192.168.0.0/16"]),
+            proxy: None,
+        };
+        let defaults = NetworkPolicy::standalone(networks);
+        let (with_rules, privileged) = (defaults.with_rules(&rules, false), defaults.with_rules(&rules, true));
+        let refuses =
+            |policy: &NetworkPolicy, to: &str| refused(policy, SocketAddr::new(to.parse().unwrap(), 80)).is_some();
+        for (to, denied_by_default, denied_by_rules) in [
+            ("10.20.3.4", true, false),
+            ("10.21.3.4", true, true),
+            ("192.168.2.2", false, true),
+            ("192.168.1.1", false, false),
+            ("93.184.216.34", false, false),
+        ] {
+            assert_eq!(
+                (refuses(&defaults, to), refuses(&with_rules, to)),
+                (denied_by_default, denied_by_rules),
+                "{to}"
+            );
+            assert!(!refuses(&privileged, to), "{to}: its task may go there");
+        }
+        for policy in [with_rules, privileged] {
+            let link = NetworkPolicy { networks: Arc::default(), ..policy };
+            assert!(refuses(&link, "169.254.169.254"), "that only the nodes' configuration allows");
+        }
+    }
+
+    #[tokio::test]
+    async fn node_is_matched_by_address_under_any_name() {
+        let policy = NetworkPolicy::standalone(Networks::default());
+        for (api, to, expected) in [
+            ("10.0.0.1:7701", "10.0.0.1:7701", true),
+            ("10.0.0.1:7701", "10.0.0.1:7801", true),
+            ("0.0.0.0:7701", "10.0.0.1:7701", true),
+            ("LOCALHOST:7701", "127.0.0.1:7701", true),
+            ("10.0.0.1:7701", "10.0.0.1:443", false),
+            ("10.0.0.2:7701", "10.0.0.1:7701", false),
+        ] {
+            if cfg!(madsim) && api.starts_with("LOCALHOST") {
+                continue; // There are no names in the simulator.
+            }
+            let is_at = policy.node_listens_on(api, "10.0.0.1:7801", to.parse().unwrap(), false).await;
+            assert_eq!(is_at, expected, "{api}, {to}");
+        }
+        // What it says of its API is where a balancer is.
+        for is_own_port in [true, false] {
+            let behind = "10.0.0.1:7701".parse().unwrap();
+            assert_eq!(policy.node_listens_on("10.0.9.9:443", "10.0.0.1:7801", behind, is_own_port).await, is_own_port);
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_lookup_falls_back_to_the_last_node_address() {
+        let policy = NetworkPolicy::standalone(Networks::default());
+        let is_at = async |to: &str| {
+            policy.node_listens_on("node.invalid:7701", "10.0.0.1:7801", to.parse().unwrap(), false).await
+        };
+        assert!(!is_at("10.0.0.2:7701").await);
+        let last = vec!["10.0.0.2:0".parse().unwrap()];
+        policy.node_addresses.lock().unwrap().insert("node.invalid".into(), last);
+        assert_eq!((is_at("10.0.0.2:7701").await, is_at("10.0.0.3:7701").await), (true, false));
+    }
+
+    // The simulator lacks what this asks the machine for: its addresses.
+    #[cfg(not(madsim))]
+    #[tokio::test]
+    async fn wildcard_listener_covers_every_local_address() {
+        let listening = |on: &str| {
+            let listen_addresses = vec![on.parse().unwrap()];
+            NetworkPolicy {
+                listen_addresses,
+                ..NetworkPolicy::standalone(Networks { denied: Vec::new(), allowed: Vec::new() })
+            }
+        };
+        for (on, to, is_own) in [
+            ("0.0.0.0:7701", "127.0.0.1:7701", true),
+            ("0.0.0.0:7701", "0.0.0.0:7701", true),
+            ("0.0.0.0:7701", "127.0.0.1:80", false),
+            ("0.0.0.0:7701", "192.0.2.1:7701", false),
+            ("127.0.0.1:7701", "127.0.0.1:7701", false),
+        ] {
+            let denied = listening(on).denial(to.parse().unwrap()).await;
+            assert_eq!(denied.is_some(), is_own, "{on}, {to}");
+        }
+    }
+}

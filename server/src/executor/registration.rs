@@ -1,0 +1,117 @@
+//! What this node serves as a worker, and what it says of itself.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use campanile_model::{
+    AboutWorker, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels, Level, NodeId, WorkerName, excluded_nodes,
+    labels_match, node_labels, node_worker, parse_private_queue,
+};
+use campanile_store::StoreError;
+
+use super::{Executor, RETRY_DELAY};
+
+/// It says so often that it is there.
+const REGISTER_INTERVAL: Duration = Duration::from_secs(15);
+
+impl Executor {
+    pub(super) fn worker(&self, namespace: &str) -> WorkerName {
+        WorkerName { namespace: namespace.to_owned(), name: node_worker(self.node) }
+    }
+
+    /// Whether this node does what waits in a queue.
+    fn serves(&self, queue: &str) -> bool {
+        match queue.strip_prefix(HANDLER_QUEUE) {
+            Some(name) => self.backends.handlers.get(name).is_some(),
+            None => queue == EXEC_QUEUE && self.backends.commands.is_some(),
+        }
+    }
+
+    /// The queue that this node serves, of the one in which something waits.
+    pub(super) fn served_queue(&self, queue: &str) -> Option<String> {
+        let (queue, worker) = parse_private_queue(queue).map_or((queue, None), |(queue, worker)| (queue, Some(worker)));
+        let is_for_this_node = worker.is_none_or(|worker| worker == self.worker("").name);
+        (is_for_this_node && queue.starts_with('@') && self.serves(queue)).then(|| queue.to_owned())
+    }
+
+    pub(super) fn scan_queues(&mut self) -> Result<(), StoreError> {
+        let (now, view) = (self.clock.instant(), self.service.view());
+        self.served.clear();
+        for namespace in view.namespaces()?.into_keys() {
+            // Others may still count on what it did before it was started anew.
+            if view.worker(&self.worker(&namespace))?.is_some_and(|row| !row.about.queues.is_empty()) {
+                self.served.insert(namespace, BTreeSet::new());
+            }
+        }
+        for (namespace, queue, row) in view.first_queues(usize::MAX)? {
+            let Some(queue) = self.served_queue(&queue) else { continue };
+            self.served.entry(namespace.clone()).or_default().insert(queue.clone());
+            if row.waiting > 0 {
+                self.claim_at.entry((namespace, queue)).or_insert(now);
+            }
+        }
+        self.next_registration = now;
+        Ok(())
+    }
+
+    /// What the log is told of this node as a worker.
+    pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
+        let can_advertise = self.service.view().level() >= Level::BROADCAST;
+        let queues = self.served.get(namespace).filter(|_| can_advertise).into_iter().flatten().cloned().collect();
+        AboutWorker { queues, labels: self.labels.clone(), ..AboutWorker::default() }
+    }
+
+    /// Says in every namespace that it is there, and for what. Where that is nothing any more, it says so once.
+    pub(super) fn register(&mut self, now: Instant) {
+        self.next_registration = now + REGISTER_INTERVAL;
+        let view = self.service.view();
+        if view.level() < Level::BROADCAST {
+            // A new cluster can tell in a moment.
+            self.next_registration = now + if self.served.is_empty() { REGISTER_INTERVAL } else { RETRY_DELAY };
+            return;
+        }
+        for (namespace, queues) in &mut self.served {
+            // If it cannot be read, the next look says so.
+            queues.retain(|queue| !matches!(view.queue(namespace, queue), Ok(None)));
+        }
+        for namespace in self.served.keys() {
+            self.service.waiters.register(self.worker(namespace), self.worker_info(namespace));
+        }
+        self.served.retain(|_, queues| !queues.is_empty());
+        let stranded: Vec<String> =
+            self.served.keys().filter(|namespace| self.stranded_selector(namespace).is_some()).cloned().collect();
+        for namespace in stranded {
+            self.claim_at.entry((namespace, EXEC_QUEUE.to_owned())).or_insert(now);
+        }
+    }
+
+    /// What is wanted for commands that this node and all others that are there have refused: who has not is gone by now. So that they do
+    /// not wait for ever, it asks for just these, and refuses them again.
+    pub(super) fn stranded_selector(&self, namespace: &str) -> Option<Labels> {
+        // If it cannot be read, the next look says so.
+        let queue = self.service.view().queue(namespace, EXEC_QUEUE).ok().flatten()?;
+        let waiting = queue.selectors().iter().filter(|selector| selector.waiting > 0).map(|selector| &selector.labels);
+        let declined: Vec<&Labels> = waiting.filter(|selector| excluded_nodes(selector).contains(&self.node)).collect();
+        if declined.is_empty() {
+            return None;
+        }
+        let others = self.other_exec_nodes(namespace);
+        declined.into_iter().find(|selector| !others.iter().any(|other| labels_match(selector, other))).cloned()
+    }
+
+    /// What the other nodes say of themselves that are there and run commands.
+    pub(super) fn other_exec_nodes(&self, namespace: &str) -> Vec<Labels> {
+        let (view, now) = (self.service.view(), self.clock.now());
+        let labels_of = |node: NodeId| {
+            let worker = WorkerName { namespace: namespace.to_owned(), name: node_worker(node) };
+            let row = view.worker(&worker).ok()?.filter(|row| row.is_present(now))?;
+            let AboutWorker { queues, mut labels, .. } = row.about;
+            // One that asked for what it has refused may have said so last.
+            labels.remove(EXCLUDED_NODES_LABEL);
+            labels.extend(node_labels(node));
+            queues.iter().any(|queue| queue == EXEC_QUEUE).then_some(labels)
+        };
+        let nodes = view.nodes().unwrap_or_default().into_iter().map(|node| node.id);
+        nodes.filter(|node| *node != self.node).filter_map(labels_of).collect()
+    }
+}

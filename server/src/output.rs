@@ -1,0 +1,294 @@
+//! What commands print: kept by the node that ran them, the beginning and the end of it, in the order in which it came.
+//!
+//! It is no part of the replicated state. While a command runs it can be followed; then it is a file, until newer ones need
+//! its room.
+
+mod files;
+mod redact;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use campanile_model::codec::Versioned;
+use campanile_model::{RunId, limits};
+use campanile_raft::Levels;
+use campanile_runner::Stream;
+use campanile_seam as seam;
+use tokio::sync::watch;
+
+use files::OutputFiles;
+use redact::Redactor;
+
+/// Pieces of one stream that follow each other are joined up to this length.
+const MAX_MERGED_BYTES: usize = 4 << 10;
+
+/// A piece of what was printed.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Chunk {
+    /// Counts all that came, from 0; a gap says that something was left out.
+    pub number: u64,
+    pub stream: Stream,
+    pub bytes: Vec<u8>,
+}
+
+/// What an attempt has printed so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Log {
+    pub attempt: u32,
+    pub ended: bool,
+    chunks: VecDeque<Chunk>,
+    /// Of these the first are never left out.
+    head: u64,
+    bytes: usize,
+    next: u64,
+}
+
+impl Versioned for Log {
+    const NAME: &'static str = "log of a command";
+}
+
+impl Log {
+    /// Pieces before `read` stay as they are: somebody has read them.
+    fn add(&mut self, stream: Stream, bytes: &[u8], read: u64) {
+        let fits = |last: &&mut Chunk| {
+            last.number >= read && last.stream == stream && last.bytes.len() + bytes.len() <= MAX_MERGED_BYTES
+        };
+        if let Some(last) = self.chunks.back_mut().filter(fits) {
+            last.bytes.extend_from_slice(bytes);
+        } else {
+            if self.bytes < limits::LOG_HEAD_BYTES {
+                self.head = self.next + 1;
+            }
+            self.chunks.push_back(Chunk { number: self.next, stream, bytes: bytes.to_vec() });
+            self.next += 1;
+        }
+        self.bytes += bytes.len();
+        if self.bytes > limits::LOG_HEAD_BYTES + limits::LOG_BYTES {
+            self.drop_middle();
+        }
+    }
+
+    /// Whole pieces go: the last bytes are all there, and a little more.
+    fn drop_middle(&mut self) {
+        let head = self.chunks.iter().take_while(|chunk| chunk.number < self.head);
+        let (index, head_bytes) = head.fold((0, 0), |(count, bytes), chunk| (count + 1, bytes + chunk.bytes.len()));
+        while let Some(chunk) = self.chunks.get(index)
+            && self.bytes - head_bytes - chunk.bytes.len() >= limits::LOG_BYTES
+        {
+            self.bytes -= chunk.bytes.len();
+            self.chunks.remove(index);
+        }
+    }
+
+    /// From this piece on.
+    pub fn chunks_from(&self, number: u64) -> impl Iterator<Item = &Chunk> {
+        self.chunks.iter().filter(move |chunk| chunk.number >= number)
+    }
+
+    pub fn next(&self) -> u64 {
+        self.next
+    }
+}
+
+/// A log that grows.
+pub struct LiveLog {
+    log: Mutex<Log>,
+    redactor: Mutex<Redactor>,
+    /// Pieces before this one have been read.
+    read: AtomicU64,
+    /// How much has come.
+    updates: watch::Sender<u64>,
+}
+
+impl LiveLog {
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does not keep these, wherever they are printed from now on.
+    pub fn redact(&self, secrets: Vec<String>) {
+        *lock(&self.redactor) = Redactor::new(secrets);
+    }
+
+    pub fn add(&self, stream: Stream, bytes: &[u8]) {
+        self.append_redacted(stream, bytes, false);
+    }
+
+    fn append_redacted(&self, stream: Stream, bytes: &[u8], is_last: bool) {
+        let redacted = lock(&self.redactor).redact(stream, bytes, is_last);
+        if !redacted.is_empty() {
+            self.log().add(stream, &redacted, self.read.load(Ordering::Relaxed));
+            self.updates.send_modify(|updates| *updates += 1);
+        }
+    }
+
+    fn read(&self) -> Log {
+        let log = self.log();
+        self.read.store(log.next, Ordering::Relaxed);
+        log.clone()
+    }
+}
+
+/// The logs of a node. Clones are the same.
+#[derive(Clone, Default)]
+pub struct Logs(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// Those of commands that have ended. None, where nobody has said where to keep them.
+    files: Option<Arc<OutputFiles>>,
+    live: Mutex<BTreeMap<RunId, Arc<LiveLog>>>,
+    closed: watch::Sender<bool>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Logs {
+    /// Those of commands that have ended are kept there.
+    pub fn open(dir: PathBuf, levels: Levels) -> Self {
+        Self(Arc::new(Shared { files: Some(OutputFiles::open(dir, levels)), ..Shared::default() }))
+    }
+
+    pub fn begin(&self, run: RunId, attempt: u32) -> Arc<LiveLog> {
+        let (log, redactor) = (Mutex::new(Log { attempt, ..Log::default() }), Mutex::default());
+        let live = Arc::new(LiveLog { log, redactor, read: AtomicU64::new(0), updates: watch::Sender::new(0) });
+        lock(&self.0.live).insert(run, live.clone());
+        live
+    }
+
+    /// Nothing more comes.
+    pub async fn end(&self, run: RunId, live: &LiveLog) {
+        [Stream::Output, Stream::Error].into_iter().for_each(|stream| live.append_redacted(stream, b"", true));
+        let log = {
+            let mut log = live.log();
+            log.ended = true;
+            log.clone()
+        };
+        if let Some(files) = self.0.files.clone() {
+            // A disk that is full costs the log, and not the run.
+            let _ = seam::run_blocking(move || files.write(run, &log)).await;
+        }
+        lock(&self.0.live).remove(&run);
+        live.updates.send_modify(|updates| *updates += 1);
+    }
+
+    /// From now on nobody waits for something new: the node is about to end, and its commands with it.
+    pub fn close(&self) {
+        self.0.closed.send_replace(true);
+    }
+
+    /// Ends when nobody is to wait any more.
+    pub async fn closed(&self) {
+        drop(self.0.closed.subscribe().wait_for(|closed| *closed).await);
+    }
+
+    /// What an attempt has printed; by default the last that ran here. Waits for something new, if `from` is all that
+    /// there is.
+    pub async fn read(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Duration) -> Option<Log> {
+        let live = lock(&self.0.live).get(&run).cloned();
+        if let Some(live) = live.filter(|live| attempt.is_none_or(|attempt| attempt == live.log().attempt)) {
+            let mut updates = live.updates.subscribe();
+            updates.borrow_and_update();
+            let log = live.read();
+            if log.next > from || log.ended || wait.is_zero() {
+                return Some(log);
+            }
+            let changed = async {
+                tokio::select! {
+                    _ = updates.changed() => {}
+                    () = self.closed() => {}
+                }
+            };
+            let _ = seam::timeout(wait, changed).await;
+            return Some(live.read());
+        }
+        let files = self.0.files.clone()?;
+        seam::run_blocking(move || files.read(run, attempt)).await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::fixtures::{Fixtures, types_in};
+
+    use super::*;
+
+    /// See [`campanile_model::fixtures`].
+    #[test]
+    fn every_stored_format_still_decodes() {
+        let mut all = Fixtures::new("..", "logs.txt");
+        let mut log = Log { attempt: 2, ended: true, ..Log::default() };
+        log.add(Stream::Output, b"well", 0);
+        log.add(Stream::Error, b"oh", 0);
+        all.add(&log);
+        all.check(&types_in(&["src"]));
+    }
+
+    #[test]
+    fn the_beginning_and_the_end_are_kept() {
+        let mut log = Log::default();
+        for number in 0..60_u64 {
+            log.add(Stream::Output, &vec![number as u8; 8 << 10], 0);
+        }
+        let numbers: Vec<u64> = log.chunks_from(0).map(|chunk| chunk.number).collect();
+        assert_eq!(numbers[..3], [0, 1, 28], "{numbers:?}");
+        assert_eq!((numbers.last(), log.bytes), (Some(&59), limits::LOG_HEAD_BYTES + limits::LOG_BYTES));
+        assert_eq!(log.chunks_from(58).count(), 2);
+    }
+
+    #[test]
+    fn small_writes_are_merged_until_read() {
+        let mut log = Log::default();
+        for _ in 0..300 << 10 {
+            log.add(Stream::Output, b"x", 0);
+        }
+        let last = log.bytes - limits::LOG_HEAD_BYTES;
+        assert!((limits::LOG_BYTES..limits::LOG_BYTES + MAX_MERGED_BYTES).contains(&last), "the last {last} bytes");
+        assert!(log.chunks.len() < 100, "{} pieces", log.chunks.len());
+        let read = log.next();
+        log.add(Stream::Output, b"y", read);
+        log.add(Stream::Output, b"z", read);
+        log.add(Stream::Error, b"!", read);
+        let new: Vec<_> = log.chunks_from(read).map(|chunk| chunk.bytes.as_slice()).collect();
+        assert_eq!(new, [&b"yz"[..], b"!"]);
+    }
+
+    #[cfg(not(madsim))]
+    #[tokio::test]
+    async fn waiting_reader_does_not_delay_shutdown() {
+        let logs = Logs::default();
+        let _live = logs.begin(RunId(7), 1);
+        let read = || seam::timeout(Duration::from_secs(20), logs.read(RunId(7), None, 0, Duration::from_secs(3600)));
+        let (log, ()) = tokio::join!(read(), async { logs.close() });
+        assert_eq!(log.flatten().map(|log| log.ended), Some(false));
+        assert!(read().await.is_some(), "nor does who comes later");
+    }
+
+    #[cfg(not(madsim))]
+    #[tokio::test]
+    async fn output_survives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Logs::open(dir.path().join("logs"), Levels::new(campanile_model::Level::NEWEST));
+        let logs = open();
+        let live = logs.begin(RunId(7), 2);
+        live.add(Stream::Error, b"oh");
+        let log = logs.read(RunId(7), None, 0, Duration::ZERO).await.unwrap();
+        assert_eq!((log.next(), log.ended), (1, false));
+        logs.end(RunId(7), &live).await;
+        let log = open().read(RunId(7), None, 0, Duration::ZERO).await.unwrap();
+        assert_eq!(
+            (log.attempt, log.ended, log.chunks_from(0).next().unwrap().bytes.as_slice()),
+            (2, true, &b"oh"[..])
+        );
+        assert!(open().read(RunId(8), None, 0, Duration::ZERO).await.is_none());
+        // The next attempt prints nothing.
+        logs.end(RunId(7), &logs.begin(RunId(7), 3)).await;
+        assert!(logs.read(RunId(7), None, 0, Duration::ZERO).await.is_none());
+    }
+}

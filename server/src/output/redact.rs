@@ -1,0 +1,128 @@
+//! Secrets in what a command prints: they are not kept. It sees them as they are; what a command makes of one, nobody
+//! recognises.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use campanile_runner::Stream;
+
+/// What is kept in their place.
+const MASK: &[u8] = b"***";
+/// What is shorter stands in every other line, and is no secret.
+const MIN_SECRET_BYTES: usize = 4;
+
+#[derive(Default)]
+pub struct Redactor {
+    /// In order, because there may be thousands, and each byte may be the first of one.
+    secrets: BTreeSet<Vec<u8>>,
+    /// For each byte, whether it is the first of any: most are not, and are passed at once.
+    starts_secret: Vec<bool>,
+    /// The last that came of each stream, if it may be the beginning of one.
+    held: [Vec<u8>; 2],
+}
+
+impl Redactor {
+    pub fn new(secrets: Vec<String>) -> Self {
+        let trimmed = secrets.iter().map(|secret| secret.trim().as_bytes().to_vec());
+        let secrets: BTreeSet<Vec<u8>> = trimmed.filter(|secret| secret.len() >= MIN_SECRET_BYTES).collect();
+        let mut starts_secret = vec![false; 256];
+        secrets.iter().for_each(|secret| starts_secret[usize::from(secret[0])] = true);
+        Self { secrets, starts_secret, ..Self::default() }
+    }
+
+    /// What may be kept of what has come. Nothing more comes after the last.
+    pub fn redact<'b>(&mut self, stream: Stream, bytes: &'b [u8], is_last: bool) -> Cow<'b, [u8]> {
+        if self.secrets.is_empty() {
+            return Cow::Borrowed(bytes);
+        }
+        let held = &mut self.held[stream as usize];
+        held.extend_from_slice(bytes);
+        let (mut output, mut at) = (Vec::with_capacity(held.len()), 0);
+        while at < held.len() {
+            let rest = &held[at..];
+            let may_be_secret = self.starts_secret[usize::from(rest[0])];
+            if may_be_secret && !is_last && is_secret_prefix(&self.secrets, rest) {
+                break;
+            }
+            if may_be_secret && let Some(length) = longest_match(&self.secrets, rest) {
+                output.extend_from_slice(MASK);
+                at += length;
+            } else {
+                output.push(rest[0]);
+                at += 1;
+            }
+        }
+        held.drain(..at);
+        Cow::Owned(output)
+    }
+}
+
+/// Whether a text may be the beginning of a secret.
+fn is_secret_prefix(secrets: &BTreeSet<Vec<u8>>, text: &[u8]) -> bool {
+    let next = secrets.range::<[u8], _>((Excluded(text), Unbounded)).next();
+    next.is_some_and(|secret| secret.starts_with(text))
+}
+
+/// The length of the longest secret that a text begins with.
+fn longest_match(secrets: &BTreeSet<Vec<u8>>, mut text: &[u8]) -> Option<usize> {
+    loop {
+        let before = secrets.range::<[u8], _>((Unbounded, Included(text))).next_back()?;
+        let shared = before.iter().zip(text).take_while(|(a, b)| a == b).count();
+        if shared == before.len() {
+            return Some(shared);
+        }
+        // What the text begins with comes before this one, and is no longer than what they share.
+        text = &text[..shared];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn redacted(secrets: &[&str], chunks: &[&str]) -> String {
+        let mut redactor = Redactor::new(secrets.iter().map(|secret| (*secret).to_owned()).collect());
+        let mut output = Vec::new();
+        for chunk in chunks {
+            output.extend_from_slice(&redactor.redact(Stream::Output, chunk.as_bytes(), false));
+            // The other stream has its own.
+            assert_eq!(&*redactor.redact(Stream::Error, b"!", false), b"!");
+        }
+        output.extend_from_slice(&redactor.redact(Stream::Output, b"", true));
+        String::from_utf8(output).unwrap()
+    }
+
+    #[test]
+    fn secrets_are_redacted_across_chunks() {
+        assert_eq!(
+            redacted(&["hush-hush\n"], &["say hush-hush, hush-", "hush", " and hush\n"]),
+            "say ***, *** and hush\n"
+        );
+        let letters: Vec<String> = "a secret, a secre".chars().map(String::from).collect();
+        let letters: Vec<&str> = letters.iter().map(String::as_str).collect();
+        assert_eq!(redacted(&["secret"], &letters), "a ***, a secre");
+        assert_eq!(
+            redacted(&["abcd", "abcdef"], &["abcd", "ef abcd", "x abcd"]),
+            "*** ***x ***",
+            "one begins as the other"
+        );
+        assert_eq!(redacted(&["aaab"], &["aaaab"]), "a***");
+        assert_eq!(
+            redacted(&["abcd", "abcdxy", "abcdef"], &["abcdxz abcdef"]),
+            "***xz ***",
+            "another one comes between"
+        );
+    }
+
+    #[test]
+    fn other_output_passes_unchanged() {
+        assert_eq!(redacted(&["1", "  ", ""], &["1 of 10  "]), "1 of 10  ");
+        let mut redactor = Redactor::new(vec!["secret".into()]);
+        assert_eq!(
+            &*redactor.redact(Stream::Output, b"a line\n", false),
+            b"a line\n",
+            "nobody waits for the rest of it"
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! Compiled schedules, so that firing a recurring task parses nothing. A bounded cache over the store: version rows are
+//! immutable, but for what is sealed in them, so an entry is never wrong, only absent. Who wants the secrets reads the row.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use campanile_model::{Rejection, TaskId, TaskSpec, TaskState};
+use campanile_seam::{knob, probe_fill, sometimes};
+use campanile_store::{StoreError, View};
+use campanile_timer::{Anchors, Plan};
+
+use crate::spec_cache::SpecCache;
+
+/// A version of a task with its schedules compiled.
+pub struct CompiledTask {
+    pub spec: TaskSpec,
+    pub plan: Plan,
+}
+
+/// Plans at hand; then the one that was not asked for for longest makes room.
+const MAX_ENTRIES: usize = 32_768;
+
+#[derive(Default)]
+pub struct PlanCache {
+    entries: Mutex<SpecCache<Arc<CompiledTask>>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The row was written by a build whose rules this one does not share.
+    #[error("stored definition of task {task} version {version} does not compile: {source}")]
+    Compile { task: TaskId, version: u32, source: Rejection },
+    #[error("task {task} has no version {version}")]
+    Missing { task: TaskId, version: u32 },
+}
+
+impl PlanCache {
+    /// The plan, if it is at hand.
+    pub fn cached(&self, task: TaskId, version: u32) -> Option<Arc<CompiledTask>> {
+        self.entries().get((task, version))
+    }
+
+    fn entries(&self) -> MutexGuard<'_, SpecCache<Arc<CompiledTask>>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Puts the plans of these tasks' current versions at hand, which costs less together. One that cannot be used is
+    /// left to the caller that asks for it alone.
+    pub fn load(&self, view: &View, tasks: &[TaskId]) -> Result<(), StoreError> {
+        let states: Vec<TaskState> = view.tasks(tasks)?.into_iter().flatten().collect();
+        let versions: Vec<(TaskId, u32)> = states.iter().map(|state| (state.id, state.version)).collect();
+        for (state, spec) in states.iter().zip(view.specs(&versions)?) {
+            if let Some(spec) = spec
+                && let Ok(compiled) = compile(state, spec)
+            {
+                self.insert(state, compiled);
+            }
+        }
+        Ok(())
+    }
+
+    /// The plan of the task's current version.
+    pub fn get(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
+        if let Some(compiled) = self.cached(state.id, state.version) {
+            return Ok(compiled);
+        }
+        let (task, version) = (state.id, state.version);
+        let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
+        let compiled = compile(state, spec).map_err(|source| PlanError::Compile { task, version, source })?;
+        Ok(self.insert(state, compiled))
+    }
+
+    /// Whether the task's definition is one that this build can use.
+    pub fn can_use(&self, view: &View, state: &TaskState) -> Result<bool, StoreError> {
+        match self.get(view, state) {
+            Ok(_) => Ok(true),
+            Err(PlanError::Store(error)) => Err(error),
+            Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => Ok(false),
+        }
+    }
+
+    /// The plan to replace. A definition that this build cannot use has no occurrence after the one that is known: so it
+    /// can be changed, and deleted.
+    pub fn get_or_empty(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
+        match self.get(view, state) {
+            Err(PlanError::Compile { task, version, source }) => {
+                let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
+                let empty = Plan::of(&[], Anchors::new(state.version_at, state.spread));
+                let plan = empty.map_err(|_| PlanError::Compile { task, version, source })?;
+                Ok(Arc::new(CompiledTask { spec, plan }))
+            }
+            other => other,
+        }
+    }
+
+    fn insert(&self, state: &TaskState, compiled: CompiledTask) -> Arc<CompiledTask> {
+        let compiled = Arc::new(compiled);
+        let version = (state.id, state.version);
+        let mut entries = self.entries();
+        if entries.put(version, compiled.clone(), &compiled.spec, knob!(Plans, MAX_ENTRIES)) {
+            sometimes!(PlanEvicted);
+        }
+        probe_fill!("compiled plans", entries.count(), knob!(Plans, MAX_ENTRIES));
+        drop(entries);
+        compiled
+    }
+}
+
+fn compile(state: &TaskState, spec: TaskSpec) -> Result<CompiledTask, Rejection> {
+    let TaskState { created_at, version_at, since, spread, .. } = *state;
+    let anchors = Anchors { created_at, version_at, since, spread };
+    let plan = Plan::compile_existing(&spec, anchors)?;
+    Ok(CompiledTask { spec, plan })
+}

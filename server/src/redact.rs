@@ -1,0 +1,184 @@
+//! Secrets of a definition are written, never read back: answers show [`REDACTED`], and a client that sends that back means
+//! "as it is". A definition may name a secret of its namespace instead: a name is none.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use campanile_model::secrets::has_only_references;
+use campanile_model::{Code, ExecTarget, Level, Rejection, Target, TaskSpec};
+use http::Uri;
+
+/// What a secret reads as.
+pub const REDACTED: &str = "whsec_***";
+/// What a Standard Webhooks secret starts with; base64 follows.
+const PREFIX: &str = "whsec_";
+
+/// Hides the secrets of a definition that is about to be shown: those that leaders of this level put back.
+pub fn redact(spec: &mut TaskSpec, level: Level) {
+    for (_, text) in spec.secrets_mut(level).into_iter().filter(|(_, text)| !has_only_references(text)) {
+        *text = REDACTED.into();
+    }
+}
+
+/// Puts the current secrets where the client sent the redacted ones back. They stay with whom they were given to: who may write a task
+/// may not read them, and could have them sent to himself.
+pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Rejection> {
+    if !spec.secrets_mut(Level::NEWEST).into_iter().any(|(_, text)| *text == REDACTED) {
+        return Ok(());
+    }
+    let reject = |field, why| Err(Rejection::new(Code::InvalidField, why).with_field(field));
+    let old_destinations = current.map(destinations).unwrap_or_default();
+    let mut current = current.cloned();
+    let stored: BTreeMap<_, _> = current.iter_mut().flat_map(|current| current.secrets_mut(Level::NEWEST)).collect();
+    let mut restored = Vec::new();
+    for (field, text) in spec.secrets_mut(Level::NEWEST).into_iter().filter(|(_, text)| *text == REDACTED) {
+        let Some(stored_text) = stored.get(&field) else {
+            let why = "whsec_*** stands for the secret that a task has already, and this one has none: write it whole";
+            return reject(field, why);
+        };
+        text.clone_from(stored_text);
+        restored.push(field);
+    }
+    // Only now does a command whose secrets all stay look as it did.
+    let new_destinations = destinations(spec);
+    let is_redirected = |field: &String| {
+        let index = usize::from(field.starts_with("callback."));
+        new_destinations[index] != old_destinations[index]
+    };
+    match restored.into_iter().find(is_redirected) {
+        Some(field) => {
+            let why = "whsec_*** is not given to another scheme, host or port, nor to a command that has changed: write \
+                       the secret whole";
+            reject(field, why)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Who is given the secrets of a definition: those of its target, and those of its callback.
+fn destinations(spec: &TaskSpec) -> [Option<String>; 2] {
+    let [target, callback] = spec.receivers().map(|http| http.and_then(|http| origin(&http.url)));
+    let command = match &spec.target {
+        // A program may show what it has, or send it somewhere, if its arguments or any of its variables say so; and another user, folder
+        // or node may have another program. What it may use, and what its exit codes mean, is nothing to it.
+        Target::Exec(exec) => {
+            let ExecTarget { argv, shell, env, cwd, user, umask, labels, limits: _, success: _, retry: _ } = exec;
+            Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels)))
+        }
+        _ => None,
+    };
+    [target.or(command), callback]
+}
+
+/// Scheme, host and port, however the URL is written: earlier builds kept it as it came.
+fn origin(url: &str) -> Option<String> {
+    let (host, port) = host_and_port(url)?;
+    Some(format!("{}://{host}:{port}", url.parse::<Uri>().ok()?.scheme_str()?))
+}
+
+/// The host of a URL in lower case, and its port.
+pub fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let uri: Uri = url.parse().ok()?;
+    let port = uri.port_u16().unwrap_or(if uri.scheme_str()? == "https" { 443 } else { 80 });
+    Some((uri.host()?.to_ascii_lowercase(), port))
+}
+
+/// The key bytes of a secret: Standard Webhooks asks for 24 to 64 of them, base64 behind `whsec_`.
+pub fn signing_key(secret: &str) -> Result<Vec<u8>, &'static str> {
+    let encoded = secret.strip_prefix(PREFIX).ok_or("a signing secret starts with whsec_")?;
+    let key = base64::engine::general_purpose::STANDARD
+        .decode(encoded)
+        .map_err(|_| "a signing secret is base64 after whsec_")?;
+    if !(24..=64).contains(&key.len()) {
+        return Err("a signing secret has 24 to 64 bytes");
+    }
+    Ok(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::HttpTarget;
+
+    use super::*;
+
+    #[test]
+    fn redacted_secrets_are_restored() {
+        let mut http = HttpTarget::new("http://a/");
+        let headers = [("X-Team", "billing"), ("Authorization", "Bearer hush"), ("X-Api-Key", "{{ secrets.key }}")];
+        http.headers = headers.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+        let mut exec = ExecTarget::new(vec!["/bin/true".into()]);
+        exec.env.insert("KEY".into(), "hush".into());
+        exec.env.insert("OPTIONS".into(), "--db {{ secrets.db }} --key hush".into());
+        for (target, hidden) in [(Target::Http(http), "target.http.headers"), (Target::Exec(exec), "target.exec.env")] {
+            let stored = TaskSpec::new(Vec::new(), target);
+            let mut spec = stored.clone();
+            redact(&mut spec, Level::ROOM);
+            let shown = serde_json::to_string(&spec).unwrap();
+            assert!(shown.contains(REDACTED) && !shown.contains("hush"), "{shown}");
+            assert_eq!(shown.contains("billing"), shown.contains("{{ secrets.key }}"), "{shown}");
+            let refused = restore(&mut spec.clone(), None).unwrap_err();
+            assert!(refused.field.as_ref().is_some_and(|field| field.starts_with(hidden)), "{refused}");
+            restore(&mut spec, Some(&stored)).unwrap();
+            assert_eq!(spec, stored);
+        }
+    }
+
+    #[test]
+    fn a_secret_is_not_restored_for_another_destination() {
+        let hook = |url: &str| {
+            let mut http = HttpTarget::new(url);
+            http.headers.insert("Authorization".into(), "Bearer hush".into());
+            http.signing_secret = Some("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".into());
+            http
+        };
+        let webhook = |url: &str| TaskSpec::new(Vec::new(), Target::Http(hook(url)));
+        let with_callback = |url: &str| TaskSpec { callback: Some(hook(url)), ..webhook("http://a/") };
+        let command = |argv: [&str; 2], shell| {
+            let mut exec = ExecTarget::new(argv.map(str::to_owned).into());
+            (exec.shell, exec.env) = (shell, [("KEY".to_owned(), "hush".to_owned())].into());
+            TaskSpec::new(Vec::new(), Target::Exec(exec))
+        };
+        let round_trip = |stored: &TaskSpec, mut new: TaskSpec| {
+            let whole = new.clone();
+            redact(&mut new, Level::NEWEST);
+            restore(&mut new, Some(stored)).map(|()| assert_eq!(new, whole)).map_err(|refused| refused.field.unwrap())
+        };
+        for (url, is_same) in [
+            ("http://a/other?x=1", true),
+            ("http://A:80/hook", true),
+            ("https://a/hook", false),
+            ("http://a:81/hook", false),
+            ("http://b/hook", false),
+        ] {
+            let refused = |place: &str| if is_same { Ok(()) } else { Err(format!("{place}.signing_secret")) };
+            assert_eq!(round_trip(&webhook("http://a/hook"), webhook(url)), refused("target.http"), "{url}");
+            assert_eq!(round_trip(&with_callback("http://a/hook"), with_callback(url)), refused("callback"), "{url}");
+        }
+        let stored = command(["/bin/job", "-v"], false);
+        assert_eq!(round_trip(&stored, TaskSpec { priority: 1, ..stored.clone() }), Ok(()));
+        let changed = |change: fn(&mut ExecTarget)| {
+            let mut spec = stored.clone();
+            if let Target::Exec(exec) = &mut spec.target {
+                change(exec);
+            }
+            spec
+        };
+        assert_eq!(round_trip(&stored, changed(|exec| exec.success = vec![0, 3])), Ok(()));
+        for other in [
+            command(["/bin/job", "-x"], false),
+            command(["/bin/job", "-v"], true),
+            changed(|exec| drop(exec.env.insert("PATH".into(), "/tmp/his".into()))),
+            changed(|exec| exec.cwd = Some("/tmp/his".into())),
+            changed(|exec| exec.user = Some("his".into())),
+            changed(|exec| drop(exec.labels.insert("node".into(), "3".into()))),
+        ] {
+            assert_eq!(round_trip(&stored, other), Err("target.exec.env.KEY".to_owned()));
+        }
+        let mut sent_away = changed(|exec| {
+            let env = [("KEY", REDACTED), ("URL", "http://his/")];
+            exec.env = env.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+        });
+        let refused = restore(&mut sent_away, Some(&stored)).unwrap_err();
+        assert_eq!(refused.field.as_deref(), Some("target.exec.env.KEY"), "the program may send it there");
+    }
+}

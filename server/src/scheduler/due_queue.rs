@@ -1,0 +1,238 @@
+//! Timers that have rung and wait for their decision.
+//!
+//! Many may ring at one instant and keep the log busy for seconds. What rings meanwhile does not wait behind them: it
+//! passes, as long as it is little beside them, and the flood goes at a [`BurstThrottle`] that leaves the log free for it. So a flood
+//! delays itself, and not the task that is due next (P8); and a stream that never ends cannot hold a flood up for ever.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use campanile_model::Timestamp;
+use campanile_seam::{knob, sometimes};
+
+use super::burst_throttle::BurstThrottle;
+pub(crate) use super::window::Expired;
+use super::window::{STEP, WheelTimer};
+
+/// One timer may pass for so many of the flood that were decided.
+const OVERTAKE_COST: u32 = 4;
+/// So many may pass at once.
+const MAX_OVERTAKES: u32 = 500;
+/// Fewer are soon decided, whatever comes due meanwhile.
+const MIN_THROTTLED_BURST: usize = 2000;
+
+pub(crate) struct DueQueue {
+    /// What rang first, all at one time.
+    burst: VecDeque<Expired>,
+    /// What has rung since.
+    later: VecDeque<Expired>,
+    /// How many of those may still pass, times [`OVERTAKE_COST`].
+    credit: u32,
+    /// How fast the flood goes while a few others pass it.
+    pub throttle: BurstThrottle,
+    /// The latest instant the wheel was asked for.
+    pub advanced_to: Timestamp,
+}
+
+impl DueQueue {
+    pub fn new(now: Timestamp) -> Self {
+        let throttle = BurstThrottle::default();
+        Self { burst: VecDeque::new(), later: VecDeque::new(), credit: Self::full_credit(), throttle, advanced_to: now }
+    }
+
+    fn full_credit() -> u32 {
+        OVERTAKE_COST * knob!(OvertakingTimers, MAX_OVERTAKES)
+    }
+
+    pub fn len(&self) -> usize {
+        self.burst.len() + self.later.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn extend(&mut self, mut due: Vec<Expired>, now: Timestamp) {
+        self.advanced_to = now;
+        // All paused tasks are looked at together, and what is due just then is not to wait until they have lapsed.
+        due.sort_by_key(|(_, armed)| matches!(armed, WheelTimer::Task(_, timer) if timer.paused));
+        if self.is_empty() {
+            self.burst.extend(due);
+        } else {
+            self.later.extend(due);
+        }
+    }
+
+    /// Whether more of a flood can be read from disk: less than half of what one step reads is left of it.
+    pub fn wants_more(&self) -> bool {
+        self.burst.len() < knob!(WindowStep, STEP) / 2
+    }
+
+    /// Takes more of what rang first.
+    pub fn extend_burst(&mut self, due: Vec<Expired>) {
+        self.burst.extend(due);
+    }
+
+    /// Whether the next one passes others.
+    pub fn next_overtakes(&self) -> bool {
+        !self.burst.is_empty() && !self.later.is_empty() && self.credit >= OVERTAKE_COST
+    }
+
+    /// How long the next one is still to wait, so that others find the log free. Those are few, or there would be no end to it.
+    pub fn throttle_delay(&self, now: Instant) -> Duration {
+        let few_overtake = self.credit >= Self::full_credit() / 2;
+        let is_throttled = few_overtake && self.burst.len() >= MIN_THROTTLED_BURST && !self.next_overtakes();
+        if is_throttled { self.throttle.remaining_pause(now) } else { Duration::ZERO }
+    }
+
+    /// The next to be decided.
+    pub fn pop(&mut self) -> Option<Expired> {
+        if self.next_overtakes() {
+            sometimes!(TimerOvertook);
+            self.credit -= OVERTAKE_COST;
+            return self.later.pop_front();
+        }
+        self.credit = (self.credit + 1).min(Self::full_credit());
+        if self.burst.is_empty() {
+            std::mem::swap(&mut self.burst, &mut self.later);
+        }
+        self.burst.pop_front()
+    }
+
+    /// All of them, about in the order in which they are decided.
+    pub fn iter(&self) -> impl Iterator<Item = &Expired> {
+        let (first, then) = if self.next_overtakes() { (&self.later, &self.burst) } else { (&self.burst, &self.later) };
+        first.iter().chain(then)
+    }
+
+    pub fn clear(&mut self) {
+        self.burst.clear();
+        self.later.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Millis, Next, TaskId};
+    use campanile_store::TaskTimer;
+
+    use super::*;
+
+    fn expired(tasks: std::ops::Range<u64>) -> Vec<Expired> {
+        tasks.map(|task| (Timestamp::from_millis(task as i64), WheelTimer::Expire(TaskId(task)))).collect()
+    }
+
+    fn pop_many(queue: &mut DueQueue, count: usize) -> Vec<i64> {
+        std::iter::from_fn(|| queue.pop()).take(count).map(|(wake_at, _)| wake_at.as_millis()).collect()
+    }
+
+    #[test]
+    fn later_timers_overtake_a_burst() {
+        let now = Timestamp::from_millis(0);
+        let mut queue = DueQueue::new(now);
+        queue.extend(expired(0..10_000), now);
+        assert_eq!(pop_many(&mut queue, 2), [0, 1]);
+        queue.extend(expired(20_000..20_002), now);
+        assert!(queue.next_overtakes());
+        assert_eq!(pop_many(&mut queue, 4), [20_000, 20_001, 2, 3]);
+    }
+
+    #[test]
+    fn endless_stream_does_not_starve_a_burst() {
+        let now = Timestamp::from_millis(0);
+        let mut queue = DueQueue::new(now);
+        queue.extend(expired(0..2000), now);
+        let mut from_burst = 0;
+        for round in 0..100 {
+            queue.extend(expired(10_000 + round * 100..10_000 + (round + 1) * 100), now);
+            from_burst += pop_many(&mut queue, 50).iter().filter(|task| **task < 2000).count();
+        }
+        assert_eq!(from_burst, 2000);
+    }
+
+    #[test]
+    fn only_a_large_burst_with_few_overtakes_is_throttled() {
+        let (now, start) = (Timestamp::from_millis(0), campanile_seam::clock::instant());
+        let mut queue = DueQueue::new(now);
+        queue.extend(expired(0..MIN_THROTTLED_BURST as u64), now);
+        queue.throttle.record_latency(Duration::from_millis(5));
+        queue.throttle.record_overtake(start);
+        let half = DueQueue::full_credit() / 2;
+        let waits = [half - 1, half].map(|credit| {
+            queue.credit = credit;
+            !queue.throttle_delay(start).is_zero()
+        });
+        assert_eq!(waits, [false, true]);
+        queue.credit = DueQueue::full_credit();
+        queue.extend(expired(10_000..10_000 + u64::from(MAX_OVERTAKES)), now);
+        assert!(queue.throttle_delay(start).is_zero(), "who comes due beside it does not wait");
+        pop_many(&mut queue, MAX_OVERTAKES as usize);
+        assert!(queue.throttle_delay(start).is_zero(), "so many have passed that the flood has to go on");
+        pop_many(&mut queue, 1);
+        queue.credit = DueQueue::full_credit();
+        assert!(queue.throttle_delay(start).is_zero(), "the rest is soon decided");
+    }
+
+    #[test]
+    fn active_tasks_go_before_paused_tasks() {
+        let now = Timestamp::from_millis(0);
+        let next = Next { scheduled_at: now, due_at: now };
+        let timer = |paused| TaskTimer { version: 1, next, one_shot: false, period: None, paused, grace: Millis(0) };
+        let due = [(1, true), (2, false), (3, true), (4, false)];
+        let mut queue = DueQueue::new(now);
+        queue.extend(due.map(|(task, paused)| (now, WheelTimer::Task(TaskId(task), timer(paused)))).to_vec(), now);
+        let order = queue.iter().map(|(_, armed)| match armed {
+            WheelTimer::Task(task, _) => task.0,
+            armed => panic!("{armed:?}"),
+        });
+        assert_eq!(order.collect::<Vec<_>>(), [2, 4, 1, 3]);
+    }
+
+    #[test]
+    fn every_timer_is_popped_exactly_once() {
+        let now = Timestamp::from_millis(0);
+        let mut queue = DueQueue::new(now);
+        queue.extend(expired(0..100), now);
+        queue.extend(expired(100..3000), now);
+        assert_eq!(queue.iter().count(), 3000);
+        let mut all = pop_many(&mut queue, 4000);
+        all.sort_unstable();
+        assert_eq!(all, (0..3000).collect::<Vec<_>>());
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn one_timer_overtakes_per_four_of_the_burst() {
+        let now = Timestamp::from_millis(0);
+        let mut queue = DueQueue::new(now);
+        queue.extend(expired(0..100), now);
+        assert_eq!(pop_many(&mut queue, 2), [0, 1], "while nobody passes, nothing is saved up");
+        queue.extend(expired(1000..2000), now);
+        assert_eq!(pop_many(&mut queue, MAX_OVERTAKES as usize), (1000..1500).collect::<Vec<_>>());
+        assert_eq!(pop_many(&mut queue, 6), [2, 3, 4, 5, 1500, 6]);
+    }
+
+    #[test]
+    fn iter_follows_the_decision_order() {
+        let now = Timestamp::from_millis(7);
+        let mut queue = DueQueue::new(Timestamp::from_millis(0));
+        queue.extend(expired(0..2), now);
+        queue.extend(expired(5..7), now);
+        let all = |queue: &DueQueue| queue.iter().map(|(wake_at, _)| wake_at.as_millis()).collect::<Vec<_>>();
+        assert_eq!((all(&queue), queue.len(), queue.advanced_to), (vec![5, 6, 0, 1], 4, now));
+        assert_eq!(pop_many(&mut queue, 2), [5, 6]);
+        assert_eq!(all(&queue), [0, 1]);
+        queue.extend(expired(5..7), now);
+        queue.clear();
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn more_is_read_when_less_than_half_a_page_is_left() {
+        let mut queue = DueQueue::new(Timestamp::from_millis(0));
+        queue.extend_burst(expired(0..STEP as u64 / 2));
+        assert!(!queue.wants_more());
+        queue.pop();
+        assert!(queue.wants_more());
+    }
+}

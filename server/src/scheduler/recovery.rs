@@ -1,0 +1,429 @@
+//! Runs that nobody goes on with, and of which no timer tells.
+//!
+//! 1. **Attempts whose owner was lost.** Once a node is fenced its attempts are void; each is repeated with a higher token, or
+//!    given up where the task's policy allows no further attempt. The fence stands in the log, so a report that the lost node
+//!    sends later is refused, and a repeat proposed twice is a no-op the second time. What waits for a lost node alone
+//!    (`broadcast`) has lost an attempt as well. An attempt that nobody owned does not count: it begins anew.
+//! 2. **Runs that stand in line for a `concurrency` or a `rate_limit` that was raised or taken away.** The change
+//!    itself lets in only those who wait by the task's own key, and not without end.
+//! 3. **Commands that wait for a node that was removed,** because all others have refused them. The node that removes
+//!    another one tells the log not to count on it any more. One that removes itself can write nothing, so the next
+//!    leader does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use campanile_model::{
+    AttemptAction, AttemptItem, BlockedOn, Command, Level, Millis, NodeId, NodeState, Reply, Run, RunId, RunState,
+    Timestamp, Token, parse_node_worker, parse_private_queue,
+};
+use campanile_raft::Lane;
+use campanile_seam::{self as seam, knob, sometimes};
+use campanile_store::{StoreResult, View};
+use rand::Rng;
+
+use super::Context;
+use crate::policy::attempt::{after_loss, after_pinned_node_lost, after_unowned};
+use crate::service::deregistration_commands;
+
+/// Live runs looked at in one step.
+const PAGE: usize = 2048;
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Within this a new cluster's feature level has risen, unless some of its members are of an earlier build.
+const LEVEL_RAISE_GRACE: Millis = Millis::from_secs(5);
+
+pub(crate) struct Recovery {
+    /// Whether the live runs are to be gone through.
+    pub needs_scan: bool,
+    scanning: Arc<AtomicBool>,
+}
+
+impl Default for Recovery {
+    /// A new leader does not know what the one before it had finished, so it looks once.
+    fn default() -> Self {
+        Self { needs_scan: true, scanning: Arc::default() }
+    }
+}
+
+impl Recovery {
+    pub fn request_scan(&mut self) {
+        self.needs_scan = true;
+    }
+
+    pub fn tick(&mut self, context: &Arc<Context>) {
+        if !self.needs_scan || self.scanning.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.needs_scan = false;
+        let (context, scanning) = (context.clone(), self.scanning.clone());
+        context.replica.supervisor().clone().spawn("the search for orphans", async move {
+            let result = async {
+                recover_runs(&context).await?;
+                withdraw_removed_nodes(&context).await
+            };
+            if let Err(error) = result.await {
+                context.replica.supervisor().raise(format!("looking for orphaned attempts: {error}"));
+            }
+            scanning.store(false, Ordering::Release);
+        });
+    }
+}
+
+/// Whether what waits there is for one node alone, which is lost.
+pub(super) fn targets_lost_node(queue: &str, nodes: &[NodeState]) -> bool {
+    let private = parse_private_queue(queue).filter(|(base, _)| base.starts_with('@'));
+    let node = private.and_then(|(_, worker)| parse_node_worker(worker));
+    node.is_some_and(|id| !nodes.iter().any(|node| node.id == id && node.up))
+}
+
+/// What was found among some of the live runs.
+#[derive(Default)]
+struct PageScan {
+    /// What becomes of attempts of lost nodes.
+    lost: Vec<AttemptItem>,
+    /// Runs that need not stand in line.
+    unblocked: Vec<AttemptItem>,
+    /// There are attempts that nobody had, and builds before this level count them: it may rise in a moment.
+    awaits_level: bool,
+    /// There may be more runs behind this one.
+    last: Option<RunId>,
+}
+
+/// Goes through the live runs once and proposes what becomes of these, for as long as this node leads.
+async fn recover_runs(context: &Context) -> StoreResult<()> {
+    let (mut after, mut rescan) = (None::<RunId>, false);
+    loop {
+        let (view, now) = (context.replica.store().view(), context.clock.now());
+        // There may be a million of them, and the leader has more urgent things to do on its threads.
+        let PageScan { lost, unblocked, awaits_level, last } =
+            seam::run_blocking(move || scan_page(&view, after, now)).await??;
+        rescan |= awaits_level;
+        if !lost.is_empty() {
+            sometimes!(AttemptRepeated);
+            tracing::info!(attempts = lost.len(), "repeating attempts of a lost node");
+            context.metrics.attempts_repeated.inc_by(lost.len() as u64);
+        }
+        let (has_unblocked, lines) = (!unblocked.is_empty(), [lost, unblocked]);
+        let lines = lines.into_iter().filter(|lines| !lines.is_empty());
+        let commands: Vec<Command> = lines.map(|lines| Command::Attempts { lines }).collect();
+        if !commands.is_empty() {
+            match context.replica.propose_as_leader(Lane::Fire, commands).await {
+                // One entry lets in so many: others of these may go as well.
+                Ok(replies) if has_unblocked && matches!(replies.last(), Some(Reply::Lines { done: 1.. })) => continue,
+                Ok(_) => {}
+                Err(error) => {
+                    if !context.replica.leadership().borrow().is_leader {
+                        // The next leader looks for itself.
+                        return Ok(());
+                    }
+                    tracing::warn!(%error, "what becomes of these runs was not committed; looking at them again");
+                    context.clock.sleep(RETRY_AFTER).await;
+                    continue;
+                }
+            }
+        }
+        if last.is_none() {
+            if !rescan || !context.replica.leadership().borrow().is_leader {
+                return Ok(());
+            }
+            context.clock.sleep(RETRY_AFTER).await;
+            rescan = false;
+        }
+        after = last;
+    }
+}
+
+/// Tells the log not to count on nodes that were removed and are lost by now.
+async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
+    // The members are read after the tables: a node is one before it has a row.
+    let (view, status) = (context.replica.store().view(), context.replica.status());
+    let commands = seam::run_blocking(move || -> StoreResult<Vec<Command>> {
+        let is_removed = |node: &NodeState| !node.up && status.nodes.iter().all(|member| member.id != node.id);
+        let mut commands = Vec::new();
+        for node in view.nodes()?.iter().filter(|node| is_removed(node)) {
+            commands.extend(deregistration_commands(&view, node.id)?);
+        }
+        Ok(commands)
+    });
+    for command in commands.await?? {
+        if let Err(error) = context.replica.propose_as_leader(Lane::Backlog, vec![command]).await {
+            // The next leader looks for itself; and nobody counts for long on who is silent.
+            tracing::debug!(%error, "that a node was removed is not written down for those who count on it");
+        }
+    }
+    Ok(())
+}
+
+/// Looks at some of the live runs, behind this one.
+fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<PageScan> {
+    let nodes = view.nodes()?;
+    let fences: BTreeMap<NodeId, Token> = nodes.iter().map(|node| (node.id, node.fence)).collect();
+    // To builds before this level nodes are workers like others.
+    let tracks_nodes = view.level() >= Level::ROOM;
+    let unowned_is_free = view.level() >= Level::PACE;
+    let page = view.live_runs(after, knob!(RecoveryPage, PAGE))?;
+    let mut scan = PageScan::default();
+    for run in &page {
+        let line = |action| AttemptItem { run: run.id, expected: run.token, action };
+        // As a cluster is formed, an attempt may be handed out before the shards have owners. What is done in parts
+        // has none.
+        let unowned = run.owner == NodeId(0) && run.work.is_none() && run.shards().is_none();
+        let fenced = unowned || fences.get(&run.owner).is_some_and(|fence| run.token < *fence);
+        let queue = run.work.as_ref().filter(|_| tracks_nodes && run.is_in_queue()).map(|work| work.route.queue_name());
+        if run.state == RunState::Running && fenced {
+            if unowned && !unowned_is_free && now.since(run.fired_at) < LEVEL_RAISE_GRACE {
+                scan.awaits_level = true;
+                continue;
+            }
+            let policy = if unowned && unowned_is_free { after_unowned } else { after_loss };
+            let spec = view.spec(run.task, run.version)?;
+            scan.lost.push(line(spec.map_or(AttemptAction::GiveUp, |spec| policy(run, &spec, now))));
+        } else if queue.is_some_and(|queue| targets_lost_node(&queue, &nodes)) {
+            let spec = view.spec(run.task, run.version)?;
+            let action = spec.map(|spec| after_pinned_node_lost(run, &spec, now, seam::rng().next_u64()));
+            scan.lost.extend(action.map(line));
+        } else if is_unblocked(view, run)? {
+            scan.unblocked.push(line(AttemptAction::Retry));
+        }
+    }
+    scan.last = page.last().map(|run| run.id).filter(|_| page.len() == knob!(RecoveryPage, PAGE));
+    Ok(scan)
+}
+
+/// Whether a run stands in line that need not: since it fired, its task's limit was taken away, or raised.
+fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
+    if run.waits_for_rate() {
+        return wakes_too_late(view, run);
+    }
+    let flow = run.flow.as_deref().filter(|_| run.waits_for_limit());
+    let Some((flow, run_limit)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
+        return Ok(false);
+    };
+    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
+    let Some(limit) =
+        task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref()).map(|concurrency| concurrency.limit)
+    else {
+        return Ok(true);
+    };
+    if run.blocked_on() == Some(BlockedOn::Turn) {
+        return Ok(task.flow.as_ref().is_some_and(|flow| flow.rate.is_none()));
+    }
+    Ok(limit > run_limit.limit
+        && view.concurrency_wait_queue(&flow.namespace, &run_limit.key)?.under_way < u64::from(limit))
+}
+
+/// Whether the line of those who wait for their times has yet to hear of a run's rate as it is now.
+fn wakes_too_late(view: &View, run: &Run) -> StoreResult<bool> {
+    let Some((flow, run_limit)) = run.flow.as_deref().and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
+        return Ok(false);
+    };
+    let Some((task, _)) = view.updated_task_of(run)? else { return Ok(false) };
+    let Some(current_rate) = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|rate_limit| rate_limit.rate)
+    else {
+        return Ok(true);
+    };
+    let next_slot_by = view.time().saturating_add(Millis(current_rate.per.0 / u64::from(current_rate.count)));
+    let wakes_at = view.rate_wait_queue(&flow.namespace, &run_limit.key)?.bell.as_ref().map(|timer| timer.at);
+    Ok(current_rate.interval_nanos() < run_limit.rate.interval_nanos() && wakes_at > Some(next_slot_by))
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{
+        AboutWorker, Broadcast, Concurrency, Decision, Delivery, EXEC_QUEUE, ExecTarget, FireItem, Json, PutMode,
+        PutTask, RateLimit, RunContext, RunSource, ShardId, StartRun, Target, TaskSpec, TaskStatus, WorkerName,
+        node_worker,
+    };
+
+    use super::super::testing::leader_context;
+    use super::*;
+    use crate::testing::{OneNode, named, queue_task, webhook};
+
+    /// Its runs share a limit if their payloads are the same.
+    fn limited(limit: u32) -> TaskSpec {
+        let key = "customer-{{ payload }}".to_owned();
+        TaskSpec { concurrency: Some(Concurrency { key, limit }), ..queue_task() }
+    }
+
+    /// Starts a run of the task `a`.
+    fn start() -> Command {
+        let (namespace, what) = ("default".to_owned(), RunSource::Task("a".into()));
+        let (payload, carried) = (Some(Json::from_value(&7.into())), RunContext::default());
+        Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
+    }
+
+    /// Gives the task `a` another definition, and looks for those who may go.
+    async fn update_and_recover(node: &OneNode, spec: TaskSpec) {
+        let (task, mode, begins) = (named("a"), PutMode::Upsert, TaskStatus::Active);
+        let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };
+        node.write(Command::PutTask(Box::new(put))).await;
+        recover_runs(&leader_context(node)).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn changed_concurrency_limit_admits_runs_under_any_key() {
+        let node = OneNode::start().await;
+        node.put("a", limited(1)).await;
+        let start = async || match node.write(start()).await {
+            Reply::Run(started) => started.run,
+            reply => panic!("{reply:?}"),
+        };
+        let runs = [start().await, start().await, start().await, start().await];
+        let queued = || runs.map(|run| node.run(run).waits_for_limit());
+        assert_eq!(queued(), [false, true, true, true]);
+        for (spec, expected) in [(limited(2), [false, false, true, true]), (queue_task(), [false; 4])] {
+            update_and_recover(&node, spec).await;
+            assert_eq!(queued(), expected);
+            let view = node.replica.store().view();
+            assert!(
+                runs.iter().all(|run| !is_unblocked(&view, &node.run(*run)).unwrap()),
+                "there is nobody left to let in"
+            );
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn changed_rate_limit_applies_to_runs_under_any_key() {
+        let rate_limited = |rate: &str| {
+            let key = "customer-{{ payload }}".to_owned();
+            TaskSpec { rate_limit: Some(RateLimit { key, rate: rate.parse().unwrap() }), ..queue_task() }
+        };
+        let node = OneNode::start().await;
+        node.put("a", rate_limited("1/h")).await;
+        node.replica.propose(Lane::Api, vec![start(); 4]).await.unwrap();
+        let waiting = || node.replica.store().view().rate_wait_queue("default", "customer-7").unwrap().waiting;
+        assert_eq!(waiting(), 3);
+        for (spec, left) in [(rate_limited("2/h"), 3), (rate_limited("1000/s"), 0)] {
+            update_and_recover(&node, spec).await;
+            assert_eq!(waiting(), left);
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn recovery_admits_more_runs_than_one_entry_can() {
+        let node = OneNode::start().await;
+        node.put("a", limited(1)).await;
+        node.replica.propose(Lane::Api, vec![start(); 1500]).await.unwrap();
+        let waiting = || node.replica.store().view().concurrency_wait_queue("default", "customer-7").unwrap().waiting;
+        assert_eq!(waiting(), 1499);
+        update_and_recover(&node, limited(2000)).await;
+        assert_eq!(waiting(), 0);
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn run_started_before_any_node_is_up_loses_no_attempt() {
+        let node = OneNode::unregistered().await;
+        let once = TaskSpec { delivery: Delivery::AtMostOnce, ..webhook(Vec::new()) };
+        let late = TaskSpec { deadline: Some(Millis(1)), ..once.clone() };
+        node.put("once", once).await;
+        node.put("late", late).await;
+        let runs = [node.trigger("once").await, node.trigger("late").await];
+        node.clock.shift(2);
+        let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(1))).collect();
+        node.write(Command::NodeUp { node: NodeId(1), incarnation: 1, shards }).await;
+        recover_runs(&leader_context(&node)).await.unwrap();
+        let [once, late] = runs.map(|run| node.run(run));
+        assert_eq!((once.state, once.attempt, once.owner, once.attempts.len()), (RunState::Running, 1, NodeId(1), 0));
+        assert_eq!(late.state, RunState::Failed, "its deadline has passed");
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unowned_attempt_waits_briefly_for_the_feature_level() {
+        let node = OneNode::at_level(Level::PATIENCE).await;
+        node.put("a", webhook(Vec::new())).await;
+        let run = node.trigger("a").await;
+        let scan_after = |millis: u64| {
+            let now = node.run(run).fired_at.saturating_add(Millis(millis));
+            let PageScan { lost, awaits_level, .. } = scan_page(&node.replica.store().view(), None, now).unwrap();
+            (lost.into_iter().map(|line| line.action).collect::<Vec<_>>(), awaits_level)
+        };
+        assert_eq!(scan_after(4999), (Vec::new(), true));
+        assert_eq!(scan_after(5000), (vec![AttemptAction::Repeat], false), "an earlier build may be here to stay");
+        node.write(Command::RaiseLevel { to: Level::PACE }).await;
+        assert_eq!(scan_after(0), (vec![AttemptAction::Return], false));
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn attempts_of_a_lost_node_are_repeated_or_given_up() {
+        let node = OneNode::start().await;
+        node.put("again", webhook(Vec::new())).await;
+        node.put("once", TaskSpec { delivery: Delivery::AtMostOnce, ..webhook(Vec::new()) }).await;
+        node.put("work", queue_task()).await;
+        let lost = [node.trigger("again").await, node.trigger("once").await];
+        let queued = node.trigger("work").await;
+        node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
+        node.write(Command::NodeLost { node: NodeId(1), shards: Vec::new() }).await;
+        let others = [queued, node.trigger("again").await];
+        let before = others.map(|run| node.run(run));
+        let mut recovery = Recovery::default();
+        recovery.tick(&Arc::new(leader_context(&node)));
+        while recovery.scanning.load(Ordering::Acquire) {
+            node.clock.sleep(Duration::from_millis(1)).await;
+        }
+        assert!(!recovery.needs_scan, "once is enough");
+        recovery.request_scan();
+        assert!(recovery.needs_scan);
+        let [again, once] = lost.map(|run| node.run(run));
+        assert_eq!((again.state, again.attempt, again.owner), (RunState::Running, 2, NodeId(2)));
+        assert_eq!((once.state, once.attempt), (RunState::Failed, 1));
+        assert_eq!(others.map(|run| node.run(run)), before);
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn run_pinned_to_a_lost_node_loses_an_attempt() {
+        let node = OneNode::start().await;
+        let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
+        node.put("all", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }).await;
+        node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
+        let worker = WorkerName { namespace: "default".into(), name: "node-2".into() };
+        let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };
+        node.write(Command::HearWorkers { workers: vec![(worker, about)] }).await;
+        let parent = node.trigger("all").await;
+        let (expected, action) = (node.run(parent).token, AttemptAction::Parts);
+        node.write(Command::Attempts { lines: vec![AttemptItem { run: parent, expected, action }] }).await;
+        let task = node.run(parent).parts().expect("it has a part").tasks[0].0;
+        let view = node.replica.store().view();
+        let due = view.task(task).unwrap().and_then(|part| part.next).expect("it is to fire");
+        let (scheduled_at, decision) = (due.scheduled_at, Decision::Fire);
+        let line = FireItem { task, version: 1, scheduled_at, decision, next: None };
+        node.write(Command::Fire { lines: vec![line] }).await;
+        let part = node.replica.store().view().live_runs(Some(parent), 9).unwrap().remove(0);
+
+        recover_runs(&leader_context(&node)).await.unwrap();
+        assert_eq!(node.run(part.id), part, "the node is there");
+        node.write(Command::NodeLost { node: NodeId(2), shards: Vec::new() }).await;
+        let nodes = node.replica.store().view().nodes().unwrap();
+        let pinned_to_lost =
+            ["@exec@node-2", "@exec@node-1", "@exec", "mail@node-2"].map(|queue| targets_lost_node(queue, &nodes));
+        assert_eq!(pinned_to_lost, [true, false, false, false]);
+        recover_runs(&leader_context(&node)).await.unwrap();
+        assert_eq!((node.run(part.id).state, node.run(part.id).attempt), (RunState::Retrying, 1));
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn node_that_removed_itself_is_withdrawn_as_a_worker() {
+        let node = OneNode::start().await;
+        let worker = |id| WorkerName { namespace: "default".into(), name: node_worker(NodeId(id)) };
+        let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };
+        node.write(Command::HearWorkers { workers: vec![(worker(1), about.clone()), (worker(2), about)] }).await;
+        node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
+        let are_registered = async || {
+            withdraw_removed_nodes(&leader_context(&node)).await.unwrap();
+            let view = node.replica.store().view();
+            [1, 2].map(|id| !view.worker(&worker(id)).unwrap().expect("it was heard").about.queues.is_empty())
+        };
+        assert_eq!(are_registered().await, [true, true], "it may have a lease still");
+        node.write(Command::NodeLost { node: NodeId(2), shards: Vec::new() }).await;
+        assert_eq!(are_registered().await, [true, false]);
+        node.stop().await;
+    }
+}

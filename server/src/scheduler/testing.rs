@@ -1,0 +1,40 @@
+//! What a part of the conductor works with, and what it would have the log do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{Command, Millis, NodeId, Timestamp};
+
+use super::decide::decide_expired;
+use super::due_queue::DueQueue;
+use super::proposals::{Proposals, Step};
+use super::window::timer_of_row;
+use super::{Context, SchedulerConfig};
+use crate::testing::OneNode;
+
+/// As if the node had always led.
+pub fn leader_context(node: &OneNode) -> Context {
+    let config = SchedulerConfig { node: NodeId(1), catch_up_rate: 2000, tick: Duration::from_millis(100) };
+    let (replica, clock, plans) = (node.replica.clone(), node.clock.clone(), node.plans.clone());
+    Context { config, replica, clock, plans, metrics: Arc::default(), leader_since: Timestamp::MIN }
+}
+
+/// The commands that are ready to be proposed.
+pub fn drain_commands(context: &Context, proposals: &mut Proposals) -> Vec<Command> {
+    let next = || match proposals.next(context.clock.instant(), true)? {
+        Step::Propose(proposal) => Some(proposal.commands),
+        Step::DecideAgain(_) | Step::Abandon(_) => None,
+    };
+    std::iter::from_fn(next).flatten().collect()
+}
+
+/// What is decided when every timer rings that there has been until now, and how many are left to the backlog.
+pub fn decide_all(context: &Context) -> (Vec<Command>, usize) {
+    let now = context.clock.now();
+    let view = context.replica.store().view();
+    let rows = view.timers(None, now.saturating_add(Millis(1)), usize::MAX).expect("a disk");
+    let (mut queue, mut proposals) = (DueQueue::new(now), Proposals::default());
+    queue.extend(rows.iter().filter_map(timer_of_row).collect(), now);
+    let late = decide_expired(context, &mut queue, now, &mut proposals).expect("a disk");
+    (drain_commands(context, &mut proposals), late.len())
+}

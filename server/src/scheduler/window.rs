@@ -1,0 +1,417 @@
+//! The near future in memory: a timing wheel fed from the time index on disk as its far edge moves, and from the
+//! effects of what is applied meanwhile. What lies beyond the edge waits on disk, and so does most of a flood inside it
+//! ([`SpilledRanges`]), so memory follows the window and not the number of tasks. If more is armed inside than there is room for, the
+//! edge goes back.
+
+use std::time::Duration;
+
+use campanile_model::{LogPosition, Millis, Partition, RunId, TaskId, Timer, Timestamp, Token};
+use campanile_seam::{knob, planted, probe_fill, sometimes};
+use campanile_store::{StoreError, TaskTimer, TimerKey, TimerRow, View};
+use campanile_timer::Wheel;
+
+use super::spilled_ranges::SpilledRanges;
+
+/// How far ahead the wheel is filled.
+const HORIZON: Millis = Millis::from_secs(30);
+/// With so many timers in the wheel, most of what is dense is left on disk.
+pub(super) const CAPACITY: usize = 200_000;
+/// Rows read from the time index in one step.
+pub(super) const STEP: usize = 8192;
+/// Rows read in one go, so that a long read does not hold up what is due.
+const ROWS_PER_FILL: usize = 4 * STEP;
+/// What a step costs at least, in rows.
+const SEEK_COST: usize = 128;
+/// Longest sleep when nothing is due: new timers wake the loop by their effects anyway.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// A timer of the wheel.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WheelTimer {
+    Task(TaskId, TaskTimer),
+    Retry(RunId, Token),
+    Expire(TaskId),
+    Leases(LogPosition),
+}
+
+/// A timer, and when it was due to ring.
+pub(crate) type Expired = (Timestamp, WheelTimer);
+
+pub(crate) struct Window {
+    wheel: Wheel<WheelTimer>,
+    /// Rows up to here, inclusive, are in the wheel (or were); later ones are on disk only.
+    edge: Option<TimerKey>,
+    /// The whole of the index before this instant has been read.
+    filled_until: Timestamp,
+    /// But for these.
+    spilled: SpilledRanges,
+    /// Up to here timers have rung before, here or where another node led: most of their rows are decided.
+    expired_until: Timestamp,
+}
+
+impl Window {
+    /// An empty window that starts at `now`.
+    pub fn new(now: Timestamp) -> Self {
+        let spilled = SpilledRanges::default();
+        Self { wheel: Wheel::new(now), edge: None, filled_until: Timestamp::MIN, spilled, expired_until: now }
+    }
+
+    pub fn len(&self) -> usize {
+        self.wheel.len()
+    }
+
+    /// How long until a timer is due, or the edge is reached; of what was left on disk too, if that is wanted.
+    pub fn until_due(&self, now: Timestamp, include_spilled: bool) -> Duration {
+        let due = if include_spilled { self.first_due() } else { self.first_in_memory() };
+        due.since(now).to_std().min(MAX_SLEEP)
+    }
+
+    /// No timer before this instant has yet to ring, but for those of the backlog.
+    pub fn first_due(&self) -> Timestamp {
+        self.spilled.first_due().into_iter().fold(self.first_in_memory(), Timestamp::min)
+    }
+
+    /// The same, but for what was left on disk inside the window.
+    fn first_in_memory(&self) -> Timestamp {
+        self.wheel.next_deadline().into_iter().fold(self.filled_until, Timestamp::min)
+    }
+
+    pub fn advance(&mut self, now: Timestamp) -> Vec<(Timestamp, WheelTimer)> {
+        let now = if planted!(EarlyFire) { now.saturating_add(Millis(120)) } else { now };
+        let mut due = Vec::new();
+        self.wheel.advance(now, &mut due);
+        due
+    }
+
+    /// Whether something is due that was left on disk.
+    pub fn has_due_spill(&self, now: Timestamp) -> bool {
+        self.spilled.due(now).is_some()
+    }
+
+    /// Reads some of what was left on disk and is due. Returns what rings.
+    pub fn read_spilled(&mut self, view: &View, now: Timestamp) -> Result<Vec<Expired>, StoreError> {
+        let Some(range) = self.spilled.due(now) else { return Ok(Vec::new()) };
+        let step = knob!(WindowStep, STEP);
+        let rows = view.timers(Some(range.after), range.until, step)?;
+        self.spilled.advance(rows.last().filter(|_| rows.len() == step).map(|row| row.key));
+        let mut expired = Vec::new();
+        for (wake_at, armed) in self.undecided_timers(view, &rows)? {
+            if wake_at <= now {
+                expired.push((wake_at, armed));
+            } else {
+                self.wheel.insert(wake_at, armed);
+            }
+        }
+        Ok(expired)
+    }
+
+    pub fn arm_task(&mut self, task: TaskId, wake_at: Timestamp, timer: TaskTimer) {
+        self.arm(TimerKey { wake_at, timer: Timer::Task(task) }, WheelTimer::Task(task, timer));
+    }
+
+    pub fn arm_retry(&mut self, run: RunId, wake_at: Timestamp, token: Token) {
+        self.arm(TimerKey { wake_at, timer: Timer::Retry(run) }, WheelTimer::Retry(run, token));
+    }
+
+    pub fn arm_expiry(&mut self, task: TaskId, wake_at: Timestamp) {
+        self.arm(TimerKey { wake_at, timer: Timer::Expire(task) }, WheelTimer::Expire(task));
+    }
+
+    pub fn arm_leases(&mut self, position: LogPosition, wake_at: Timestamp) {
+        self.arm(TimerKey { wake_at, timer: Timer::Leases(position) }, WheelTimer::Leases(position));
+    }
+
+    /// Takes a timer that lies inside the window; one beyond the edge will be read from disk.
+    fn arm(&mut self, key: TimerKey, armed: WheelTimer) {
+        let inside = key.wake_at < self.filled_until || self.edge.is_some_and(|edge| key <= edge);
+        if !inside || self.spilled.contains(key) {
+            return;
+        }
+        self.wheel.insert(key.wake_at, armed);
+        if self.wheel.len() > 2 * knob!(WindowTimers, CAPACITY) {
+            sometimes!(WindowFull);
+            tracing::debug!(timers = self.wheel.len(), "the wheel is full; what is due last waits on disk");
+            self.shrink(key.partition());
+        }
+        probe_fill!("conductor window", self.wheel.len(), 2 * knob!(WindowTimers, CAPACITY));
+    }
+
+    /// Keeps what is due first. The edge goes back to the rest, which is on disk and is read from there in its time.
+    fn shrink(&mut self, partition: Partition) {
+        let now = self.wheel.now();
+        let mut timers = Vec::with_capacity(self.wheel.len());
+        self.wheel.advance(Timestamp::LAST, &mut timers);
+        let (until, _) = timers[knob!(WindowTimers, CAPACITY)];
+        self.wheel.clear(now);
+        for (wake_at, armed) in timers.into_iter().take_while(|(wake_at, _)| *wake_at < until) {
+            self.wheel.insert(wake_at, armed);
+        }
+        self.spilled.truncate(until);
+        self.filled_until = until;
+        self.edge = Some(TimerKey::before(partition, until));
+        // It may have gone back behind what has rung.
+        self.expired_until = self.expired_until.max(now);
+    }
+
+    /// Whether the edge has come too near, and there is room.
+    pub fn needs_fill(&self, now: Timestamp) -> bool {
+        let far_enough = now.saturating_add(Millis(knob!(WindowHorizon, HORIZON).0 / 4 * 3));
+        // Filling ends here, and is not to go beyond twice the capacity.
+        self.filled_until < far_enough && self.wheel.len() < knob!(WindowTimers, CAPACITY) / 2 * 3
+    }
+
+    /// Whether what is due by now has yet to be read.
+    pub fn is_at_edge(&self, now: Timestamp) -> bool {
+        self.filled_until <= now
+    }
+
+    /// Moves the edge towards `now` plus the horizon. Rows before `from` are the backlog's.
+    /// `waiting` have rung and are in memory still: with them the wheel may be full.
+    pub fn fill(&mut self, view: &View, from: Timestamp, now: Timestamp, waiting: usize) -> Result<(), StoreError> {
+        let until = now.saturating_add(knob!(WindowHorizon, HORIZON));
+        let mut read = 0;
+        while read < ROWS_PER_FILL && self.needs_fill(now) {
+            read += self.step(view, from, until, waiting)?.max(SEEK_COST);
+        }
+        Ok(())
+    }
+
+    /// Reads the next rows, fewer once the wheel is full. Returns how many.
+    fn step(&mut self, view: &View, from: Timestamp, until: Timestamp, waiting: usize) -> Result<usize, StoreError> {
+        let after = self.edge.or(Some(TimerKey::before(view.partition(), from)));
+        let capacity = knob!(WindowTimers, CAPACITY);
+        let is_full = self.wheel.len() + waiting >= capacity;
+        let step = if is_full { (capacity / 400).max(1) } else { knob!(WindowStep, STEP).min(capacity / 2) };
+        let rows = view.timers(after, until, step)?;
+        for (wake_at, armed) in self.undecided_timers(view, &rows)? {
+            self.wheel.insert(wake_at, armed);
+        }
+        probe_fill!("conductor window", self.wheel.len(), 2 * knob!(WindowTimers, CAPACITY));
+        match (rows.first(), rows.last()) {
+            (Some(first), Some(last)) if rows.len() == step => {
+                sometimes!(WindowInSteps);
+                let resume_at = if is_full { self.spilled.spill_if_dense(first.key.wake_at, last.key) } else { None };
+                sometimes!(BurstLeftOnDisk, resume_at.is_some());
+                // Everything with an earlier instant than the last row has been read.
+                self.filled_until = resume_at.unwrap_or(last.key.wake_at);
+                self.edge = Some(resume_at.map_or(last.key, |until| TimerKey::before(view.partition(), until)));
+            }
+            _ => {
+                self.edge = Some(TimerKey::before(view.partition(), until));
+                self.filled_until = until;
+            }
+        }
+        Ok(rows.len())
+    }
+
+    /// What of these rows is to ring. Those that were decided before they were read stay out of the log: there can be more of
+    /// them than it takes in seconds, and what is due now would wait behind them.
+    fn undecided_timers(&self, view: &View, rows: &[TimerRow]) -> Result<Vec<Expired>, StoreError> {
+        let (old, new) = rows.split_at(rows.partition_point(|row| row.key.wake_at <= self.expired_until));
+        let tasks: Vec<TaskId> = old.iter().filter_map(task_of_row).collect();
+        let mut states = view.tasks(&tasks)?.into_iter();
+        let mut timers = Vec::with_capacity(rows.len());
+        for row in old {
+            let state = task_of_row(row).and_then(|_| states.next()).flatten();
+            let is_undecided = match row.key.timer {
+                Timer::Task(_) => view.is_pending(row, state.as_ref())?,
+                Timer::Expire(_) => state.is_some(),
+                // They are compared with their runs when they ring.
+                Timer::Retry(_) | Timer::Leases(_) => true,
+            };
+            if is_undecided {
+                timers.extend(timer_of_row(row));
+            }
+        }
+        timers.extend(new.iter().filter_map(timer_of_row));
+        Ok(timers)
+    }
+}
+
+/// The task whose row says whether the timer has been decided.
+pub(super) fn task_of_row(row: &TimerRow) -> Option<TaskId> {
+    match row.key.timer {
+        Timer::Task(task) | Timer::Expire(task) => Some(task),
+        Timer::Retry(_) | Timer::Leases(_) => None,
+    }
+}
+
+/// The timer of a row of the time index, and when it rings.
+pub(crate) fn timer_of_row(row: &TimerRow) -> Option<Expired> {
+    let armed = match row.key.timer {
+        Timer::Task(task) => WheelTimer::Task(task, row.task?),
+        Timer::Retry(run) => WheelTimer::Retry(run, row.token?),
+        Timer::Expire(task) => WheelTimer::Expire(task),
+        Timer::Leases(position) => WheelTimer::Leases(position),
+    };
+    Some((row.key.wake_at, armed))
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{Command, Decision, FireItem, Next, Outcome, Reply, Schedule};
+    use campanile_store::Store;
+    use campanile_store::engine::MemDisk;
+
+    use super::*;
+    use crate::testing::{OneNode, at, webhook};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn timer_expires_once_whether_read_or_armed_by_an_effect() {
+        let node = OneNode::start().await;
+        let once = |secs| webhook(vec![Schedule::At(at(secs))]);
+        for secs in [10, 29, 31, 90] {
+            node.put(&format!("read-{secs}"), once(secs)).await;
+        }
+        let (mut window, mut expired, mut filled) = (Window::new(at(0)), Vec::new(), Vec::new());
+        for now in 0..=100 {
+            if window.needs_fill(at(now)) {
+                window.fill(&node.replica.store().view(), at(-10), at(now), 0).unwrap();
+                filled.push(now);
+            }
+            if now == 5 {
+                for secs in [20, 30, 40] {
+                    let id = node.put(&format!("heard-{secs}"), once(secs)).await;
+                    let task = node.replica.store().view().task(id).unwrap().unwrap();
+                    let next = Next { scheduled_at: at(secs), due_at: at(secs) };
+                    window.arm_task(id, at(secs), TaskTimer::of(&task, next));
+                }
+            }
+            expired.extend(window.advance(at(now)).into_iter().map(|(wake_at, _)| (now, wake_at)));
+        }
+        assert_eq!(expired, [10, 20, 29, 30, 31, 40, 90].map(|secs| (secs, at(secs))));
+        assert_eq!(filled[..3], [0, 8, 16], "when a quarter of it has passed");
+        node.stop().await;
+    }
+
+    /// At second 0, from an index in which nothing is.
+    fn empty_window() -> Window {
+        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
+        let mut window = Window::new(at(0));
+        window.fill(&store.view(), at(0), at(0), 0).expect("a disk");
+        window
+    }
+
+    #[test]
+    fn empty_window_sleeps_a_second_or_until_its_edge() {
+        let (window, after) = (empty_window(), |millis| at(0).saturating_add(Millis(millis)));
+        for (millis, sleeps) in [(0, 1000), (29_000, 1000), (29_001, 999), (30_000, 0), (31_000, 0)] {
+            assert_eq!(window.until_due(after(millis), true), Duration::from_millis(sleeps), "{millis} ms later");
+        }
+        assert_eq!([29_999, 30_000].map(|millis| window.is_at_edge(after(millis))), [false, true]);
+        assert_eq!([7500, 7501].map(|millis| window.needs_fill(after(millis))), [false, true]);
+    }
+
+    #[test]
+    fn until_due_includes_spilled_ranges_only_on_request() {
+        let mut window = empty_window();
+        let last = TimerKey { wake_at: at(10), timer: Timer::Expire(TaskId(1)) };
+        assert!(window.spilled.spill_if_dense(at(10), last).is_some());
+        let just_before = at(10).saturating_sub(Millis(400));
+        let waits = [true, false].map(|include_spilled| window.until_due(just_before, include_spilled));
+        assert_eq!(waits, [Duration::from_millis(400), MAX_SLEEP]);
+    }
+
+    #[test]
+    fn full_window_stops_filling_and_keeps_the_earliest_timers() {
+        let (store, mut window) = (Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap(), empty_window());
+        let last_loaded = TimerKey { wake_at: at(27), timer: Timer::Expire(TaskId(9)) };
+        assert!(window.spilled.spill_if_dense(at(27), last_loaded).is_some() && window.advance(at(1)).is_empty());
+        let arm = |window: &mut Window, count: usize, secs| {
+            (0..count).for_each(|_| window.arm_expiry(TaskId(1), at(secs)));
+            window.len()
+        };
+        arm(&mut window, CAPACITY / 2 * 3 - 1, 20);
+        assert!(window.needs_fill(at(10)));
+        arm(&mut window, 1, 20);
+        assert!(!window.needs_fill(at(10)));
+        window.fill(&store.view(), at(0), at(10), 0).unwrap();
+        assert_eq!((arm(&mut window, CAPACITY / 2, 15), window.filled_until), (2 * CAPACITY, at(30)));
+        assert_eq!((arm(&mut window, 1, 25), window.filled_until), (CAPACITY / 2, at(20)), "the rest is on disk");
+        assert_eq!((window.spilled.first_due(), window.expired_until), (None, at(1)), "all of it, to be read anew");
+        assert_eq!([20, 19].map(|secs| arm(&mut window, 1, secs)), [CAPACITY / 2, CAPACITY / 2 + 1]);
+        assert_eq!([19, 20].map(|secs| window.is_at_edge(at(secs))), [false, true]);
+        assert!(window.needs_fill(at(10)));
+        assert_eq!(window.advance(at(15)).len(), CAPACITY / 2);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn decided_timers_are_not_loaded_again() {
+        let node = OneNode::start().await;
+        let task = node.put("first", webhook(vec![Schedule::At(at(1))])).await;
+        node.put("second", webhook(vec![Schedule::At(at(2))])).await;
+        node.put("hook", webhook(Vec::new())).await;
+        let run = node.trigger("hook").await;
+        node.end(run, Outcome::Retry { after: Millis::from_secs(3), timed_out: false }).await;
+        node.clock.shift(5000);
+        let line = FireItem { task, version: 1, scheduled_at: at(1), decision: Decision::Fire, next: None };
+        assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
+        // Up to then timers have rung where another node led.
+        for until in [at(1), at(5)] {
+            let mut window = Window::new(until);
+            window.fill(&node.replica.store().view(), at(0), at(5), 0).unwrap();
+            let mut expired: Vec<Timestamp> = window.advance(at(5)).into_iter().map(|(wake_at, _)| wake_at).collect();
+            expired.sort_unstable();
+            assert_eq!(expired, [at(2), at(3)], "until {until}");
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn full_wheel_reads_small_pages_and_resumes_at_its_edge() {
+        let (node, few, half) = (OneNode::start().await, CAPACITY / 400, CAPACITY / 2);
+        let due = |index: usize| at(10).saturating_add(Millis(index as u64));
+        let puts = (0..=few).map(|index| {
+            let (node, name, spec) = (&node, format!("t-{index}"), webhook(vec![Schedule::At(due(index))]));
+            async move { node.put(&name, spec).await }
+        });
+        let tasks = futures::future::join_all(puts).await;
+        let view = node.replica.store().view();
+        for (armed, waiting, read) in [(half, half - 1, few + 1), (half, half, few), (0, CAPACITY, few)] {
+            let mut window = Window::new(at(0));
+            for _ in 0..armed {
+                window.wheel.insert(at(20), WheelTimer::Expire(TaskId(1)));
+            }
+            assert_eq!(window.step(&view, at(0), at(30), waiting).unwrap(), read, "{armed} armed, {waiting} waiting");
+            if read == few {
+                let last = few - 1;
+                assert_eq!((window.filled_until, window.len()), (due(last), armed + few));
+                // The last one that was read is armed anew, and the one after it will be read.
+                for index in [last, few] {
+                    let next = Next { scheduled_at: due(index), due_at: due(index) };
+                    let (version, one_shot, grace) = (1, true, Millis(0));
+                    let timer = TaskTimer { version, next, one_shot, period: None, paused: false, grace };
+                    window.arm_task(tasks[index], due(index), timer);
+                }
+                assert_eq!(window.len(), armed + few + 1);
+            }
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn spilled_range_is_read_when_due() {
+        let node = OneNode::start().await;
+        // A wheel that is full takes so many of them in one step.
+        let (loaded, shortly_after) = (CAPACITY / 400, at(10).saturating_add(Millis(50)));
+        let dense = loaded + 50;
+        let dues = std::iter::repeat_n(at(10), dense).chain([shortly_after, at(20)]);
+        let puts = dues.enumerate().map(|(number, due)| {
+            let (node, name, spec) = (&node, format!("t-{number}"), webhook(vec![Schedule::At(due)]));
+            async move { node.put(&name, spec).await }
+        });
+        futures::future::join_all(puts).await;
+        let (view, mut window) = (node.replica.store().view(), Window::new(at(0)));
+        window.fill(&view, at(0), at(0), CAPACITY).unwrap();
+        assert_eq!(window.len(), loaded + 1, "and what comes after them");
+        let expired = [at(9), at(10), shortly_after, at(20)].map(|now| {
+            let mut expired = window.advance(now).len();
+            while window.has_due_spill(now) {
+                expired += window.read_spilled(&view, now).unwrap().len();
+            }
+            expired
+        });
+        assert_eq!(expired, [0, dense, 1, 1]);
+        node.stop().await;
+    }
+}

@@ -1,0 +1,330 @@
+//! Tokens and roles, the audit, and callers who ask who they are.
+
+use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, TokenCreated, TokenView, Whoami};
+use campanile_model::{
+    AccessToken, Actor, AuditRow, Authenticated, Code, Command, Grant, Level, Millis, ROLES, Right, Rights, Role,
+    TaskName, Timestamp, built_in_role, limits,
+};
+use campanile_raft::Lane;
+use campanile_store::{AuditQuery, View};
+
+use super::tasks::Listed;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+use crate::auth::{FileToken, check_no_escalation, new_token, read_token};
+use crate::definition::check_queue_name;
+
+impl Service {
+    /// Makes a token, whose secret is in the answer and nowhere else. Nobody gives what he may not do himself.
+    pub async fn create_token(&self, by: &Principal, create: CreateToken) -> ServiceResult<TokenCreated> {
+        let CreateToken { name, grants, expires_in } = create;
+        check_access_name("name", &name)?;
+        check_grants(&grants)?;
+        if expires_in == Some(Millis(0)) {
+            return Err(ServiceError::field(
+                Code::InvalidField,
+                "expires_in",
+                "such a token would have expired already",
+            ));
+        }
+        // A role may have been made a moment ago.
+        self.barrier(Consistency::Linearizable).await?;
+        let view = self.view();
+        let given = Rights::of(&grants, |role| view.role(role))?;
+        check_queues(&given)?;
+        check_no_escalation(by.rights(), &given, "token").map_err(|rejection| rejection.with_field("grants"))?;
+        let (secret, hash) = new_token(&name);
+        let maker = &by.actor().name;
+        let token = maker.strip_prefix("token:").map(|name| view.token(name)).transpose()?.flatten();
+        // A chain of tokens goes back to one who answers for all of them.
+        let created_by = token.as_ref().and_then(AccessToken::maker).unwrap_or(maker).to_owned();
+        let created_at = self.clock.now();
+        let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
+        check_lifetime(&view, by, (&grants, &given), expires_at)?;
+        let mut makers = Vec::new();
+        if let Some(parent) = token.filter(|_| view.level() >= Level::V16) {
+            makers = if parent.makers.is_empty() { vec![parent.created_by] } else { parent.makers };
+            makers.push(maker.clone());
+            makers.drain(..makers.len().saturating_sub(limits::TOKEN_MAKERS));
+        }
+        let token = AccessToken { hash, grants, created_at, created_by, expires_at, used_at: None, makers };
+        self.write(by, Command::CreateToken { name: name.clone(), token: Box::new(token.clone()) }).await?;
+        Ok(TokenCreated { secret, token: TokenView::new(name, token) })
+    }
+
+    pub async fn list_tokens(&self, consistency: Consistency) -> ServiceResult<Vec<TokenView>> {
+        self.barrier(consistency).await?;
+        Ok(self.view().tokens()?.into_iter().map(|(name, row)| TokenView::new(name, row)).collect())
+    }
+
+    pub async fn get_token(&self, name: &str, consistency: Consistency) -> ServiceResult<TokenView> {
+        self.barrier(consistency).await?;
+        match self.view().token(name)? {
+            Some(row) => Ok(TokenView::new(name.to_owned(), row)),
+            None => Err(ServiceError::new(Code::TokenNotFound, format!("there is no token {name:?}"))),
+        }
+    }
+
+    /// From the answer on, no node lets anything into the log that comes with it. Who has found a token somewhere may give that instead of
+    /// its name.
+    pub async fn revoke_token(&self, by: &Principal, name: String) -> ServiceResult<()> {
+        let name = match read_token(&name) {
+            None => name,
+            Some((token_name, hash)) => {
+                self.barrier(Consistency::Linearizable).await?;
+                if self.view().token(token_name)?.is_none_or(|stored| stored.hash != hash) {
+                    let message =
+                        format!("no token {token_name:?} has this secret: it was revoked, or is in the nodes' files");
+                    return Err(ServiceError::new(Code::TokenNotFound, message));
+                }
+                token_name.to_owned()
+            }
+        };
+        self.write(by, Command::RevokeToken { name }).await.map(drop)
+    }
+
+    /// Revokes the tokens that a caller made, directly or through other tokens, including those made meanwhile.
+    pub async fn revoke_tokens_made_by(&self, by: &Principal, maker: &str) -> ServiceResult<Vec<TokenView>> {
+        if !maker.contains(':') {
+            let message = format!(
+                "{maker:?} is not a caller as the audit names it, such as token:ci, file:admin or jwt:corp:anna"
+            );
+            return Err(ServiceError::field(Code::InvalidField, "made_by", message));
+        }
+        let mut revoked: Vec<TokenView> = Vec::new();
+        loop {
+            self.barrier(Consistency::Linearizable).await?;
+            // A token of an older level names only one maker.
+            let has_revoked_maker = |token: &AccessToken| {
+                let name = token.created_by.strip_prefix("token:");
+                revoked.iter().any(|parent| name == Some(&parent.name) && parent.created_at <= token.created_at)
+            };
+            let found = self
+                .view()
+                .tokens()?
+                .into_iter()
+                .filter(|(_, token)| token.descends_from(maker) || has_revoked_maker(token));
+            let (own, others): (Vec<_>, Vec<_>) =
+                found.partition(|(name, _)| by.actor().name.strip_prefix("token:") == Some(name));
+            // The caller's own token goes last.
+            let is_last = others.is_empty();
+            for (name, token) in if is_last { own } else { others } {
+                match self.write(by, Command::RevokeToken { name: name.clone() }).await {
+                    Err(error) if error.0.code != Code::TokenNotFound => return Err(error),
+                    _ => revoked.push(TokenView::new(name, token)),
+                }
+            }
+            if is_last {
+                return Ok(revoked);
+            }
+        }
+    }
+
+    /// Gives a token of the nodes' files a new secret. The log retires the old secret, so no file has to change.
+    pub async fn replace_file_token(&self, by: &Principal, name: String) -> ServiceResult<TokenCreated> {
+        let Some(FileToken { hash: Some(retired), grants, .. }) = self.auth.file_token(&name) else {
+            return Err(ServiceError::new(
+                Code::TokenNotFound,
+                format!("the file of --tokens has no token {name:?} with a secret"),
+            ));
+        };
+        self.check_not_limited(by).await?;
+        let (secret, current) = new_token(&name);
+        self.write(
+            by,
+            Command::ReplaceFileToken { name: name.clone(), retired: retired.into(), current: current.into() },
+        )
+        .await?;
+        let (created_at, created_by) = (self.clock.now(), by.to_string());
+        Ok(TokenCreated {
+            secret,
+            token: TokenView { name, grants, created_at, created_by, expires_at: None, used_at: None },
+        })
+    }
+
+    /// Refuses a caller whose tokens must expire with it: changing a role or a token of the files would lift that limit.
+    async fn check_not_limited(&self, by: &Principal) -> ServiceResult<()> {
+        self.barrier(Consistency::Linearizable).await?;
+        match limiting_role(&self.view(), by.grants())? {
+            Some(role) => Err(ServiceError::new(
+                Code::Forbidden,
+                format!("role {role:?} has tokens_expire_with_maker, and forbids this"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Those that there always are, and then those that somebody has made.
+    pub async fn list_roles(&self, consistency: Consistency) -> ServiceResult<Vec<RoleView>> {
+        self.barrier(consistency).await?;
+        let built_in =
+            ROLES.map(|(name, rights)| (name.to_owned(), Role { rights: rights.to_vec(), ..Role::default() }));
+        Ok(built_in.into_iter().chain(self.view().roles()?).map(|(name, role)| RoleView::new(name, role)).collect())
+    }
+
+    pub async fn put_role(&self, by: &Principal, name: String, put: RoleBody) -> ServiceResult<RoleView> {
+        check_access_name("name", &name)?;
+        check_not_built_in(&name)?;
+        let mut rights = put.rights;
+        rights.sort_unstable();
+        rights.dedup();
+        // With all that there is to them: to work, for one, is for all queues.
+        let missing = rights.iter().find(|right| !by.rights().cover(&Rights::everywhere(vec![**right])));
+        if let Some(right) = missing {
+            let message = format!("a role may have no rights that its maker does not have, such as {right}");
+            return Err(ServiceError::field(Code::Forbidden, "rights", message));
+        }
+        self.check_not_limited(by).await?;
+        let was_limited = self.view().role(&name)?.is_some_and(|role| role.tokens_expire_with_maker);
+        let role = Role { rights, tokens_expire_with_maker: put.tokens_expire_with_maker.unwrap_or(was_limited) };
+        self.write(by, Command::PutRole { name: name.clone(), role: role.clone() }).await?;
+        Ok(RoleView::new(name, role))
+    }
+
+    pub async fn delete_role(&self, by: &Principal, name: String) -> ServiceResult<()> {
+        check_not_built_in(&name)?;
+        self.check_not_limited(by).await?;
+        self.write(by, Command::DeleteRole { name }).await.map(drop)
+    }
+
+    /// Who has done what, the newest first.
+    pub async fn list_audit(&self, query: AuditQuery, consistency: Consistency) -> ServiceResult<Listed<AuditView>> {
+        self.barrier(consistency).await?;
+        let page = self.read("", move |view| Ok(view.list_audit(&query)?)).await?;
+        Ok((page.items.into_iter().map(|(at, row)| AuditView::new(at, row)).collect(), page.next))
+    }
+
+    pub fn whoami(&self, by: &Principal) -> Whoami {
+        Whoami { name: by.actor().name.clone(), grants: by.grants().to_vec(), expires_at: by.expires_at() }
+    }
+
+    /// Refuses what somebody may not do, by all that was written before: for what the cluster does for him in steps of its own.
+    pub(super) async fn reauthorize(&self, by: &Principal, command: &Command) -> ServiceResult<()> {
+        if !self.auth.is_enabled() {
+            return Ok(());
+        }
+        self.barrier(Consistency::Linearizable).await?;
+        let authenticated = Command::By(Box::new(Authenticated { by: by.actor().clone(), command: command.clone() }));
+        Ok(self.auth.authorize(&self.view(), self.clock.now(), &authenticated)?)
+    }
+
+    /// What such steps are written down by, beside the first of them. Nothing, where nobody is asked who he is, or the cluster goes on by
+    /// itself.
+    pub(super) fn audit_command(&self, by: &Principal, action: &str, task: &TaskName) -> Option<Command> {
+        if !self.auth.is_enabled() || by.is_cluster() || self.view().level() < Level::ACCESS {
+            return None;
+        }
+        let TaskName { namespace, name } = task.clone();
+        let (by, action, namespace) = (by.actor().clone(), action.to_owned(), Some(namespace));
+        Some(Command::Audit {
+            rows: vec![AuditRow { by, did: action, namespace, to: name, count: 1, ..AuditRow::default() }],
+        })
+    }
+
+    /// Writes down what was done beside the log, or was not.
+    pub(super) async fn audit(&self, by: &Principal, action: &str, resource: String, result: &ServiceResult<()>) {
+        let refused = result.as_ref().err().map(|error| error.0.code);
+        // Without a leader nothing is done, and nothing written.
+        if !self.auth.is_enabled() || self.replica.levels().current() < Level::ACCESS || refused == Some(Code::NoLeader)
+        {
+            return;
+        }
+        let by: Actor = by.actor().clone();
+        let row = AuditRow { by, did: action.to_owned(), to: resource, refused, count: 1, ..AuditRow::default() };
+        if let Err(error) = self.replica.propose(Lane::Backlog, vec![Command::Audit { rows: vec![row.clone()] }]).await
+        {
+            tracing::warn!(%error, action, "what was done is not written down yet");
+            self.auth.queue_audit_row(row);
+        }
+    }
+}
+
+/// The first of these roles that has `tokens_expire_with_maker`.
+fn limiting_role<'g>(view: &View, grants: &'g [Grant]) -> ServiceResult<Option<&'g str>> {
+    for grant in grants {
+        if view.role(&grant.role)?.is_some_and(|role| role.tokens_expire_with_maker) {
+            return Ok(Some(&grant.role));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a token that would outlive its maker, or could make such a token, if a role of the maker forbids that.
+fn check_lifetime(
+    view: &View,
+    by: &Principal,
+    (grants, given): (&[Grant], &Rights),
+    expires_at: Option<Timestamp>,
+) -> ServiceResult<()> {
+    let Some(role) = limiting_role(view, by.grants())? else { return Ok(()) };
+    if let Some(latest) = by.expires_at().filter(|latest| expires_at.is_none_or(|at| at > *latest)) {
+        let message = format!("role {role:?} forbids a token that outlives its maker: it must expire by {latest}");
+        return Err(ServiceError::field(Code::Forbidden, "expires_in", message));
+    }
+    if given.may(Right::Access, None) && limiting_role(view, grants)?.is_none() {
+        let message = format!(
+            "a token that may make tokens must have a role with tokens_expire_with_maker too, such as {role:?}"
+        );
+        return Err(ServiceError::field(Code::Forbidden, "grants", message));
+    }
+    Ok(())
+}
+
+/// A name that fits a path, a header, and a token's text.
+pub(super) fn check_access_name(field: &str, name: &str) -> ServiceResult<()> {
+    if name.len() > limits::ACCESS_NAME_BYTES {
+        let message = format!("the name has {} bytes, the limit is {}", name.len(), limits::ACCESS_NAME_BYTES);
+        return Err(ServiceError::field(Code::LimitExceeded, field, message));
+    }
+    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+    if !name.chars().all(allowed) || !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        let message = format!("{name:?} is no name: a-z, 0-9, - and . are allowed, the first a letter or digit");
+        return Err(ServiceError::field(Code::InvalidField, field, message));
+    }
+    Ok(())
+}
+
+/// Refuses queues where nobody claims runs: a reader of one queue reads them all. A role that is not there is refused as such.
+fn check_queues(given: &Rights) -> ServiceResult<()> {
+    let Rights::Granted(all) = given else { return Ok(()) };
+    let may_claim = all.iter().any(|grant| grant.rights.contains(&Right::Work) || grant.rights.is_empty());
+    if may_claim || all.iter().all(|grant| grant.queues.is_empty()) {
+        return Ok(());
+    }
+    let message = "queues are for who claims runs, which none of these roles lets: it takes the right work";
+    Err(ServiceError::field(Code::InvalidField, "grants", message))
+}
+
+fn check_not_built_in(role: &str) -> ServiceResult<()> {
+    if built_in_role(role).is_none() {
+        return Ok(());
+    }
+    let message = format!("{role:?} is built in: every cluster has it, and it stays as it is");
+    Err(ServiceError::field(Code::InvalidField, "name", message))
+}
+
+fn check_grants(grants: &[Grant]) -> ServiceResult<()> {
+    if grants.is_empty() {
+        return Err(ServiceError::field(Code::InvalidField, "grants", "a token without grants can do nothing"));
+    }
+    if grants.len() > limits::GRANTS {
+        let message = format!("there are {}, the limit is {}", grants.len(), limits::GRANTS);
+        return Err(ServiceError::field(Code::LimitExceeded, "grants", message));
+    }
+    for (index, grant) in grants.iter().enumerate() {
+        let field = format!("grants[{index}]");
+        if grant.queues.len() > limits::CLAIM_QUEUES {
+            let message = format!("there are {}, the limit is {}", grant.queues.len(), limits::CLAIM_QUEUES);
+            return Err(ServiceError::field(Code::LimitExceeded, format!("{field}.queues"), message));
+        }
+        for queue in &grant.queues {
+            check_queue_name(&format!("{field}.queues"), queue)?;
+        }
+        let cluster_only =
+            built_in_role(&grant.role).filter(|rights| rights.iter().all(|right| right.is_cluster_wide()));
+        if cluster_only.is_some() && grant.namespace.is_some() {
+            let message = format!("{:?} is a role for the cluster, and has no rights in a namespace", grant.role);
+            return Err(ServiceError::field(Code::InvalidField, field, message));
+        }
+    }
+    Ok(())
+}

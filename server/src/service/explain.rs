@@ -1,0 +1,554 @@
+//! Why a run is where it is.
+
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
+
+use campanile_model::api::{EndedRun, Why, WhyView};
+use campanile_model::{
+    Admission, AttemptResult, BlockedOn, Code, Concurrency, EXCLUDED_NODES_LABEL, EXEC_QUEUE, HANDLER_QUEUE, Labels,
+    NodeId, OnEndState, QueueBinding, QueueStage, Run, RunId, RunPolicyState, RunState, TaskName, TaskSpec, Timestamp,
+    WorkerOrder, effective_wait_start, excluded_nodes, labels_match, limits, templates,
+};
+use campanile_raft::RunQuery;
+use campanile_store::{RunBlob, View, WorkerQuery};
+
+use super::selectors::serves;
+use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
+
+/// Of the live runs, so many are looked at for those that another one waits for, the oldest first. No index has them.
+const MAX_SCANNED: usize = 10_000;
+/// Of those, so many are named.
+const MAX_LISTED: usize = 3;
+/// And so many are read together.
+const READ_BATCH: usize = 1000;
+/// Why a task has not followed a run though it is there, and the run's outcome makes its keys.
+const SUCCESSOR_REJECTED: &str = "there was no room for one more run of it, or its `dedup` key was taken";
+
+impl Service {
+    /// What a run is waiting for.
+    pub async fn explain_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> ServiceResult<WhyView> {
+        // Whether it is there, and of this namespace.
+        self.get_run(namespace, run, consistency).await?;
+        let now = self.clock.now();
+        let reason = self.read(namespace, move |view| {
+            let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {run}"));
+            let row = view.run(run)?.ok_or_else(missing)?;
+            let (why, mut detail, until) = Self::reason(view, &row, now)?;
+if let returns @ 1.. = row.returns() {
+let times = if returns == 1 { "once".to_owned() } else { format!("{returns} times") };
+let _ = write!(detail, "; it was returned to its queue {times}, because the worker that claimed it sent no first heartbeat within {}", limits::CONFIRM_WITHIN);
+}
+            let is_webhook = row.state == RunState::Running && row.work.is_none() && row.shards().is_none();
+            Ok((WhyView { state: row.state, why, detail, until }, is_webhook.then_some(row.owner)))
+        });
+        let (mut why, delivering_node) = reason.await?;
+        if self.disk_full.load(Ordering::Relaxed) && !why.state.is_finished() {
+            let _ = write!(
+                why.detail,
+                "; the disk of node {} is nearly full, so it refuses new tasks and triggers",
+                self.node
+            );
+        }
+        let Some(node) = delivering_node else { return Ok(why) };
+        let held_by = if node == self.node {
+            Ok(self.deliveries.blocking_limit(run).await)
+        } else {
+            self.replica.query_run(node, run, RunQuery::BlockedBy).await.map(|reply| reply.blocked_by)
+        };
+        match held_by {
+            Ok(None) => {}
+            Ok(Some(held_by)) => {
+                why.why = Why::ConcurrencyReached;
+                why.detail = format!("it waits for a connection of node {node}: {held_by}");
+            }
+            Err(error) => {
+                why.detail.push_str(&format!(", or has it wait for a connection: it does not say which ({error})"));
+            }
+        }
+        Ok(why)
+    }
+
+    /// Adds to a refusal with `run_live` what the run is waiting for, if it is still in a state that is refused.
+    pub async fn add_explanation(
+        &self,
+        by: &Principal,
+        namespace: &str,
+        run: RunId,
+        error: ServiceError,
+        is_blocking: fn(RunState) -> bool,
+    ) -> ServiceError {
+        if error.0.code != Code::RunLive || !by.may_read(namespace) {
+            return error;
+        }
+        match self.explain_run(namespace, run, Consistency::Linearizable).await {
+            Ok(why) => append_detail(error, &why, is_blocking),
+            Err(_) => error,
+        }
+    }
+
+    fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
+        Ok(match run.state {
+            RunState::Running => match run.lease() {
+                Some(lease) => (Why::Running, format!("worker {:?} has it", lease.worker), Some(lease.until)),
+                None => match run.shards().zip(run.parts()) {
+                    Some(((total, _), parts)) => {
+                        let ended = parts.succeeded + parts.failed;
+                        let detail =
+                            format!("{ended} of its {total} parts have ended: tasks with campanile/part-of={}", run.id);
+                        (Why::Running, detail, None)
+                    }
+                    None => (Why::Running, format!("node {} delivers it", run.owner), None),
+                },
+            },
+            RunState::Retrying => {
+                let error = last_error(run);
+                let detail = format!("an attempt failed{error}; the next one is due later, or begins with retry-now");
+                (Why::Retrying, detail, run.retry_at)
+            }
+            RunState::Pending if run.retry_at.is_some() && run.returns() > 0 => {
+                (Why::Retrying, "it can be claimed again after a delay".into(), run.retry_at)
+            }
+            RunState::Pending if run.retry_at.is_some() => {
+                let rate = run.flow.as_ref().and_then(|flow| flow.flow.rate.clone());
+                let rate_text = rate.map_or_else(String::new, |limit| format!("{} of key {:?}", limit.rate, limit.key));
+                (Why::RateReached, format!("attempts may begin at {rate_text}"), run.retry_at)
+            }
+            RunState::Pending if run.waits_for_rate() => describe_rate_wait(view, run)?,
+            RunState::Pending if run.blocked_on() == Some(BlockedOn::Turn) => {
+                let first = view.combined_queue_heads(run)?;
+                let Some(next) = next_admitted(&first).filter(|next| next.blocked_on() != Some(BlockedOn::Turn)) else {
+                    return Ok((Why::InLine, "others with the same keys go first".into(), None));
+                };
+                // That waits for what they all lack.
+                let (why, detail, _) = Self::reason(view, next, now)?;
+                (why, format!("run {} has the same keys and goes first: {detail}", next.id), None)
+            }
+            RunState::Pending if run.waits_for_limit() => {
+                (Why::ConcurrencyReached, describe_concurrency_wait(view, run)?, None)
+            }
+            RunState::Pending => {
+                let work = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
+                let Some(work) = work else {
+                    // A task whose runs wait for each other has a list of them.
+                    let live = view.task(run.task)?.map(|task| task.live).unwrap_or_default();
+                    let before = list_runs(live.into_iter().filter(|other| *other < run.id));
+                    return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
+                };
+                let (namespace, name) = (&work.route.namespace, &work.route.queue);
+                let Some(queue) = view.queue(namespace, name)? else {
+                    return Ok((Why::InLine, format!("it waits in queue {name:?}"), None));
+                };
+                let full = queue.settings.concurrency.filter(|max| queue.leased >= u64::from(*max));
+                let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
+                if queue.settings.paused {
+                    (Why::QueuePaused, format!("queue {name:?} is paused"), None)
+                } else if let Some(max) = full {
+                    let is_same = |route: &QueueBinding| (&route.namespace, &route.queue) == (namespace, name);
+                    let of_queue = |run: &Run| run.work.as_ref().is_some_and(|work| is_same(&work.route));
+                    let holders = list_matching_runs(view, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
+                    let detail =
+                        format!("workers have {} runs of queue {name:?}{holders}, and {max} are allowed", queue.leased);
+                    (Why::ConcurrencyReached, detail, None)
+                } else if let Some(rate) = queue.settings.rate.filter(|_| opens_at.is_some()) {
+                    (Why::RateReached, format!("queue {name:?} gives out {rate}"), opens_at)
+                } else if let Some(worker) = &work.route.worker {
+                    (Why::InLine, format!("it is for worker {worker:?} alone"), None)
+                } else if let Some(detail) = describe_unrunnable(view, (namespace, name), &work.route.labels, now)? {
+                    (Why::InLine, detail, None)
+                } else if let Some(missing) = describe_no_workers(view, (namespace, name), &work.route.labels, now)? {
+                    (Why::NoWorkers, missing, None)
+                } else {
+                    (Why::InLine, format!("{} runs wait in queue {name:?}, it among them", queue.waiting), None)
+                }
+            }
+            _ => {
+                let reason = run.no_attempt_reason().map_or_else(|| last_error(run), |reason| format!(": {reason}"));
+                let (state, replacement) = (run.state.as_str(), list_runs(run.replaced_by()));
+                (
+                    Why::Finished,
+                    format!("it has ended ({state}){reason}{replacement}{}", skipped_successors(view, run)?),
+                    None,
+                )
+            }
+        })
+    }
+}
+
+/// The run may have gone on since it was refused. What it waits for by now would then contradict the refusal.
+fn append_detail(mut error: ServiceError, why: &WhyView, is_blocking: fn(RunState) -> bool) -> ServiceError {
+    if is_blocking(why.state) {
+        error.0.message = format!("{}: {}", error.0.message, why.detail);
+    }
+    error
+}
+
+/// What is known of why the last attempt failed, if it has.
+fn last_error(run: &Run) -> String {
+    match run.attempts.last() {
+        Some(last) if !last.error.is_empty() => format!(": {}", last.error),
+        Some(last) if last.result == AttemptResult::OutcomeUnknown => {
+            ": the node or worker that made the last attempt was lost, and nobody knows how it ended".into()
+        }
+        _ => String::new(),
+    }
+}
+
+/// Which tasks were to follow a run and have not, with the reasons that there still are; and whether nobody was called back.
+fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
+    let followed = run.flow.as_deref().map(|flow| &flow.followed);
+    let (Some(OnEndState::Done { runs, callback }), Some(task), Some(spec)) =
+        (followed, view.task(run.task)?, view.spec(run.task, run.version)?)
+    else {
+        return Ok(String::new());
+    };
+    let next = match run.state {
+        RunState::Succeeded => spec.on_success.as_ref(),
+        RunState::Cancelled => None,
+        _ => spec.on_failure.as_ref(),
+    };
+    let mut successors: Vec<&String> = next.into_iter().chain(&spec.on_end).collect();
+    successors.dedup();
+    let mut text = String::new();
+    if spec.callback.is_some() && callback.is_none() {
+        text.push_str("; nobody was called back: the namespace had no room for one more task");
+    }
+    if runs.len() >= successors.len() {
+        return Ok(text);
+    }
+    let mut started: Vec<Run> = runs.iter().filter_map(|run| view.run(*run).transpose()).collect::<Result<_, _>>()?;
+    // Of a run that is gone by now, nobody knows whose it was.
+    let found_all = started.len() == runs.len();
+    let output = view.run_blob(run.id, RunBlob::Output)?;
+    let payload = view.original_payload(run, &spec)?;
+    let outcome = EndedRun { payload, ..EndedRun::new(run, task.display_name(), output) }.to_json(view.level());
+    for name in successors {
+        let name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
+        let next = view.find_task(&name)?;
+        let is_run_of_next = |run: &Run| next.as_ref().is_some_and(|next| next.id == run.task);
+        if let Some(index) = started.iter().position(is_run_of_next) {
+            started.swap_remove(index);
+            continue;
+        }
+        let spec = match next {
+            Some(next) => view.spec(next.id, next.version)?,
+            None => None,
+        };
+        let reason = match spec {
+            Some(spec) => {
+                let reason = templates::keys(&spec, &name, Some(&outcome), view.level()).err();
+                reason.map(|rejection| rejection.message).or_else(|| found_all.then(|| SUCCESSOR_REJECTED.to_owned()))
+            }
+            None => Some("there is no such task".to_owned()),
+        };
+        if let Some(why) = reason {
+            text.push_str(&format!("; task {:?} did not follow: {why}", name.name));
+        }
+    }
+    Ok(text)
+}
+
+/// Who goes before a run that waits for others of its key.
+fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
+    let flow = run.flow.as_deref();
+    let Some((flow, concurrency)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
+        return Ok(String::new());
+    };
+    let wait_queue = view.concurrency_wait_queue(&flow.namespace, &concurrency.key)?;
+    let is_active = |other: &Run| {
+        let Some(other) = other.flow.as_deref().filter(|other| other.namespace == flow.namespace) else { return false };
+        let is_of_key = other.flow.concurrency.as_ref().is_some_and(|own| own.key == concurrency.key);
+        is_of_key && matches!(other.gate, Admission::Through | Admission::Slowed { .. })
+    };
+    let (holders, limit) =
+        (list_matching_runs(view, wait_queue.under_way, is_active)?, concurrency_limit(view, run, concurrency)?);
+    let has_capacity = wait_queue.under_way < u64::from(limit);
+    let behind = if has_capacity {
+        blocking_head(view, run, (&flow.namespace, &concurrency.key), wait_queue.under_way)?
+    } else {
+        None
+    };
+    let behind =
+        behind.map_or_else(String::new, |next| format!(", behind those whose tasks allow fewer{}", list_runs([next])));
+    Ok(format!(
+        "{} runs of key {:?} are under way{holders}, and {} are allowed; {} wait, this one among them{behind}",
+        wait_queue.under_way, concurrency.key, limit, wait_queue.waiting
+    ))
+}
+
+/// The run whose turn it is, if there is room for this one and not for that.
+fn blocking_head(view: &View, run: &Run, (namespace, key): (&str, &str), active: u64) -> ServiceResult<Option<RunId>> {
+    let first = view.wait_queue_heads(namespace, key)?;
+    let Some(next) = next_admitted(&first).filter(|next| next.id != run.id) else { return Ok(None) };
+    let Some(own) = next.flow.as_deref().and_then(|flow| flow.flow.concurrency.as_ref()) else { return Ok(None) };
+    Ok((u64::from(concurrency_limit(view, next, own)?) <= active).then_some(next.id))
+}
+
+/// Whose turn it is of the first of each priority.
+fn next_admitted(first: &[Run]) -> Option<&Run> {
+    first.iter().reduce(|next, other| if is_ahead_of(other, next) { other } else { next })
+}
+
+/// Whether a run in line has its turn before another one there.
+fn is_ahead_of(run: &Run, other: &Run) -> bool {
+    let position = |run: &Run| match run.flow.as_deref() {
+        Some(RunPolicyState { flow, gate: Admission::InLine { since } | Admission::Both { since, .. }, .. }) => {
+            Some((flow.priority, *since))
+        }
+        _ => None,
+    };
+    let (Some((priority, since)), Some((other_priority, other_since))) = (position(run), position(other)) else {
+        return false;
+    };
+    if priority == other_priority {
+        return run.id < other.id;
+    }
+    effective_wait_start(priority, since) < effective_wait_start(other_priority, other_since)
+}
+
+/// Names the nodes that cannot do a run, if there are any, and says what the others are waited for.
+fn describe_unrunnable(
+    view: &View,
+    queue: (&str, &str),
+    labels: &Labels,
+    now: Timestamp,
+) -> ServiceResult<Option<String>> {
+    let nodes: Vec<String> = excluded_nodes(labels).iter().map(NodeId::to_string).collect();
+    if nodes.is_empty() {
+        return Ok(None);
+    }
+    let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+    let others = match describe_no_workers(view, queue, labels, now)? {
+        Some(missing) => format!("of the others {missing}"),
+        None => "the others have had no room for it yet".into(),
+    };
+    Ok(Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", "))))
+}
+
+/// Who waits for a time under the same rate, and when the next one comes. Whose it is shows only then.
+fn describe_rate_wait(view: &View, run: &Run) -> ServiceResult<(Why, String, Option<Timestamp>)> {
+    let flow = run.flow.as_deref();
+    let Some((flow, rate_limit)) = flow.and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
+        return Ok((Why::RateReached, String::new(), None));
+    };
+    let rate = current_limit(view, run, rate_limit.rate, |spec| spec.rate_limit.map(|limit| (limit.key, limit.rate)))?;
+    let wait_queue = view.rate_wait_queue(&flow.namespace, &rate_limit.key)?;
+    let (next, key) = (wait_queue.bell.as_ref().map(|bell| bell.at), &rate_limit.key);
+    let (others, until) = match wait_queue.waiting {
+        0 | 1 => (String::new(), next),
+        waiting => {
+            let next = next.map_or_else(String::new, |at| format!("; the next begins at {at}"));
+            (format!("; {waiting} wait, this one among them{next}"), None)
+        }
+    };
+    Ok((Why::RateReached, format!("attempts may begin at {rate} of key {key:?}{others}"), until))
+}
+
+fn concurrency_limit(view: &View, run: &Run, own: &Concurrency) -> ServiceResult<u32> {
+    current_limit(view, run, own.limit, |spec| spec.concurrency.map(|limit| (limit.key, limit.limit)))
+}
+
+/// A limit as the run's task says it by now, unless that speaks of other keys.
+fn current_limit<T>(view: &View, run: &Run, own: T, extract: fn(TaskSpec) -> Option<(String, T)>) -> ServiceResult<T> {
+    let Some((task, fired_under)) = view.updated_task_of(run)? else { return Ok(own) };
+    let limit_at =
+        |version| -> ServiceResult<Option<(String, T)>> { Ok(view.spec(task.id, version)?.and_then(extract)) };
+    let before = limit_at(fired_under)?;
+    let now = limit_at(task.version)?.filter(|(key, _)| before.is_some_and(|(before, _)| before == *key));
+    Ok(now.map_or(own, |(_, limit)| limit))
+}
+
+/// Names some of the live runs that are so, of which there are no more than `most`.
+fn list_matching_runs(view: &View, max: u64, predicate: impl Fn(&Run) -> bool) -> ServiceResult<String> {
+    let (mut found, mut after, mut scanned) = (Vec::new(), None, 0);
+    while scanned < MAX_SCANNED {
+        let live = view.live_runs(after, READ_BATCH)?;
+        found.extend(live.iter().filter(|run| predicate(run)).map(|run| run.id));
+        if live.len() < READ_BATCH || found.len() as u64 >= max.min(MAX_LISTED as u64) {
+            return Ok(list_runs(found));
+        }
+        after = live.last().map(|run| run.id);
+        scanned += live.len();
+    }
+    Ok(if found.is_empty() { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
+}
+
+/// Names some of these runs, in brackets.
+fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
+    let ids: Vec<String> = runs.into_iter().take(MAX_LISTED).map(|run| run.to_string()).collect();
+    if ids.is_empty() { String::new() } else { format!(" ({})", ids.join(", ")) }
+}
+
+/// Why no worker of the queue with these labels takes a run. Nothing, if one may.
+fn describe_no_workers(
+    view: &View,
+    (namespace, queue): (&str, &str),
+    labels: &Labels,
+    now: Timestamp,
+) -> ServiceResult<Option<String>> {
+    let mut query = WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS };
+    let mut inactive = Vec::new();
+    loop {
+        let page = view.list_workers(&query)?;
+        for (name, row) in page.items {
+            if !serves(queue, (&name, &row), now) || !labels_match(labels, &row.about.labels) {
+                continue;
+            }
+            if row.order == WorkerOrder::Work {
+                return Ok(None);
+            }
+            inactive.push(name);
+        }
+        query.after = page.next;
+        if query.after.is_none() {
+            break;
+        }
+    }
+    if !inactive.is_empty() {
+        let others = if inactive.len() > MAX_LISTED { " and others" } else { "" };
+        inactive.truncate(MAX_LISTED);
+        return Ok(Some(format!("those that could do it are paused or drained: {}{others}", inactive.join(", "))));
+    }
+    let labels = labels.iter().filter(|(key, _)| *key != EXCLUDED_NODES_LABEL);
+    let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+    let with = if labels.is_empty() { String::new() } else { format!(" with {}", labels.join(", ")) };
+    Ok(Some(match queue.strip_prefix(HANDLER_QUEUE) {
+        Some(handler) => format!("no node{with} has a handler {handler:?}, or it is busy"),
+        None if queue == EXEC_QUEUE => format!("no node{with} runs commands (exec_allow), or it is busy"),
+        None => format!("no worker{with} that takes runs of this queue has been heard lately"),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use campanile_model::{
+        AboutWorker, AttemptAction, AttemptItem, Command, HttpTarget, Outcome, Quota, Reply, TriggerTask, WorkerName,
+        node_labels, node_worker,
+    };
+    use campanile_raft::Lane;
+
+    use super::*;
+    use crate::testing::{OneNode, named as named_task, queue_task, webhook};
+
+    #[test]
+    fn an_error_is_not_explained_by_a_later_state() {
+        let message = |state| {
+            let why = WhyView { state, why: Why::Running, detail: "node 2 delivers it".into(), until: None };
+            let error = ServiceError::new(Code::RunLive, "run r1 has not finished");
+            append_detail(error, &why, |state| !state.is_finished()).0.message
+        };
+        assert_eq!(message(RunState::Running), "run r1 has not finished: node 2 delivers it");
+        assert_eq!(message(RunState::Succeeded), "run r1 has not finished");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_callback_skipped_for_quota_is_explained() {
+        let node = OneNode::start().await;
+        let callback = Some(HttpTarget::new("http://127.0.0.1:9/"));
+        node.put("a", TaskSpec { callback, ..webhook(Vec::new()) }).await;
+        for (tasks, is_explained) in [(Some(1), true), (None, false)] {
+            let quota = Quota { tasks, ..Quota::default() };
+            node.write(Command::SetQuota { namespace: "default".into(), quota }).await;
+            let run = node.trigger("a").await;
+            node.end(run, Outcome::Succeeded).await;
+            let expected = node.run(run).token;
+            let lines = vec![AttemptItem { run, expected, action: AttemptAction::Follow }];
+            assert_eq!(node.write(Command::Attempts { lines }).await, Reply::Lines { done: 1 });
+            let view = node.replica.store().view();
+            assert_eq!(skipped_successors(&view, &node.run(run)).unwrap().contains("called back"), is_explained);
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_successor_skipped_for_quota_is_explained() {
+        let node = OneNode::start().await;
+        node.put("next", webhook(Vec::new())).await;
+        node.put("always", webhook(Vec::new())).await;
+        let [on_success, on_end] = ["next", "always"].map(|name| Some(name.to_owned()));
+        node.put("a", TaskSpec { on_success, on_end, ..webhook(Vec::new()) }).await;
+        let expected_text = format!("; task \"always\" did not follow: {SUCCESSOR_REJECTED}");
+        for (live_runs, expected_text) in [(Some(1), expected_text.as_str()), (None, "")] {
+            let quota = Quota { live_runs, ..Quota::default() };
+            node.write(Command::SetQuota { namespace: "default".into(), quota }).await;
+            let run = node.trigger("a").await;
+            node.end(run, Outcome::Succeeded).await;
+            let expected = node.run(run).token;
+            let lines = vec![AttemptItem { run, expected, action: AttemptAction::Follow }];
+            assert_eq!(node.write(Command::Attempts { lines }).await, Reply::Lines { done: 1 });
+            let view = node.replica.store().view();
+            assert_eq!(skipped_successors(&view, &node.run(run)).unwrap(), expected_text);
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_node_without_queues_does_not_count_as_a_worker() {
+        let node = OneNode::start().await;
+        let explain = async |name: String| {
+            let worker = WorkerName { namespace: "default".into(), name };
+            node.write(Command::HearWorkers { workers: vec![(worker, AboutWorker::default())] }).await;
+            let view = node.replica.store().view();
+            describe_no_workers(&view, ("default", "mail"), &Labels::new(), view.time()).unwrap()
+        };
+        assert!(explain(node_worker(NodeId(2))).await.is_some_and(|why| why.contains("no worker")));
+        assert_eq!(explain("w".into()).await, None, "earlier builds did not say what it serves");
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nodes_that_run_no_commands_are_not_reported_as_full() {
+        let node = OneNode::start().await;
+        let selector = Labels::from([(EXCLUDED_NODES_LABEL.to_owned(), "1".to_owned())]);
+        let explain = || {
+            let view = node.replica.store().view();
+            describe_unrunnable(&view, ("default", EXEC_QUEUE), &selector, view.time()).unwrap().unwrap()
+        };
+        let no_node = "node 1 cannot run it, and of the others no node runs commands (exec_allow), or it is busy";
+        assert_eq!(explain(), no_node);
+        for (number, expected) in
+            [(1, no_node), (2, "node 1 cannot run it, and the others have had no room for it yet")]
+        {
+            let worker = WorkerName { namespace: "default".into(), name: node_worker(NodeId(number)) };
+            let labels = node_labels(NodeId(number));
+            let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], labels, ..AboutWorker::default() };
+            node.write(Command::HearWorkers { workers: vec![(worker, about)] }).await;
+            assert_eq!(explain(), expected);
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_matching_worker_is_found_beyond_the_first_page() {
+        let node = OneNode::start().await;
+        let selector = Labels::from([("gpu".to_owned(), "yes".to_owned())]);
+        let explain_with_workers = async |count: usize, labels: &Labels| {
+            let about = AboutWorker { queues: vec!["mail".into()], labels: labels.clone(), ..AboutWorker::default() };
+            let worker = |number: usize| WorkerName { namespace: "default".into(), name: format!("w{count}-{number}") };
+            let workers = (0..count).map(|number| (worker(number), about.clone())).collect();
+            node.write(Command::HearWorkers { workers }).await;
+            let view = node.replica.store().view();
+            describe_no_workers(&view, ("default", "mail"), &selector, view.time()).unwrap()
+        };
+        let why = explain_with_workers(limits::PAGE_ITEMS + 50, &Labels::new()).await;
+        assert!(why.is_some_and(|why| why.contains("no worker with gpu=yes")));
+        assert_eq!(explain_with_workers(2, &selector).await, None);
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_blocking_run_is_found_beyond_the_first_batch() {
+        let node = OneNode::start().await;
+        node.put("work", queue_task()).await;
+        let trigger = || Command::TriggerTask(TriggerTask { task: named_task("work"), idempotency: None });
+        for _ in 0..5 {
+            node.replica.propose(Lane::Api, iter::repeat_with(trigger).take(500).collect()).await.unwrap();
+        }
+        let last = node.trigger("work").await;
+        let view = node.replica.store().view();
+        assert_eq!(list_matching_runs(&view, 1, |run| run.id == last).unwrap(), format!(" ({last})"));
+        assert_eq!(list_matching_runs(&view, 1, |_| false).unwrap(), "");
+        node.stop().await;
+    }
+}

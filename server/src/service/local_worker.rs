@@ -1,0 +1,82 @@
+//! What nodes ask for as workers: runs of commands and handlers, by the same log and the same leases as everybody's.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_model::{
+    Claim, Code, Command, Complete, CompleteItem, CompleteReply, Json, Millis, Reply, Run, TaskSpec, WorkerName,
+};
+use campanile_store::RunBlob;
+
+use super::claims::with_private_queues;
+use super::tasks::unexpected_reply;
+use super::{Principal, Service, ServiceError, ServiceResult};
+
+/// How long this node may be behind what it has claimed.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A run that this node has now, with what it needs to do it.
+pub struct LocalRun {
+    pub run: Run,
+    pub spec: Arc<TaskSpec>,
+    pub task: String,
+    pub payload: Option<Json>,
+    /// How long it has it, counted from when it asked. It is longer once a beat has been answered.
+    pub lease_duration: Millis,
+}
+
+impl Service {
+    /// Takes runs for this node: the same ones again, if it asks for the same claim. With none there may be a time after which there
+    /// are some.
+    pub async fn claim_local(&self, mut claim: Claim) -> ServiceResult<(Vec<LocalRun>, Option<Millis>)> {
+        claim.queues = with_private_queues(&self.view(), &claim.worker, &claim.queues)?;
+        let reply = match self.write(&Principal::cluster(), Command::Claim(Box::new(claim))).await {
+            Ok(Reply::Claimed(reply)) => reply,
+            Ok(other) => return Err(unexpected_reply(&other, "a claim")),
+            // The leader has found nothing, and written nothing.
+            Err(ServiceError(rejection)) if rejection.code == Code::Conflict => return Ok((Vec::new(), None)),
+            Err(error) => return Err(error),
+        };
+        let last = reply.runs.iter().map(|claimed| claimed.token.index()).max().unwrap_or_default();
+        if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
+            return Err(ServiceError::new(
+                Code::OutcomeUnknown,
+                "this node is behind; it asks for the same claim again",
+            ));
+        }
+        let (view, mut specs) = (self.view(), BTreeMap::new());
+        let mut runs = Vec::with_capacity(reply.runs.len());
+        for claimed in reply.runs {
+            let Some(run) = view.run(claimed.run)?.filter(|run| run.token == claimed.token) else { continue };
+            let Some(lease_duration) = run.lease().map(|lease| lease.duration()) else { continue };
+            let cached = match specs.entry((run.task, run.version)) {
+                Entry::Occupied(cached) => cached.into_mut(),
+                Entry::Vacant(vacant) => {
+                    let Some(spec) = view.spec(run.task, run.version)? else { continue };
+                    let task = view.task(run.task)?.map_or_else(|| run.task.to_string(), |task| task.display_name());
+                    vacant.insert((Arc::new(spec), task))
+                }
+            };
+            let (spec, task) = cached.clone();
+            let payload = if run.own_payload { view.run_blob(run.id, RunBlob::Payload)? } else { spec.payload.clone() };
+            let task = run.task_name(&task).to_owned();
+            runs.push(LocalRun { run, spec, task, payload, lease_duration });
+        }
+        Ok((runs, reply.again_in))
+    }
+
+    /// Says how runs of this node ended.
+    pub async fn complete_local(
+        &self,
+        worker: WorkerName,
+        items: Vec<CompleteItem>,
+    ) -> ServiceResult<Vec<CompleteReply>> {
+        match self.report(&Principal::cluster(), Command::Complete(Box::new(Complete { worker, lines: items }))).await?
+        {
+            Reply::Completed { lines: items } => Ok(items),
+            other => Err(unexpected_reply(&other, "a completion")),
+        }
+    }
+}

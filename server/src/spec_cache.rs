@@ -1,0 +1,87 @@
+//! What is kept of definitions that were used lately, as far as there is room: by their number, and by their bytes.
+
+use campanile_model::{TaskId, TaskSpec, limits};
+use lru::LruCache;
+
+/// By task and version.
+pub struct SpecCache<T> {
+    entries: LruCache<(TaskId, u32), (T, usize)>,
+    bytes: usize,
+}
+
+impl<T> Default for SpecCache<T> {
+    fn default() -> Self {
+        // It grows as it is filled.
+        Self { entries: LruCache::unbounded(), bytes: 0 }
+    }
+}
+
+impl<T: Clone> SpecCache<T> {
+    pub fn get(&mut self, version: (TaskId, u32)) -> Option<T> {
+        self.entries.get(&version).map(|(value, _)| value.clone())
+    }
+
+    /// Keeps what was made of a definition, as one of so many at most. Whether any had to make room: those that were not asked for
+    /// for longest.
+    pub fn put(&mut self, version: (TaskId, u32), value: T, spec: &TaskSpec, max_entries: usize) -> bool {
+        let bytes = spec.bytes();
+        self.bytes += bytes;
+        if let Some((_, replaced_bytes)) = self.entries.put(version, (value, bytes)) {
+            self.bytes -= replaced_bytes;
+        }
+        let len_before = self.entries.len();
+        while self.entries.len() > max_entries || self.bytes > limits::DEFINITIONS_BYTES {
+            let Some((_, (_, bytes))) = self.entries.pop_lru() else { break };
+            self.bytes -= bytes;
+        }
+        self.entries.len() < len_before
+    }
+
+    #[cfg(madsim)]
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::Json;
+
+    use super::*;
+    use crate::testing::webhook;
+
+    /// The versions at hand, of so many tasks.
+    fn cached(cache: &mut SpecCache<u64>, tasks: u64) -> Vec<u64> {
+        (0..tasks).filter_map(|task| cache.get((TaskId(task), 1))).collect()
+    }
+
+    #[test]
+    fn entry_count_is_bounded() {
+        let (mut cache, spec) = (SpecCache::default(), webhook(Vec::new()));
+        for task in 0..9 {
+            assert_eq!(cache.put((TaskId(task), 1), task, &spec, 4), task >= 4);
+        }
+        assert_eq!(cached(&mut cache, 9), [5, 6, 7, 8], "the oldest have made room");
+    }
+
+    #[test]
+    fn large_definitions_are_evicted_by_size() {
+        let large = |bytes: usize| {
+            let payload = Some(Json::from_value(&"x".repeat(bytes).into()));
+            TaskSpec { payload, ..webhook(Vec::new()) }
+        };
+        let (mut cache, third) = (SpecCache::default(), large(limits::DEFINITIONS_BYTES / 3));
+        for task in 0..5 {
+            cache.put((TaskId(task), 1), task, &third, 99);
+            cache.put((TaskId(task), 1), task, &third, 99);
+        }
+        assert_eq!(cached(&mut cache, 5), [3, 4]);
+        assert!(!cache.put((TaskId(5), 1), 5, &webhook(Vec::new()), 99), "there is room for a small one");
+        cache.clear();
+        assert_eq!((cached(&mut cache, 6), cache.bytes), (vec![], 0));
+    }
+}

@@ -1,0 +1,679 @@
+//! The waiting room: workers whose claims have found nothing yet.
+//!
+//! Every node follows the log, so it knows when a run may be claimed, and calls one worker for each. A worker that is called asks
+//! the log, which decides. A worker that waits costs its connection and a place here, and nothing else.
+//!
+//! A claim that finds nothing costs as much as another. So a worker that comes by himself leaves those runs alone that others here
+//! are just claiming. And where workers of other nodes were faster lately, they have the first word: the leader's are called at
+//! once, and those here a little later if a run waits still.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use campanile_model::api::Held;
+use campanile_model::{AboutWorker, Labels, WorkerName, labels_match, limits, parse_private_queue};
+use campanile_raft::{EffectEvent, EffectStream, Leadership};
+use campanile_seam::Clock;
+use campanile_store::Effect;
+use tokio::sync::{Notify, watch};
+
+/// Batches of effects that may wait; beyond that everybody is called.
+pub const EFFECT_BUFFER: usize = 4096;
+/// So much later are those called who were too late lately: as long as a claim takes.
+const FOLLOWER_CLAIM_DELAY: Duration = Duration::from_millis(10);
+/// Of one namespace no more wait than so many times the places that are left: five sixths, where it is the only one.
+const NAMESPACE_CAP_FACTOR: usize = 5;
+/// How long to sleep when no queue is to open.
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);
+
+/// A namespace and a queue in it.
+type QueueName = (String, String);
+
+/// What workers say of themselves: one may claim from each of its queues by itself, and says something each time.
+type Registrations = BTreeMap<WorkerName, Vec<AboutWorker>>;
+
+/// All who wait on this node. Clones are the same room.
+#[derive(Clone, Default)]
+pub struct Waiters {
+    state: Arc<Mutex<State>>,
+    /// A queue opens earlier than was known.
+    wakeup_changed: Arc<Notify>,
+    registration_queued: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Counts those who came.
+    last_number: u64,
+    queues: BTreeMap<QueueName, QueueWaiters>,
+    workers: BTreeMap<WorkerName, BTreeMap<u64, Arc<Waiter>>>,
+    /// How many are here, by namespace.
+    per_namespace: BTreeMap<String, usize>,
+    /// Queues into which somebody is to look then: their rate allows nothing before, or others may not get what they claim.
+    wakeups: BTreeMap<QueueName, Instant>,
+    /// Who is to be written down at once.
+    pending: Registrations,
+    /// Who was here since the last roll call.
+    seen: Registrations,
+    /// The node stops: nobody waits any longer.
+    closed: bool,
+}
+
+/// Who waits for runs of a queue, in the order in which they came.
+#[derive(Default)]
+struct QueueWaiters {
+    /// They have looked, and can be called.
+    idle: BTreeMap<u64, Arc<Waiter>>,
+    /// They are looking just now, and may have missed what came last.
+    checking: BTreeMap<u64, Arc<Waiter>>,
+    /// How many runs they ask the log for just now.
+    in_flight: u64,
+    /// The last claim found nothing.
+    lost_race: bool,
+}
+
+impl QueueWaiters {
+    fn is_empty(&self) -> bool {
+        self.idle.is_empty() && self.checking.is_empty() && self.in_flight == 0
+    }
+}
+
+#[derive(Default)]
+struct Waiter {
+    info: AboutWorker,
+    notify: Notify,
+    state: Mutex<WakeState>,
+}
+
+/// What a guest has been called for.
+#[derive(Default)]
+struct WakeState {
+    /// There may be something to claim, and it has not found out yet whether there is.
+    woken: bool,
+    /// There was more while it looked.
+    woken_again: bool,
+    /// How many runs it asks the log for just now.
+    in_flight: u64,
+    /// Runs of the worker that were cancelled meanwhile.
+    cancelled: Vec<Held>,
+}
+
+impl Waiter {
+    fn state(&self) -> MutexGuard<'_, WakeState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Calls the one that has waited longest, of those who came after `after` and have the labels of one of these sets, if
+    /// there are any. It can be called again when it has looked. What waits for one worker alone calls that one.
+    fn wake(&mut self, queue: &QueueName, selectors: &[Labels], after: u64) {
+        if let Some((_, name)) = parse_private_queue(&queue.1) {
+            let worker = WorkerName { namespace: queue.0.clone(), name: name.to_owned() };
+            for waiter in self.workers.get(&worker).into_iter().flat_map(BTreeMap::values) {
+                let mut state = waiter.state();
+                (state.woken, state.woken_again) = (true, true);
+                drop(state);
+                waiter.notify.notify_one();
+            }
+            return;
+        }
+        let Some(QueueWaiters { idle, checking, .. }) = self.queues.get_mut(queue) else { return };
+        let is_eligible = |waiter: &Waiter| {
+            selectors.is_empty() || selectors.iter().any(|selector| labels_match(selector, &waiter.info.labels))
+        };
+        let first = |candidates: &BTreeMap<u64, Arc<Waiter>>| {
+            candidates.range(after + 1..).find(|(_, waiter)| is_eligible(waiter)).map(|(number, _)| *number)
+        };
+        while let Some(waiter) = first(idle).and_then(|number| idle.remove(&number)) {
+            // Somebody may have called it from another queue already: it has yet to look, into this one too.
+            if !std::mem::replace(&mut waiter.state().woken, true) {
+                waiter.notify.notify_one();
+                return;
+            }
+        }
+        while let Some(waiter) = first(checking).and_then(|number| checking.remove(&number)) {
+            if !std::mem::replace(&mut waiter.state().woken_again, true) {
+                waiter.notify.notify_one();
+                return;
+            }
+        }
+    }
+
+    /// The log has answered a guest, or it does not wait for that any longer.
+    fn end_claim(&mut self, queues: &[QueueName], waiter: &Waiter, lost_race: bool) {
+        let in_flight = std::mem::take(&mut waiter.state().in_flight);
+        for queue in queues.iter().filter(|_| in_flight > 0) {
+            if let Some(entry) = self.queues.get_mut(queue) {
+                entry.in_flight = entry.in_flight.saturating_sub(in_flight);
+                entry.lost_race = lost_race;
+            }
+        }
+    }
+
+    /// Has everybody look again, into all that concerns him.
+    fn wake_all(&self) {
+        self.workers.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.notify.notify_one());
+    }
+
+    /// Somebody is to look into a queue at an instant. Answers whether that is earlier than was known.
+    fn wake_at(&mut self, queue: QueueName, at: Instant) -> bool {
+        let is_earlier = self.wakeups.get(&queue).is_none_or(|scheduled| at < *scheduled);
+        if is_earlier {
+            self.wakeups.insert(queue, at);
+        }
+        is_earlier
+    }
+
+    /// `later` is when those are called who leave others the first word; nobody does on the leader.
+    fn on_effect(&mut self, effect: &Effect, delayed_until: Option<Instant>) {
+        match effect {
+            Effect::QueueReady { namespace, queue, selectors } => {
+                let queue = (namespace.clone(), queue.clone());
+                let lost_race = self.queues.get(&queue).is_some_and(|entry| entry.lost_race);
+                // Who has the labels that a run wants may be here alone.
+                if let Some(at) = delayed_until.filter(|_| lost_race && selectors.is_empty()) {
+                    self.wake_at(queue, at);
+                } else {
+                    self.wake(&queue, selectors, 0);
+                }
+            }
+            Effect::WorkerModeChanged { worker } => {
+                self.workers
+                    .get(worker)
+                    .into_iter()
+                    .flat_map(BTreeMap::values)
+                    .for_each(|waiter| waiter.notify.notify_one());
+            }
+            Effect::WorkCancelled { worker, run, token } => {
+                for waiter in self.workers.get(worker).into_iter().flat_map(BTreeMap::values) {
+                    waiter.state().cancelled.push(Held { run: *run, token: *token });
+                    waiter.notify.notify_one();
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// What of the log those who wait are told.
+pub fn is_relevant(effect: &Effect) -> bool {
+    matches!(effect, Effect::QueueReady { .. } | Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. })
+}
+
+/// What a worker says counts in the place of what it said of the same queues. The newest is the last.
+fn record(registrations: &mut Registrations, worker: &WorkerName, info: AboutWorker) {
+    let entries = registrations.entry(worker.clone()).or_default();
+    entries.retain(|existing| existing.queues != info.queues);
+    if entries.len() == limits::CLAIM_QUEUES {
+        entries.remove(0);
+    }
+    entries.push(info);
+}
+
+fn flatten(registrations: Registrations) -> Vec<(WorkerName, AboutWorker)> {
+    registrations
+        .into_iter()
+        .flat_map(|(worker, entries)| entries.into_iter().map(move |info| (worker.clone(), info)))
+        .collect()
+}
+
+impl Waiters {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows the log, and the rates of queues, and calls whom it concerns, for as long as the node runs.
+    pub async fn run(self, mut effects: EffectStream, leadership: watch::Receiver<Leadership>, clock: Clock) {
+        loop {
+            let next_wakeup = self.lock().wakeups.values().min().copied();
+            let sleep =
+                next_wakeup.map_or(IDLE_SLEEP, |next_wakeup| next_wakeup.saturating_duration_since(clock.instant()));
+            tokio::select! {
+                event = effects.next() => match event {
+                    Some(EffectEvent::Effects(effects)) => {
+                        let delayed_until = (!leadership.borrow().is_leader).then(|| clock.instant() + FOLLOWER_CLAIM_DELAY);
+                        let mut registry = self.lock();
+                        effects.list.iter().for_each(|effect| registry.on_effect(effect, delayed_until));
+                    }
+                    // Something may have come for one of them alone, or an order.
+                    Some(EffectEvent::Lagged { .. }) => self.lock().wake_all(),
+                    None => return,
+                },
+                () = self.wakeup_changed.notified() => {}
+                () = clock.sleep(sleep) => {
+                    let (mut registry, now) = (self.lock(), clock.instant());
+                    let due: Vec<QueueName> =
+                        registry.wakeups.extract_if(.., |_, until| *until <= now).map(|(queue, _)| queue).collect();
+                    due.iter().for_each(|queue| registry.wake(queue, &[], 0));
+                }
+            }
+        }
+    }
+
+    /// Takes a place for a worker that looks into these queues.
+    pub fn add(&self, worker: &WorkerName, queues: &[String], info: AboutWorker) -> WaitHandle {
+        let mut registry = self.lock();
+        registry.last_number += 1;
+        let waiter = Arc::new(Waiter { info: info.clone(), ..Waiter::default() });
+        let number = registry.last_number;
+        let queues = queues.iter().map(|queue| (worker.namespace.clone(), queue.clone())).collect();
+        registry.workers.entry(worker.clone()).or_default().insert(number, waiter.clone());
+        *registry.per_namespace.entry(worker.namespace.clone()).or_default() += 1;
+        record(&mut registry.seen, worker, info);
+        WaitHandle { waiters: self.clone(), number, waiter, worker: worker.clone(), queues }
+    }
+
+    /// The log does not know yet that a worker is there, or for what.
+    pub fn register(&self, worker: WorkerName, info: AboutWorker) {
+        record(&mut self.lock().pending, &worker, info);
+        self.registration_queued.notify_one();
+    }
+
+    /// Those who were introduced since, as soon as there are any.
+    pub async fn pending_registrations(&self) -> Vec<(WorkerName, AboutWorker)> {
+        loop {
+            let pending = std::mem::take(&mut self.lock().pending);
+            if !pending.is_empty() {
+                return flatten(pending);
+            }
+            self.registration_queued.notified().await;
+        }
+    }
+
+    /// Somebody is to look into a queue.
+    pub fn wake(&self, namespace: &str, queue: &str) {
+        self.lock().wake(&(namespace.to_owned(), queue.to_owned()), &[], 0);
+    }
+
+    /// The same, at an instant.
+    pub fn wake_at(&self, namespace: &str, queue: &str, at: Instant) {
+        let is_earlier = self.lock().wake_at((namespace.to_owned(), queue.to_owned()), at);
+        if is_earlier {
+            self.wakeup_changed.notify_one();
+        }
+    }
+
+    /// The same, when its rate allows more: as with a run that comes, who was too late lately leaves others the first word.
+    pub fn wake_when_rate_allows(&self, namespace: &str, queue: &str, at: Instant, is_leader: bool) {
+        let queue = (namespace.to_owned(), queue.to_owned());
+        let lost_race = self.lock().queues.get(&queue).is_some_and(|entry| entry.lost_race);
+        let at = if lost_race && !is_leader { at + FOLLOWER_CLAIM_DELAY } else { at };
+        self.wake_at(&queue.0, &queue.1, at);
+    }
+
+    /// How many runs of a queue those who wait here ask the log for just now.
+    pub fn in_flight(&self, namespace: &str, queue: &str) -> u64 {
+        self.lock().queues.get(&(namespace.to_owned(), queue.to_owned())).map_or(0, |entry| entry.in_flight)
+    }
+
+    /// Workers that have been here since this was asked last, or are still.
+    pub fn take_seen(&self) -> Vec<(WorkerName, AboutWorker)> {
+        let (mut registry, mut still_here) = (self.lock(), Registrations::new());
+        for (worker, entry) in &registry.workers {
+            entry.values().for_each(|waiter| record(&mut still_here, worker, waiter.info.clone()));
+        }
+        flatten(std::mem::replace(&mut registry.seen, still_here))
+    }
+
+    /// Those that somebody waits for.
+    pub fn queues(&self) -> Vec<(String, String)> {
+        self.lock().queues.keys().cloned().collect()
+    }
+
+    /// Whether another worker of a namespace may wait. None takes the last places from the others.
+    pub fn has_capacity(&self, namespace: &str) -> bool {
+        let registry = self.lock();
+        let left = limits::CLAIMS_WAITING.saturating_sub(registry.per_namespace.values().sum());
+        registry.per_namespace.get(namespace).copied().unwrap_or_default() < NAMESPACE_CAP_FACTOR * left
+    }
+
+    /// Sends everybody away, for good.
+    pub fn close(&self) {
+        let mut registry = self.lock();
+        registry.closed = true;
+        registry.wake_all();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+}
+
+/// A place in the room. A worker that leaves it called, and without having found out for what, sends the next one.
+pub struct WaitHandle {
+    waiters: Waiters,
+    number: u64,
+    waiter: Arc<Waiter>,
+    worker: WorkerName,
+    queues: Vec<QueueName>,
+}
+
+impl WaitHandle {
+    /// It begins to look into its queues. For what comes from here on it is called again, if nobody else can be. Answers whether
+    /// it was called, and does not come by itself.
+    pub fn begin_check(&self) -> bool {
+        let mut registry = self.waiters.lock();
+        for queue in &self.queues {
+            let entry = registry.queues.entry(queue.clone()).or_default();
+            entry.idle.remove(&self.number);
+            entry.checking.insert(self.number, self.waiter.clone());
+        }
+        let mut state = self.waiter.state();
+        state.woken |= std::mem::take(&mut state.woken_again);
+        state.woken
+    }
+
+    /// It asks the log for so many runs.
+    pub fn begin_claim(&self, max: u32) {
+        let mut registry = self.waiters.lock();
+        for queue in &self.queues {
+            registry.queues.entry(queue.clone()).or_default().in_flight += u64::from(max);
+        }
+        self.waiter.state().in_flight = max.into();
+    }
+
+    /// It has got runs, and knows what is left: nobody else has to come for what it was called for.
+    pub fn claim_succeeded(&self) {
+        self.waiters.lock().end_claim(&self.queues, &self.waiter, false);
+        let mut state = self.waiter.state();
+        (state.woken, state.woken_again) = (false, false);
+    }
+
+    /// It has looked: for what it was called until it began to, nobody else has to come.
+    pub fn end_check(&self) {
+        let mut registry = self.waiters.lock();
+        registry.end_claim(&self.queues, &self.waiter, true);
+        for queue in &self.queues {
+            let entry = registry.queues.entry(queue.clone()).or_default();
+            entry.checking.remove(&self.number);
+            entry.idle.insert(self.number, self.waiter.clone());
+        }
+        let mut state = self.waiter.state();
+        state.woken = std::mem::take(&mut state.woken_again);
+    }
+
+    /// Has somebody look into a queue who came later: what is there is not for this one. So each is called once.
+    pub fn pass_on(&self, queue: &str) {
+        if self.waiter.state().woken {
+            self.waiters.lock().wake(&(self.worker.namespace.clone(), queue.to_owned()), &[], self.number);
+        }
+    }
+
+    /// Waits to be called. It may also be for nothing.
+    pub async fn woken(&self) {
+        self.waiter.notify.notified().await;
+    }
+
+    /// Runs of the worker that were cancelled since it came.
+    pub fn take_cancelled(&self) -> Vec<Held> {
+        std::mem::take(&mut self.waiter.state().cancelled)
+    }
+}
+
+impl Drop for WaitHandle {
+    fn drop(&mut self) {
+        let mut registry = self.waiters.lock();
+        match registry.per_namespace.get_mut(&self.worker.namespace) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(registry.per_namespace.remove(&self.worker.namespace)),
+        }
+        registry.end_claim(&self.queues, &self.waiter, false);
+        for queue in &self.queues {
+            if let Some(entry) = registry.queues.get_mut(queue) {
+                entry.idle.remove(&self.number);
+                entry.checking.remove(&self.number);
+                if entry.is_empty() {
+                    registry.queues.remove(queue);
+                }
+            }
+        }
+        if let Some(entry) = registry.workers.get_mut(&self.worker) {
+            entry.remove(&self.number);
+            if entry.is_empty() {
+                registry.workers.remove(&self.worker);
+            }
+        }
+        let was_woken = {
+            let state = self.waiter.state();
+            state.woken || state.woken_again
+        };
+        if was_woken {
+            self.queues.iter().for_each(|queue| registry.wake(queue, &[], 0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use campanile_model::{RunId, Token, private_queue};
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn worker(name: &str) -> WorkerName {
+        WorkerName { namespace: "default".into(), name: name.into() }
+    }
+
+    fn add_waiter(waiters: &Waiters, name: &str) -> WaitHandle {
+        let handle = waiters.add(&worker(name), &["mail".into(), "post".into()], AboutWorker::default());
+        check(&handle);
+        handle
+    }
+
+    fn check(handle: &WaitHandle) {
+        handle.begin_check();
+        handle.end_check();
+    }
+
+    fn is_woken(handle: &WaitHandle) -> bool {
+        handle.woken().now_or_never().is_some()
+    }
+
+    fn ready(queue: &str) -> Effect {
+        Effect::QueueReady { namespace: "default".into(), queue: queue.into(), selectors: Vec::new() }
+    }
+
+    #[test]
+    fn each_run_wakes_one_waiter_in_arrival_order() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b", "c"].map(|name| add_waiter(&waiters, name));
+        waiters.lock().on_effect(&ready("mail"), None);
+        waiters.lock().on_effect(&ready("post"), None);
+        assert_eq!(handles.each_ref().map(is_woken), [true, true, false]);
+        waiters.lock().on_effect(&ready("other"), None);
+        assert!(!handles.iter().any(is_woken), "of another queue");
+        check(&handles[0]);
+        waiters.lock().on_effect(&ready("mail"), None);
+        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "it came before the third");
+        waiters.lock().on_effect(&ready("mail"), None);
+        assert_eq!(handles.each_ref().map(is_woken), [false, false, true], "the second has yet to look");
+    }
+
+    #[test]
+    fn one_namespace_cannot_take_the_last_slots() {
+        let waiters = Waiters::default();
+        let mut handles = Vec::new();
+        while waiters.has_capacity("default") {
+            handles.push(waiters.add(&worker("a"), &["mail".into()], AboutWorker::default()));
+        }
+        assert_eq!(handles.len(), limits::CLAIMS_WAITING * 5 / 6);
+        assert!(waiters.has_capacity("other"));
+        handles.pop();
+        assert!(waiters.has_capacity("default"));
+    }
+
+    #[test]
+    fn only_waiters_with_matching_labels_are_woken() {
+        let waiters = Waiters::default();
+        let labels = |value: &str| Labels::from([("gpu".to_owned(), value.to_owned())]);
+        let with = |name, labels| {
+            let handle = waiters.add(&worker(name), &["mail".into()], AboutWorker { labels, ..AboutWorker::default() });
+            check(&handle);
+            handle
+        };
+        let handles = [with("a", Labels::new()), with("b", labels("old")), with("c", labels("new"))];
+        let (namespace, queue) = ("default".to_owned(), "mail".to_owned());
+        waiters.lock().on_effect(&Effect::QueueReady { namespace, queue, selectors: vec![labels("new")] }, None);
+        assert_eq!(handles.each_ref().map(is_woken), [false, false, true]);
+        waiters.wake("default", "mail");
+        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "nobody knows for whom it is");
+        handles[0].begin_check();
+        handles[0].pass_on("mail");
+        assert_eq!(handles.each_ref().map(is_woken), [false, true, false]);
+        handles[1].pass_on("mail");
+        assert!(!handles.iter().any(is_woken), "everybody has looked");
+    }
+
+    #[test]
+    fn a_private_queue_wakes_its_worker() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b"].map(|name| add_waiter(&waiters, name));
+        let own = private_queue("mail", "b");
+        waiters.lock().on_effect(&ready(&own), None);
+        assert_eq!(handles.each_ref().map(is_woken), [false, true]);
+        // As when its rate allows more.
+        waiters.wake("default", &own);
+        assert_eq!(handles.each_ref().map(is_woken), [false, true], "each time, though it has not looked yet");
+        waiters.wake("other", &own);
+        assert!(!handles.iter().any(is_woken), "of another namespace");
+    }
+
+    #[test]
+    fn wake_all_wakes_every_waiter() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b", "c"].map(|name| add_waiter(&waiters, name));
+        handles[2].begin_check();
+        waiters.lock().wake_all();
+        assert_eq!(handles.each_ref().map(is_woken), [true; 3], "those who are just looking, too");
+        handles.iter().for_each(check);
+        waiters.wake("default", "mail");
+        assert_eq!(handles.each_ref().map(is_woken), [true, false, false], "then one at a time, as before");
+    }
+
+    #[test]
+    fn a_run_that_arrives_during_checks_is_not_missed() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b"].map(|name| add_waiter(&waiters, name));
+        for handle in &handles {
+            waiters.wake("default", "mail");
+            assert!(is_woken(handle));
+            handle.begin_check();
+        }
+        waiters.wake("default", "mail");
+        handles.iter().for_each(WaitHandle::end_check);
+        assert_eq!(handles.each_ref().map(is_woken), [true, false], "one of them looks again");
+        check(&handles[0]);
+        assert!(!handles.iter().any(is_woken));
+        for handle in &handles {
+            waiters.wake("default", "mail");
+            assert!(is_woken(handle), "both can be called again");
+            handle.begin_check();
+        }
+        for handle in &handles {
+            waiters.wake("default", "mail");
+            assert!(is_woken(handle), "each for one run, while they look");
+        }
+        handles.iter().for_each(check);
+        for handle in &handles {
+            waiters.wake("default", "mail");
+            assert!(is_woken(handle));
+        }
+    }
+
+    #[test]
+    fn claims_count_as_in_flight_until_the_log_replies() {
+        let waiters = Waiters::default();
+        let handles = ["a", "b", "c"].map(|name| add_waiter(&waiters, name));
+        let claimed = || waiters.in_flight("default", "mail");
+        waiters.wake("default", "mail");
+        assert_eq!(
+            handles.each_ref().map(WaitHandle::begin_check),
+            [true, false, false],
+            "the others come by themselves"
+        );
+        handles.iter().for_each(|handle| handle.begin_claim(2));
+        assert_eq!((claimed(), waiters.in_flight("default", "other")), (6, 0));
+        handles[0].claim_succeeded();
+        handles[1].end_check();
+        assert_eq!(claimed(), 2);
+        let [first, second, third] = handles;
+        drop(first);
+        assert!(!is_woken(&second), "it has got what it was called for");
+        drop(third);
+        assert_eq!(claimed(), 0);
+    }
+
+    #[test]
+    fn a_follower_delays_wakeups_after_losing_a_race() {
+        let waiters = Waiters::default();
+        let (handle, delayed_until) = (add_waiter(&waiters, "a"), Clock::system().instant());
+        let mail: QueueName = ("default".into(), "mail".into());
+        let is_woken_at_once = |delayed_until| {
+            waiters.lock().on_effect(&ready("mail"), delayed_until);
+            let was_woken = is_woken(&handle);
+            handle.begin_check();
+            handle.begin_claim(1);
+            was_woken
+        };
+        assert!(is_woken_at_once(Some(delayed_until)), "it was never late");
+        handle.end_check();
+        assert!(!is_woken_at_once(Some(delayed_until)));
+        assert_eq!(waiters.lock().wakeups.remove(&mail), Some(delayed_until));
+        handle.end_check();
+        assert!(is_woken_at_once(None), "the leader's are the first");
+        handle.claim_succeeded();
+        handle.end_check();
+        assert!(is_woken_at_once(Some(delayed_until)), "it got something");
+        handle.end_check();
+        for (is_leader, expected) in [(false, delayed_until + FOLLOWER_CLAIM_DELAY), (true, delayed_until)] {
+            waiters.wake_when_rate_allows("default", "mail", delayed_until, is_leader);
+            assert_eq!(waiters.lock().wakeups.remove(&mail), Some(expected), "nor for what a rate allows");
+        }
+    }
+
+    #[test]
+    fn a_dropped_waiter_passes_on_its_wakeup() {
+        let waiters = Waiters::default();
+        let (first, second) = (add_waiter(&waiters, "a"), add_waiter(&waiters, "b"));
+        waiters.wake("default", "mail");
+        drop(first);
+        assert!(is_woken(&second));
+        second.end_check();
+        drop(second);
+        assert!(waiters.lock().queues.is_empty() && waiters.lock().workers.is_empty());
+        assert!(waiters.lock().per_namespace.is_empty());
+    }
+
+    #[test]
+    fn a_cancellation_wakes_the_waiters_of_its_worker() {
+        let waiters = Waiters::default();
+        let (here, there) = (add_waiter(&waiters, "a"), add_waiter(&waiters, "b"));
+        let cancelled = Effect::WorkCancelled { worker: worker("a"), run: RunId(1), token: Token(2) };
+        waiters.lock().on_effect(&cancelled, None);
+        assert!(is_woken(&here) && !is_woken(&there));
+        assert_eq!(here.take_cancelled(), [Held { run: RunId(1), token: Token(2) }]);
+        assert!(here.take_cancelled().is_empty());
+    }
+
+    #[test]
+    fn take_seen_returns_current_and_recent_waiters() {
+        let waiters = Waiters::default();
+        let stays = add_waiter(&waiters, "a");
+        drop(add_waiter(&waiters, "b"));
+        let names = || waiters.take_seen().into_iter().map(|(worker, _)| worker.name).collect::<Vec<_>>();
+        assert_eq!(names(), ["a", "b"]);
+        assert_eq!(names(), ["a"]);
+        let by_itself = |queue: &str| {
+            let info = AboutWorker { queues: vec![queue.to_owned()], ..AboutWorker::default() };
+            waiters.add(&worker("c"), &info.queues.clone(), info)
+        };
+        let _both = ["mail", "post"].map(by_itself);
+        drop(by_itself("mail"));
+        assert_eq!(names(), ["a", "c", "c"], "each of its queues is heard");
+        assert_eq!(names(), ["a", "c", "c"]);
+        waiters.close();
+        assert!(is_woken(&stays) && waiters.is_closed());
+    }
+}

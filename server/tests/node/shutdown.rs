@@ -1,0 +1,76 @@
+//! A node in this process that is told to stop, or loses the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::common::{self, http};
+use campanile_model::NodeId;
+use campanile_raft::ReplicaConfig;
+use campanile_seam::Clock;
+use campanile_server::{Node, NodeConfig};
+use campanile_store::engine::mem::MemDisk;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+
+/// Found by seed 201912: it went on without consensus, and without a vote for the others, until its attempts had ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_failure_during_drain_stops_the_node_at_once() {
+    let disk = MemDisk::new();
+    // Longer than this test waits.
+    let node = common::single_node_on(&disk, |_| {}).await;
+    // Takes connections and never answers.
+    let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", hangs.local_addr().unwrap());
+    let task = json!({"schedules": [{"every": "100ms"}], "target": {"http": {"url": url}}, "timeout": "10m"});
+    let path = "/v1/namespaces/default/tasks/hangs";
+    let response = http::send(node.api_address().unwrap(), "PUT", path, &[], task.to_string().as_bytes()).await;
+    assert_eq!(response.status, 201);
+    let _attempt = common::within("an attempt", hangs.accept()).await.unwrap();
+    let stopping = tokio::spawn(node.shutdown(Duration::from_secs(300)));
+    // The next fire is to be synced.
+    disk.fail_next_sync();
+    let error = common::within("the node ends", stopping).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("sync"), "{error}");
+}
+
+/// As after a crash: the program that embeds it can start it again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_node_stops_and_can_restart() {
+    let disk = MemDisk::new();
+    let node = common::single_node_on(&disk, |_| {}).await;
+    let (address, peer) = (node.api_address().unwrap(), node.replica().peer_addr());
+    drop(node);
+    common::within("it listens no more", async {
+        while TcpStream::connect(address).await.is_ok() || TcpStream::connect(peer).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    common::single_node_on(&disk, |_| {}).await.shutdown(common::DRAIN).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_quorum_is_not_ready() {
+    let peers = [common::free_address(), common::free_address()];
+    let cluster = BTreeMap::from([(NodeId(1), peers[0].clone()), (NodeId(2), peers[1].clone())]);
+    let start = async |id: NodeId| {
+        let peer = cluster[&id].clone();
+        let mut config = NodeConfig::new(ReplicaConfig::new(id, cluster.clone(), peer, String::new()));
+        (config.listen, config.min_free_disk_bytes) = (Some("127.0.0.1:0".into()), 0);
+        Node::start(config, MemDisk::new().attach(), Clock::system()).await.unwrap()
+    };
+    let (survivor, lost) = (start(NodeId(1)).await, start(NodeId(2)).await);
+    let api = survivor.api_address().unwrap();
+    let wait_for_status = async |status: u16| loop {
+        let response = http::send(api, "GET", "/readyz", &[], b"").await;
+        if response.status == status {
+            return response;
+        }
+    };
+    common::within("it is ready", wait_for_status(200)).await;
+    drop(lost);
+    let not_ready = common::within("it is not ready", wait_for_status(503)).await;
+    assert_eq!(not_ready.code(), "not_ready");
+    let alive = http::send(api, "GET", "/livez", &[], b"").await;
+    assert_eq!(alive.status, 200);
+}

@@ -1,0 +1,70 @@
+//! A run that comes to limits that it shares with others goes at once if they have room, and else stands in line. Who goes next
+//! from there, and when, is the business of `fair_lines` and `paced_lines`.
+
+use campanile_model::{IdempotencyRow, Millis, RateLimit, Run, RunPolicyState, RunState, WaitQueue};
+use campanile_store::keys::{self, IDEM, NAMES, Subspace, TtlKeyKind};
+
+use super::Step;
+use super::stored::{PARTITION, RowView, key_of};
+
+/// docs/guide/flow.md: what a rate allows in this time may begin at once after a pause.
+const BURST: Millis = Millis(250);
+/// Nanoseconds in a millisecond.
+const NANOS_PER_MILLI: u128 = 1_000_000;
+
+pub(super) fn check(step: &Step) {
+    // What one of several has found, rows do not tell.
+    let (1, Some(run)) = (step.written.runs.len(), step.written.runs.values().next().and_then(|rows| rows.first()))
+    else {
+        return;
+    };
+    let Some(flow) = run.flow.as_deref().filter(|_| run.shards().is_none()) else { return };
+    let is_admitted = run.state == RunState::Running || run.is_in_queue();
+    let has_arrived = step.before.runs.get(&run.id).is_none_or(|before| before.state == RunState::Retrying);
+    // Else other limits may hold than those that it has fired under.
+    let is_current = step.task(run.task).is_some_and(|task| task.version == run.version);
+    if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
+        check_admission(step, (run, flow), is_admitted);
+    }
+}
+
+fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitted: bool) {
+    let wait_queue = |key: Vec<u8>| step.old_rows().get::<WaitQueue>(NAMES, &key).unwrap_or_default();
+    let (namespace, concurrency, rate) = (&flow.namespace, flow.flow.concurrency.as_ref(), flow.flow.rate.as_ref());
+    let permits = concurrency
+        .map(|policy| (wait_queue(key_of(Subspace::WaitQueue, namespace, &policy.key)), u64::from(policy.limit)));
+    let has_permit = permits.as_ref().is_none_or(|(wait_queue, limit)| wait_queue.under_way < *limit);
+    let now = step.time.as_millis().max(0) as u128 * NANOS_PER_MILLI;
+    let next = rate.map(|rate| (next_rate_slot(step.old_rows(), namespace, rate), rate.rate.interval_nanos()));
+    let has_rate_slot = next
+        .is_none_or(|(next, spacing)| next <= now + (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(spacing));
+    let rate_queue = rate.map(|policy| wait_queue(keys::rate_wait_queue_key(PARTITION, namespace, &policy.key)));
+    let combined_queue = concurrency
+        .zip(rate)
+        .map(|(concurrency, rate)| keys::combined_wait_queue_key(PARTITION, namespace, &concurrency.key, &rate.key));
+    let mut wait_queues =
+        permits.map(|(wait_queue, _)| wait_queue).into_iter().chain(rate_queue).chain(combined_queue.map(wait_queue));
+    if !wait_queues.all(|wait_queue| wait_queue.waiting == 0) {
+        return;
+    }
+    step.require_of_run(
+        run,
+        [("where nobody waits, it goes just if there is room", is_admitted == (has_permit && has_rate_slot))],
+    );
+    if let Some((rate, (next, spacing))) = rate.zip(next) {
+        let expected = if is_admitted { next.max(now) + spacing } else { next };
+        step.require_of_run(
+            run,
+            [("it takes one time if it goes", next_rate_slot(step.new_rows(), namespace, rate) == expected)],
+        );
+    }
+}
+
+/// When the next attempt of a key would begin if all began apart, in nanoseconds. Its row has that in its lower half, and in its
+/// upper half how far apart they lay then.
+fn next_rate_slot(state: RowView, namespace: &str, rate: &RateLimit) -> u128 {
+    let row = state.get::<IdempotencyRow>(IDEM, &keys::ttl_key(PARTITION, TtlKeyKind::Rate, namespace, &rate.key));
+    row.map_or(0, |row| {
+        u128::from(row.fingerprint as u64).saturating_sub(row.fingerprint >> 64) + rate.rate.interval_nanos()
+    })
+}

@@ -1,0 +1,143 @@
+//! What somebody asks of a task or a run by hand is done, and answered as it was done.
+
+use campanile_model::{
+    Command, Level, Millis, Origin, PutMode, Reply, Run, RunContext, RunId, RunSource, RunState, TaskChange, TaskId,
+    TaskReply, TaskStatus,
+};
+
+use campanile_store::RunBlob;
+
+use super::{Step, cancel_deadline};
+
+pub(super) fn check(step: &Step) {
+    match step.reply {
+        Reply::Task(reply) => check_task_reply(step, reply),
+        Reply::Run(reply) => {
+            let Some(run) = step.run(reply.run) else { return };
+            step.require_of_run(run, [("it is answered with its occurrence", reply.occurrence == run.occurrence())]);
+            match step.before.runs.get(&run.id) {
+                Some(before) => check_changed(step, before, run),
+                None => check_started(step, run),
+            }
+        }
+        _ => {}
+    }
+}
+
+fn check_task_reply(step: &Step, reply: &TaskReply) {
+    let Some(task) = step.written.tasks.iter().rfind(|task| task.id == reply.id) else { return };
+    let change_matches = match reply.change {
+        TaskChange::Created => task.version == 1,
+        TaskChange::Updated => task.version > 1,
+        TaskChange::Unchanged => false,
+        TaskChange::Paused => task.status == TaskStatus::Paused,
+        TaskChange::Resumed => task.status != TaskStatus::Paused && task.failures == 0,
+        TaskChange::Deleted => task.status == TaskStatus::Deleted && task.next.is_none(),
+    };
+    let fields_match = (reply.version, reply.status, reply.next) == (task.version, task.status, task.next);
+    step.require(change_matches && fields_match, || format!("it answers {reply:?} of {task:?}"));
+    if let Some(before) = step.before.tasks.get(&task.id) {
+        let if_version = step.target_task().and_then(|(_, version)| version);
+        step.require_all([
+            (
+                "nothing was due that it would overtake",
+                before.is_held(step.level) || before.next.is_none_or(|next| next.due_at > step.time),
+            ),
+            ("it had the version that was asked for", if_version.is_none_or(|version| version == before.version)),
+        ]);
+    }
+    if let Command::PutTask(put) = step.command {
+        let may_be_new =
+            matches!(put.mode, PutMode::Create | PutMode::Upsert) && put.task.name.parse::<TaskId>().is_err();
+        let is_allowed = if reply.change == TaskChange::Created { may_be_new } else { put.mode != PutMode::Create };
+        step.require_all([("it is made, or changed, only if that was meant", is_allowed)]);
+        let is_stored = step.spec(task.id, task.version) == Some(&put.spec);
+        step.require(is_stored, || format!("version {} of task {} is not what was put", task.version, task.id));
+    }
+}
+
+fn check_started(step: &Step, run: &Run) {
+    let (retry_of, payload, context): (Option<RunId>, _, _) = match step.command {
+        Command::TriggerTask(_) => (None, &None, None),
+        Command::RetryRun(retry) => (Some(retry.run), &retry.payload, None),
+        Command::StartRun(start) => match start.what {
+            RunSource::Task(_) => (None, &start.payload, Some(&start.carried)),
+            RunSource::Again(run) | RunSource::Letter(run) => (Some(run), &start.payload, None),
+        },
+        _ => return,
+    };
+    let triggers = step.before.tasks.get(&run.task).map_or(0, |task| task.triggers) + 1;
+    // One that comes in another's place has that one's, if it is given none.
+    let stored_payload = step.new_rows().run_blob(run.id, RunBlob::Payload);
+    let payload_matches = run.own_payload == stored_payload.is_some()
+        && match payload {
+            Some(payload) => step.new_rows().has_run_blob(run.id, RunBlob::Payload, payload),
+            None => {
+                stored_payload == retry_of.and_then(|original| step.old_rows().run_blob(original, RunBlob::Payload))
+            }
+        };
+    step.require_of_run(
+        run,
+        [
+            ("it is its task's next by hand", run.origin == Origin::Manual(triggers)),
+            ("its task has counted it", step.task(run.task).is_some_and(|task| task.triggers == triggers)),
+            ("it is due now", (run.scheduled_at, run.due_at) == (step.time, step.time)),
+            ("it says in whose place it has come", run.retry_of == retry_of),
+            (
+                "that one has ended",
+                retry_of
+                    .and_then(|original| step.before.runs.get(&original))
+                    .is_none_or(|original| original.state.is_finished()),
+            ),
+            ("it has the payload that it was given", payload_matches),
+            (
+                "it has the keys and the trace that it was given",
+                context.is_none_or(|context| has_context(run, context)),
+            ),
+        ],
+    );
+}
+
+fn has_context(run: &Run, given: &RunContext) -> bool {
+    let flow = run.flow.as_deref().map(|flow| flow.flow.clone()).unwrap_or_default();
+    let keys = [
+        flow.concurrency.map(|policy| policy.key),
+        flow.rate.map(|policy| policy.key),
+        flow.dedup.map(|policy| policy.key),
+    ];
+    let mut keys = keys.into_iter().zip([&given.concurrency, &given.rate, &given.dedup]);
+    keys.all(|(actual, given)| actual.is_none() || given.is_none() || actual == *given)
+        && (given.trace.is_none() || flow.trace == given.trace)
+}
+
+fn check_changed(step: &Step, before: &Run, run: &Run) {
+    let is_cancelled = run.state == RunState::Cancelled;
+    let condition = match step.command {
+        Command::CancelRun { .. } => ("it is cancelled", is_cancelled),
+        Command::StopRun { within, .. }
+            if step.level >= Level::V16 && *within > Millis(0) && cancel_deadline(before).is_some() =>
+        {
+            ("a repeated request keeps the grace", run == before)
+        }
+        Command::StopRun { within, .. } => {
+            let may_wait = *within > Millis(0) && cancel_deadline(before).is_none();
+            let has_grace = !is_cancelled && cancel_deadline(run) == Some(step.time.saturating_add(*within));
+            let has_parts =
+                before.shards().is_some() && before.state == RunState::Running && !before.has_pending_parts();
+            match may_wait && (before.lease().is_some() || has_parts) {
+                true => ("its worker, or its parts, have the time that they were given", has_grace),
+                false => ("it is cancelled", is_cancelled),
+            }
+        }
+        Command::PrioritizeRun { priority, .. } => {
+            ("it has that priority", run.priority().is_none_or(|actual| actual == *priority))
+        }
+        Command::RetryNow { .. } => {
+            let deadline = step.spec(run.task, run.version).and_then(|spec| spec.deadline);
+            let is_in_time = deadline.is_none_or(|deadline| step.time <= run.fired_at.saturating_add(deadline));
+            ("it goes on if it is in time", before.state == RunState::Retrying && (run != before) == is_in_time)
+        }
+        _ => return,
+    };
+    step.require_of_run(run, [condition]);
+}

@@ -1,0 +1,141 @@
+//! What runs bring about: those that follow them, a call back, the end of the run whose parts they are, and a part for each worker.
+
+use campanile_model::{
+    AttemptAction, Command, Json, OnEndState, Origin, Overlap, Run, RunId, RunState, Target, TaskName, TaskSpec,
+    TaskState, WorkerName, WorkerOrder, WorkerState, labels_match, parse_node_worker,
+};
+use campanile_store::RunBlob;
+
+use super::Step;
+
+pub(super) fn check(step: &Step) {
+    let Command::Attempts { lines } = step.command else { return };
+    let mut processed = Vec::new();
+    for item in lines.iter().filter(|item| item.action == AttemptAction::Follow) {
+        let run = step.old_rows().ended_run(item.run).filter(|run| run.token == item.expected && run.is_on_end_due());
+        processed.extend(run.filter(|run| processed.iter().all(|other: &Run| other.id != run.id)));
+    }
+    processed.iter().for_each(|run| check_successors(step, run));
+    for (id, rows) in &step.written.runs {
+        let Some((before, parent)) = step.before.runs.get(id).zip(rows.last()) else { continue };
+        check_child_counts(step, (before, parent), &processed);
+        if before.shards() == Some((0, 0)) && before.state == RunState::Running {
+            check_broadcast(step, parent);
+        }
+    }
+}
+
+fn check_successors(step: &Step, run: &Run) {
+    let Some((task, spec)) = step.task(run.task).zip(step.spec(run.task, run.version)) else { return };
+    let after = step.new_rows().ended_run(run.id).and_then(|run| Some(run.flow.as_ref()?.followed.clone()));
+    let Some(OnEndState::Done { runs, callback }) = after else {
+        return step.require_of_run(run, [("it says what has followed it", false)]);
+    };
+    let next = match run.state {
+        RunState::Succeeded => &spec.on_success,
+        RunState::Cancelled => &None,
+        _ => &spec.on_failure,
+    };
+    let open = step.old_rows().namespace(&task.namespace).filter(|row| !row.closing);
+    let named = |name: &String| step.find_task(&TaskName { namespace: task.namespace.clone(), name: name.clone() });
+    let expected: Vec<&TaskState> =
+        next.iter().chain(&spec.on_end).filter(|_| open.is_some()).filter_map(named).collect();
+    let caused = |other: &&Run| other.flow.as_ref().is_some_and(|flow| flow.caused_by == Some(run.id));
+    let started: Vec<&Run> = step.new_runs().filter(caused).collect();
+    let quota = open.as_ref().map(|row| row.quota()).unwrap_or_default();
+    // Nothing can keep these from it.
+    let is_unlimited = |task: &TaskState| {
+        let has_keys = task
+            .flow
+            .as_ref()
+            .is_some_and(|policy| policy.concurrency.is_some() || policy.rate.is_some() || policy.dedup.is_some());
+        !has_keys && task.overlap != Overlap::BufferAll && (quota.live_runs, quota.tasks) == (None, None)
+    };
+    let has_run = |task: &&TaskState| !is_unlimited(task) || started.iter().any(|run| run.task == task.id);
+    let has_outcome_and_trace = |other: &&Run| other.own_payload && trace(other) == trace(run);
+    let has_callback = match callback.and_then(|task| step.spec(task, 1)) {
+        Some(call) => open.is_some() && is_callback_of(call, run, spec),
+        None => spec.callback.is_none() || open.is_none() || quota.tasks.is_some(),
+    };
+    step.require_of_run(
+        run,
+        [
+            ("it names the runs that it has brought about", started.iter().map(|run| run.id).eq(runs)),
+            (
+                "they are of the tasks that follow it",
+                started.iter().all(|successor| expected.iter().any(|task| task.id == successor.task)),
+            ),
+            ("none of those is left out", expected.iter().all(has_run)),
+            ("they have its outcome and its trace", started.iter().all(has_outcome_and_trace)),
+            ("who wants to know is called", has_callback),
+        ],
+    );
+}
+
+fn trace(run: &Run) -> Option<&String> {
+    run.flow.as_ref()?.flow.trace.as_ref()
+}
+
+fn is_callback_of(call: &TaskSpec, run: &Run, run_spec: &TaskSpec) -> bool {
+    let is_about = call.labels.get("campanile/callback-of") == Some(&run.id.to_string()) && call.payload.is_some();
+    let has_trace = call.carried.as_ref().and_then(|context| context.trace.as_ref()) == trace(run);
+    is_about && has_trace && run_spec.callback.clone().map(Target::Http).as_ref() == Some(&call.target)
+}
+
+/// Each part counts once, and the last one ends its whole.
+fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[Run]) {
+    let Some(((old_counts, new_counts), (total, needed))) = before.parts().zip(parent.parts()).zip(parent.shards())
+    else {
+        return;
+    };
+    let children_of = |id: RunId| {
+        processed
+            .iter()
+            .filter(move |run| run.origin == Origin::Schedule && run.part().is_some_and(|part| part.of == id))
+    };
+    let succeeded = children_of(parent.id).filter(|run| run.state == RunState::Succeeded).count() as u32;
+    let expected =
+        (old_counts.succeeded + succeeded, old_counts.failed + children_of(parent.id).count() as u32 - succeeded);
+    // It may have ended before them, by another line.
+    if total == 0 || (parent.state.is_finished() && new_counts.succeeded + new_counts.failed < total) {
+        return;
+    }
+    let is_over = expected.0 + expected.1 == total;
+    step.require_of_run(
+        parent,
+        [
+            ("it counts how its parts have ended", (new_counts.succeeded, new_counts.failed) == expected),
+            ("it ends with the last of them", parent.state.is_finished() == is_over),
+            ("it succeeds if enough have", (parent.state == RunState::Succeeded) == (is_over && expected.0 >= needed)),
+        ],
+    );
+}
+
+/// A run for every worker has a part for just those that are there and meant.
+fn check_broadcast(step: &Step, parent: &Run) {
+    let Some((task, spec)) = step.task(parent.task).zip(step.spec(parent.task, parent.version)) else { return };
+    let Some((queue, broadcast)) = spec.target.queue().zip(spec.broadcast.as_ref()) else { return };
+    let is_active =
+        |name: &WorkerName, row: &WorkerState| match parse_node_worker(&name.name).filter(|_| queue.starts_with('@')) {
+            Some(node) => row.order == WorkerOrder::Work && step.before.nodes.get(&node).is_some_and(|node| node.up),
+            None => row.is_accepting_runs(step.time),
+        };
+    let is_target = |(name, row): &(&WorkerName, &WorkerState)| {
+        let labels_match = spec
+            .target
+            .labels()
+            .into_iter()
+            .chain([&broadcast.labels])
+            .all(|selector| labels_match(selector, &row.about.labels));
+        name.namespace == task.namespace && labels_match && row.about.queues.contains(&queue) && is_active(name, row)
+    };
+    let expected: Vec<String> =
+        step.before.workers.iter().filter(is_target).map(|(name, _)| name.name.clone()).collect();
+    let quota = step.old_rows().namespace(&task.namespace).map(|row| row.quota()).unwrap_or_default();
+    let holds = match (parent.shards(), parent.state) {
+        (Some((0, _)), RunState::Cancelled) => true,
+        (Some((0, _)), _) => expected.is_empty() || (quota.tasks, quota.live_runs) != (None, None),
+        _ => step.new_rows().has_run_blob(parent.id, RunBlob::Workers, &Json::from_names(&expected)),
+    };
+    step.require_of_run(parent, [("it is for all workers that are meant, and fails only without any", holds)]);
+}

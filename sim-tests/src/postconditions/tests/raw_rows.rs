@@ -1,0 +1,118 @@
+//! Commands about the rows that the simulator has as the disk has them: each done as `apply` would, and then wrongly.
+
+use campanile_model::*;
+use campanile_seam::sim::{Detail, Row};
+use campanile_store::engine::Family;
+use campanile_store::keys::{self, IDEM, LEDGER, NAMES, NAMESPACES, Subspace};
+
+use super::super::Tracker;
+use super::super::stored::{PARTITION, key_of};
+use super::{INDEX, NOW, after, position, stored};
+
+/// What is unmet when a command is answered so where these rows are, and writes those.
+fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &[Detail]) -> Vec<String> {
+    let mut tracker = Tracker { level: Some(Level::NEWEST), ..Tracker::default() };
+    for row in before.iter().cloned() {
+        let Detail::Stored(family, key, value) = row else { panic!("{row:?}") };
+        tracker.stored.write(Family(family), key, value);
+    }
+    let entry = Entry { time: NOW, commands: vec![command.clone()] };
+    tracker.check_entry(INDEX, &entry, &[reply], written.iter().cloned().map(Row::Detail).collect()).violations
+}
+
+/// It holds with the right rows, and this condition does not with the wrong ones.
+#[track_caller]
+fn assert_detects(
+    condition: &str,
+    before: &[Detail],
+    (command, reply): (Command, Reply),
+    [right, wrong]: [&[Detail]; 2],
+) {
+    assert_eq!(violations(before, (&command, reply.clone()), right), [""; 0]);
+    let found = violations(before, (&command, reply), wrong);
+    assert!(found.iter().any(|violation| violation.contains(condition)), "{condition:?} is not among {found:?}");
+}
+
+fn deletion(row: &Detail) -> Detail {
+    let Detail::Stored(family, key, _) = row else { panic!("{row:?}") };
+    Detail::Stored(family, key.clone(), None)
+}
+
+fn namespace(name: &str) -> Detail {
+    stored(NAMESPACES, keys::namespace_key(PARTITION, name), &Namespace::new(NOW, Counts::default()))
+}
+
+fn role() -> Detail {
+    stored(NAMES, key_of(Subspace::Role, "", "reader"), &Role::default())
+}
+
+fn audit(index: u64, by: &str) -> Detail {
+    let (by, did, to) = (Actor { name: by.into(), ..Actor::default() }, "delete_role".into(), "reader".into());
+    stored(
+        NAMES,
+        keys::audit_key(PARTITION, NOW, position(index)),
+        &AuditRow { by, did, to, count: 1, ..AuditRow::default() },
+    )
+}
+
+#[test]
+fn a_deletion_must_remove_the_row_and_be_audited() {
+    let delete = Command::DeleteRole { name: "reader".into() };
+    assert_detects("is gone", &[role()], (delete.clone(), Reply::Done), [&[deletion(&role())], &[]]);
+    let by = Actor { name: "file:admin".into(), ..Actor::default() };
+    let (command, done) = (Command::By(Box::new(Authenticated { by, command: delete })), deletion(&role()));
+    let rows = |by| [done.clone(), audit(INDEX, by)];
+    assert_detects("the audit has got", &[role()], (command, Reply::Done), [&rows("file:admin"), &rows("file:other")]);
+}
+
+#[test]
+fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
+    let rows = [audit(1, "few"), audit(2, "many"), audit(3, "many"), audit(4, "many")];
+    let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 3, max_rows: 9 };
+    for wrong in [0, 2] {
+        let done = (trim.clone(), Reply::Lines { done: 1 });
+        assert_detects("old or too much", &rows, done, [&[deletion(&rows[1])], &[deletion(&rows[wrong])]]);
+    }
+}
+
+#[test]
+fn only_expired_keys_are_removed() {
+    let key = |name, expires_at| {
+        let row = IdempotencyRow { fingerprint: 1, expires_at, reply: Reply::Done };
+        stored(IDEM, keys::namespaced_key(PARTITION, "default", name), &row)
+    };
+    let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
+    let done = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });
+    assert_detects("have run out", &rows, done, [&[deletion(&rows[0])], &[deletion(&rows[1])]]);
+}
+
+#[test]
+fn deleting_a_namespace_removes_only_its_own_queues() {
+    let queue = |namespace_name| {
+        stored(NAMES, key_of(Subspace::Queue, namespace_name, "mail"), &Queue::new(NOW, QueueSettings::default()))
+    };
+    let rows = [namespace("a"), queue("a"), queue("b")];
+    let all = rows.each_ref().map(deletion);
+    let delete = Command::DeleteNamespace { namespace: "a".into(), force: false, max_keys: 9 };
+    let done = (delete, Reply::Namespace(NamespaceChange::Deleted));
+    assert_detects("nothing of it is left", &rows, done.clone(), [&all[..2], &all[..1]]);
+    assert_detects("nothing of others", &rows, done, [&all[..2], &all]);
+}
+
+#[test]
+fn unrelated_commands_remove_no_ledger_entry() {
+    let entry = Detail::Stored(LEDGER.0, vec![1], Some(Vec::new()));
+    let done = (Command::TrimTimers { before: NOW }, Reply::Done);
+    assert_detects("no line of a ledger", std::slice::from_ref(&entry), done, [&[], &[deletion(&entry)]]);
+}
+
+#[test]
+fn not_found_is_a_violation_if_the_row_exists() {
+    let rejected = |code| Reply::Rejected(Rejection::new(code, "no"));
+    let (delete_role, quota) = (Command::DeleteRole { name: "reader".into() }, Quota::default());
+    let set_quota = Command::SetQuota { namespace: "a".into(), quota };
+    for (command, code) in [(delete_role, Code::RoleNotFound), (set_quota, Code::NamespaceNotFound)] {
+        assert_eq!(violations(&[], (&command, rejected(code)), &[]), [""; 0]);
+        assert_eq!(violations(&[role(), namespace("a")], (&command, rejected(code)), &[]).len(), 1);
+    }
+}

@@ -1,0 +1,211 @@
+//! Which faults real processes on this machine can be given, and the account of those they cannot.
+
+use std::collections::BTreeMap;
+
+use campanile_model::Millis;
+
+use super::sandbox::Sandbox;
+use crate::history::OmittedFault;
+use crate::plan::Plan;
+use crate::scenario::{Scenario, faults};
+use crate::workload::generate;
+
+/// Faults that need nodes with networks of their own.
+pub const NEED_NETWORK: [&str; 7] =
+    ["partition", "one_way", "isolate", "leader_in_minority", "leader_in_majority", "flap", "swizzle"];
+/// Faults that need nodes with disks of their own.
+pub const NEED_DISKS: [&str; 1] = ["disk_full"];
+/// Faults that every machine can do.
+const ALWAYS_SUPPORTED: [&str; 14] = [
+    "kill",
+    "power_cut",
+    "power_cut_all",
+    "rolling_restart",
+    "restart_storm",
+    "pause",
+    "terminate",
+    "lose_node",
+    "transfer_leader",
+    "receiver_hangs",
+    "receiver_answers",
+    "receiver_slow",
+    "receiver_gone",
+    "receiver_moody",
+];
+
+/// The kinds that a scenario may strike with.
+pub fn fault_kinds(scenario: &Scenario) -> Vec<String> {
+    let explicit = scenario.faults.iter().map(|planned| planned.fault.name().to_owned());
+    explicit.chain(swarm_kinds(scenario)).collect()
+}
+
+/// The kinds that its swarm may draw.
+fn swarm_kinds(scenario: &Scenario) -> Vec<String> {
+    match &scenario.swarm {
+        None => Vec::new(),
+        Some(swarm) if swarm.kinds.is_empty() => generate::KINDS.iter().map(|kind| (*kind).to_owned()).collect(),
+        Some(swarm) => swarm.kinds.clone(),
+    }
+}
+
+pub struct Capabilities {
+    /// Why there is no network to cut.
+    no_network: Option<String>,
+    no_disks: Option<String>,
+    /// Planned faults by kind and reason.
+    omitted: BTreeMap<(String, String), u64>,
+}
+
+impl Capabilities {
+    pub fn detect(sandbox: &Sandbox) -> Self {
+        let why = |reason: &str| reason.to_owned();
+        Self {
+            no_network: sandbox.network().err().map(why),
+            no_disks: sandbox.disks().err().map(why),
+            omitted: BTreeMap::new(),
+        }
+    }
+
+    /// Why a kind cannot be done here.
+    fn unsupported_reason(&self, kind: &str) -> Option<String> {
+        if ALWAYS_SUPPORTED.contains(&kind) {
+            return None;
+        }
+        if NEED_NETWORK.contains(&kind) {
+            return self.no_network.clone();
+        }
+        if NEED_DISKS.contains(&kind) {
+            return self.no_disks.clone();
+        }
+        let why = match faults::by_name(kind).map(|kind| kind.group) {
+            Some("network") => "messages between real processes can only be cut off whole",
+            Some("disk") if kind != "wipe_disk" => "a real disk cannot be told to fail",
+            Some("process") if kind == "rolling_upgrade" => "all real processes are of the same build",
+            Some("process") if kind == "panic" => "no part of a real build panics on purpose",
+            Some("clock") => "real processes share the clock of this machine",
+            Some("disk" | "membership") => "the members of a cluster of real processes stay the same",
+            _ => "nobody knows how to do it to real processes",
+        };
+        Some(why.to_owned())
+    }
+
+    /// Lets the swarm draw only what can be done, so that a seed strikes as often as it is meant to.
+    pub fn restrict(&mut self, scenario: &mut Scenario) {
+        let kinds = swarm_kinds(scenario);
+        let Some(swarm) = &mut scenario.swarm else { return };
+        swarm.kinds = Vec::new();
+        for kind in kinds {
+            match self.unsupported_reason(&kind) {
+                None => swarm.kinds.push(kind),
+                Some(why) => {
+                    self.omitted.entry((kind, why)).or_default();
+                }
+            }
+        }
+        if swarm.kinds.is_empty() {
+            scenario.swarm = None;
+        }
+    }
+
+    /// Takes out what cannot be done.
+    pub fn prune(&mut self, plan: &mut Plan, span: Millis) {
+        let late = || format!("it begins after the span of {span}");
+        plan.faults.retain(|planned| {
+            let kind = planned.fault.name();
+            let why = if planned.at < span { self.unsupported_reason(kind) } else { Some(late()) };
+            let is_supported = why.is_none();
+            if let Some(why) = why {
+                self.record_omitted(kind, why);
+            } else if matches!(kind, "power_cut" | "power_cut_all") {
+                self.record_omitted(kind, "done as a kill: what the process wrote stays in the kernel's hands".into());
+            }
+            is_supported
+        });
+        plan.operations.retain(|operation| {
+            let in_time = operation.at < span;
+            if !in_time {
+                self.record_omitted("operation", late());
+            }
+            in_time
+        });
+    }
+
+    /// One more planned fault that was not done as asked.
+    pub fn record_omitted(&mut self, kind: &str, why: String) {
+        *self.omitted.entry((kind.to_owned(), why)).or_default() += 1;
+    }
+
+    pub fn into_omitted(self) -> Vec<OmittedFault> {
+        self.omitted.into_iter().map(|((fault, why), count)| OmittedFault { fault, count, why }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault, PlannedOperation};
+    use crate::scenario::Swarm;
+
+    fn capabilities(no_network: Option<&str>) -> Capabilities {
+        let no_network = no_network.map(str::to_owned);
+        Capabilities { no_network, no_disks: None, omitted: BTreeMap::new() }
+    }
+
+    #[test]
+    fn every_fault_kind_is_supported_or_has_a_specific_reason() {
+        let supported = capabilities(None);
+        for kind in faults::KINDS {
+            let is_supported = ALWAYS_SUPPORTED
+                .iter()
+                .chain(&NEED_NETWORK)
+                .chain(&NEED_DISKS)
+                .any(|is_supported| *is_supported == kind.name);
+            let reason = supported.unsupported_reason(kind.name);
+            assert_eq!(is_supported, reason.is_none(), "{}: {reason:?}", kind.name);
+            assert!(reason.is_none_or(|why| !why.contains("nobody knows")), "{}", kind.name);
+        }
+    }
+
+    #[test]
+    fn the_swarm_is_restricted_to_supported_kinds() {
+        let kinds = ["kill", "isolate", "clock_jump"].map(str::to_owned).to_vec();
+        let swarm = Some(Swarm { kinds, ..Swarm::default() });
+        let mut scenario = Scenario { swarm, ..Scenario::default() };
+        let mut supported = capabilities(None);
+        supported.restrict(&mut scenario);
+        assert_eq!(scenario.swarm.as_ref().unwrap().kinds, ["kill", "isolate"]);
+        assert_eq!(supported.into_omitted().len(), 1);
+        let mut without_network = capabilities(Some("not root"));
+        without_network.restrict(&mut scenario);
+        assert_eq!(scenario.swarm.as_ref().unwrap().kinds, ["kill"]);
+        let omitted = OmittedFault { fault: "isolate".into(), count: 0, why: "not root".into() };
+        assert_eq!(without_network.into_omitted(), [omitted]);
+        scenario.swarm.as_mut().unwrap().kinds = vec!["clock_freeze".into()];
+        capabilities(None).restrict(&mut scenario);
+        assert_eq!(scenario.swarm, None);
+    }
+
+    #[test]
+    fn unsupported_faults_are_removed_from_the_plan_and_counted() {
+        let node = NodeSelector::Role(NodeRole::Leader);
+        let at = |seconds, fault| PlannedFault { at: Millis::from_secs(seconds), duration: None, fault };
+        let faults = vec![
+            at(1, Fault::Kill { node }),
+            at(2, Fault::ClockFreeze { node }),
+            at(3, Fault::ClockFreeze { node }),
+            at(4, Fault::PowerCut { node }),
+            at(30, Fault::Kill { node }),
+        ];
+        let action = crate::history::Action::Get { name: "a".into() };
+        let operation = PlannedOperation { at: Millis::from_secs(30), client: 1, node: 0, action };
+        let mut plan = Plan { faults, operations: vec![operation], ..Plan::default() };
+        let mut supported = capabilities(None);
+        supported.prune(&mut plan, Millis::from_secs(20));
+        let remaining: Vec<&str> = plan.faults.iter().map(|planned| planned.fault.name()).collect();
+        assert_eq!((remaining, plan.operations.len()), (vec!["kill", "power_cut"], 0));
+        let counts: Vec<(String, u64)> =
+            supported.into_omitted().into_iter().map(|omitted| (omitted.fault, omitted.count)).collect();
+        let expected = [("clock_freeze", 2), ("kill", 1), ("operation", 1), ("power_cut", 1)];
+        assert_eq!(counts, expected.map(|(fault, count)| (fault.to_owned(), count)));
+    }
+}

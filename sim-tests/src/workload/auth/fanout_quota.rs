@@ -1,0 +1,77 @@
+//! A guest has something done by a crew for which the lodge has no room, first when it is due and then at once, and sends it away by the
+//! number of its task. Who looks for the task's name in the audit finds that.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
+
+use campanile_client::{AuditQuery, Client, Condition};
+use campanile_model::{Level, Millis, QueueTarget, Quota, Schedule, Target, TaskSpec};
+
+use super::{
+    NAMESPACE, QUEUE, ROUND_INTERVAL, call_with_retry, connect_with_token, count_audit_rows, count_tasks, outcome_of,
+    restricted_roles, set_quota,
+};
+use crate::history::{AuthEvent, Event};
+use crate::workload::recorder::Recorder;
+
+const FAN_OUT_TASK: &str = "crew";
+const FAN_OUT: u32 = 20;
+
+pub(super) async fn run(
+    nodes: &mut VecDeque<String>,
+    stop: &AtomicBool,
+    (name, key): (&str, &str),
+    recorder: &Recorder,
+) {
+    // Before this level parts had no bound, and the audit has what a task was called by.
+    let level =
+        call_with_retry(nodes, stop, |client| async move { client.cluster().await.map(|cluster| cluster.level) }).await;
+    let task_count = set_quota(nodes, stop, Quota::default()).await.filter(|_| level >= Some(Level::ACCOUNTS));
+    let Some(task_count) = task_count else { return };
+    // There is room for the task, and for no part of it.
+    let quota = Quota { tasks: Some(task_count + 1), ..Quota::default() };
+    let (Some(tasks_before), Ok(token_client)) =
+        (set_quota(nodes, stop, quota).await, connect_with_token(&nodes[0], NAMESPACE, key))
+    else {
+        return;
+    };
+    let target = Target::Queue(QueueTarget::new(QUEUE));
+    let spec = TaskSpec { shards: Some(FAN_OUT), ..TaskSpec::new(vec![Schedule::Delay(Millis(1))], target) };
+    let put = token_client.put_task(FAN_OUT_TASK, &spec, Condition::None).await;
+    tokio::time::sleep(ROUND_INTERVAL).await;
+    count_tasks(nodes, stop, (quota, tasks_before), recorder).await;
+    trigger_over_quota(nodes, stop, &token_client, recorder).await;
+    if let Ok(task) = put
+        && token_client.delete_task(&task.id.to_string(), restricted_roles::cancelling_runs()).await.is_ok()
+    {
+        let by = Some(format!("token:{name}"));
+        let query = AuditQuery { by, to: Some(FAN_OUT_TASK.into()), ..AuditQuery::default() };
+        if let Some(written) = count_audit_rows(nodes, stop, query, "delete_task").await {
+            recorder.record(Event::Access(AuthEvent::AuditByName { written }));
+        }
+    }
+    call_with_retry(nodes, stop, |client| async move {
+        client.delete_task(FAN_OUT_TASK, restricted_roles::cancelling_runs()).await
+    })
+    .await;
+}
+
+/// Wants all of it at once where there is room for the parts, and not for the run that they are parts of.
+async fn trigger_over_quota(
+    nodes: &mut VecDeque<String>,
+    stop: &AtomicBool,
+    token_client: &Client,
+    recorder: &Recorder,
+) {
+    let allowed = u64::from(FAN_OUT);
+    let quota = Quota { live_runs: Some(allowed), ..Quota::default() };
+    if set_quota(nodes, stop, quota).await.is_none() {
+        return;
+    }
+    let outcome = outcome_of(token_client.trigger_task(FAN_OUT_TASK, None).await);
+    let view = call_with_retry(nodes, stop, |client| async move { client.get_namespace(NAMESPACE).await }).await;
+    // An earlier quota may have come late: then it is not this one that holds.
+    if view.is_some_and(|namespace| namespace.quota == Some(quota)) {
+        recorder.record(Event::Access(AuthEvent::FanOutOverQuota { runs: allowed + 1, allowed, outcome }));
+    }
+}

@@ -1,0 +1,217 @@
+//! Those in the lodge who have few rights. One may change tasks and do nothing with runs: he clears a task away with all that it has
+//! piled up, and wants another one's webhooks to go elsewhere. One may change runs and read nothing. Another one works for a queue in
+//! which there is nothing, and asks for what somebody else was given. One has two roles, and the second is to be deleted.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
+
+use campanile_client::{AuditQuery, Condition, DeleteTask, RunsOnDelete};
+use campanile_model::api::{ClaimRequest, CreateToken, PutRole};
+use campanile_model::{
+    ExecTarget, Grant, HttpTarget, Json, QueueSettings, QueueTarget, Right, RunId, Target, TaskSpec,
+};
+use futures::future::join;
+
+use super::{NAMESPACE, UNAUTHENTICATED, call_with_retry, connect, connect_with_token, count_audit_rows, outcome_of};
+use crate::history::{AuthEvent, AuthOutcome, Event, WorkEvent};
+use crate::workload::recorder::Recorder;
+
+/// A task, its queue, and how many runs it has: more than are cancelled together, where those are few.
+const BACKLOG: &str = "pile";
+const BACKLOG_RUNS: u32 = 3;
+const EMPTY_QUEUE: &str = "empty";
+const WRITE_ROLE: &str = "sweeper";
+const RUN_ROLE: &str = "page";
+const SECOND_ROLE: &str = "usher";
+/// Is sent to somebody, with a header that nobody else is to see; and what that reads as.
+const TASK_WITH_SECRET: &str = "letter";
+const REDACTED: &str = "whsec_***";
+/// Who is given a run.
+const WORKER: &str = "clerk";
+
+/// All do what they do, if somebody answers while there is time. `visit` tells their tokens from those of others.
+pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
+    if let Some(run) = create_backlog(nodes, stop).await {
+        probe_foreign_claim(nodes, stop, round, recorder).await;
+        probe_read_leaks(nodes, stop, (round, run), recorder).await;
+        probe_expired_token(nodes, stop, round, recorder).await;
+        probe_role_in_use(nodes, stop, round, recorder).await;
+        probe_delete_with_runs(nodes, stop, round, recorder).await;
+    }
+    call_with_retry(
+        nodes,
+        stop,
+        |client| async move { client.delete_task(BACKLOG, cancelling_runs()).await.map(drop) },
+    )
+    .await;
+}
+
+pub(super) fn cancelling_runs() -> DeleteTask {
+    DeleteTask { runs: RunsOnDelete::Cancel, ..DeleteTask::default() }
+}
+
+async fn create_backlog(nodes: &mut VecDeque<String>, stop: &AtomicBool) -> Option<RunId> {
+    let payload = Some(Json::from_value(&"for workers".into()));
+    let spec = TaskSpec { payload, ..TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new(BACKLOG))) };
+    let triggered = call_with_retry(nodes, stop, |client| {
+        let spec = spec.clone();
+        async move {
+            client.put_queue(EMPTY_QUEUE, &QueueSettings::default()).await?;
+            client.put_role(WRITE_ROLE, &PutRole { rights: vec![Right::Write, Right::Exec] }).await?;
+            client.put_role(RUN_ROLE, &PutRole { rights: vec![Right::Run] }).await?;
+            client.put_task(BACKLOG, &spec, Condition::None).await?;
+            for _ in 1..BACKLOG_RUNS {
+                client.trigger_task(BACKLOG, None).await?;
+            }
+            client.trigger_task(BACKLOG, None).await
+        }
+    });
+    triggered.await.map(|triggered| triggered.run)
+}
+
+/// Makes a token.
+pub(super) async fn create_token(
+    nodes: &mut VecDeque<String>,
+    stop: &AtomicBool,
+    name: String,
+    grant: Grant,
+) -> Option<String> {
+    let create = CreateToken { name, grants: vec![grant], expires_in: None };
+    let created = call_with_retry(nodes, stop, |client| {
+        let create = create.clone();
+        async move { client.create_token(&create).await }
+    });
+    created.await.map(|created| created.secret)
+}
+
+/// A worker of another queue asks for the claim of the clerk again.
+async fn probe_foreign_claim(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
+    let claim = |queue: &str| ClaimRequest {
+        claim_id: Some(round.to_owned()),
+        ..ClaimRequest::new(WORKER, vec![queue.to_owned()])
+    };
+    let (own, others) = (claim(BACKLOG), claim(EMPTY_QUEUE));
+    let claimed = call_with_retry(nodes, stop, |client| {
+        let own = own.clone();
+        async move { client.claim(&own).await }
+    });
+    if claimed.await.is_none_or(|claimed| claimed.runs.is_empty()) {
+        return;
+    }
+    let name = format!("{round}-spy");
+    let grant = Grant { role: "worker".into(), namespace: Some(NAMESPACE.into()), queues: vec![EMPTY_QUEUE.into()] };
+    let Some(key) = create_token(nodes, stop, name.clone(), grant).await else { return };
+    let sent_at = recorder.now();
+    let response = async { connect_with_token(&nodes[0], NAMESPACE, &key)?.claim(&others).await }.await;
+    if response.is_ok_and(|response| !response.runs.is_empty()) {
+        recorder.record(Event::Access(AuthEvent::UsedOutOfScope { token: name, sent_at, outcome: AuthOutcome::Done }));
+    }
+}
+
+/// Uses a token well after it has expired.
+async fn probe_expired_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
+    let grants = vec![Grant { role: "viewer".into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() }];
+    let create = &CreateToken { name: format!("{round}-brief"), grants, expires_in: Some(campanile_model::Millis(1)) };
+    let since = recorder.now();
+    let Some(created) = call_with_retry(nodes, stop, |client| async move { client.create_token(create).await }).await
+    else {
+        return;
+    };
+    // Longer than the clocks of healthy nodes differ.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let accepted = async { connect_with_token(&nodes[0], NAMESPACE, &created.secret)?.whoami().await }.await.is_ok();
+    recorder.record(Event::Work(WorkEvent::UsedExpired { since, accepted }));
+}
+
+/// Somebody may say which run goes first, and looks what else he is told.
+async fn probe_read_leaks(
+    nodes: &mut VecDeque<String>,
+    stop: &AtomicBool,
+    (round, run): (&str, RunId),
+    recorder: &Recorder,
+) {
+    let grant = Grant { role: RUN_ROLE.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
+    let Some(key) = create_token(nodes, stop, format!("{round}-{RUN_ROLE}"), grant).await else { return };
+    let Ok(token_client) = connect_with_token(&nodes[0], NAMESPACE, &key) else { return };
+    let (run, namespaces) = join(token_client.prioritize_run(run, 1), token_client.list_namespaces()).await;
+    let shown = [run.map(|run| run.payload.is_some()), namespaces.map(|namespaces| !namespaces.is_empty())];
+    for is_shown in shown.into_iter().flatten() {
+        recorder.record(Event::Access(AuthEvent::LeakProbe { is_shown }));
+    }
+    // He pastes his token where the name of a task belongs.
+    let _ = token_client.trigger_task(&key, None).await;
+    let query = AuditQuery { to: Some(key), ..AuditQuery::default() };
+    let found = call_with_retry(nodes, stop, |client| {
+        let query = query.clone();
+        async move { client.list_audit(&query).await }
+    });
+    if let Some(found) = found.await {
+        recorder.record(Event::Access(AuthEvent::LeakProbe { is_shown: !found.items.is_empty() }));
+    }
+}
+
+/// Somebody is page and usher. As long as he is, neither role goes, and the audit does not say that one did.
+async fn probe_role_in_use(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
+    let second_role = &format!("{round}-{SECOND_ROLE}");
+    let grant = |role: &str| Grant { role: role.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
+    let create =
+        &CreateToken { name: second_role.clone(), grants: vec![grant(RUN_ROLE), grant(second_role)], expires_in: None };
+    let created = call_with_retry(nodes, stop, |client| async move {
+        client.put_role(second_role, &PutRole { rights: vec![Right::Run] }).await?;
+        client.create_token(create).await
+    });
+    if created.await.is_some() {
+        let outcome = outcome_of(async { connect(&nodes[0], NAMESPACE)?.delete_role(second_role).await }.await);
+        let query = AuditQuery { to: Some(second_role.clone()), ..AuditQuery::default() };
+        let written = count_audit_rows(nodes, stop, query, "delete_role").await.unwrap_or_default();
+        recorder.record(Event::Access(AuthEvent::DeleteRoleInUse { outcome, written }));
+    }
+    call_with_retry(nodes, stop, |client| async move { client.revoke_token(second_role).await }).await;
+    call_with_retry(nodes, stop, |client| async move { client.delete_role(second_role).await }).await;
+}
+
+/// Somebody deletes the task who may not cancel a run by itself.
+async fn probe_delete_with_runs(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
+    let grant = Grant { role: WRITE_ROLE.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
+    let Some(key) = create_token(nodes, stop, format!("{round}-{WRITE_ROLE}"), grant).await else { return };
+    let outcome = outcome_of(
+        async { connect_with_token(&nodes[0], NAMESPACE, &key)?.delete_task(BACKLOG, cancelling_runs()).await }.await,
+    );
+    if !matches!(&outcome, AuthOutcome::Refused { code } if code != "forbidden" && code != UNAUTHENTICATED) {
+        recorder.record(Event::Access(AuthEvent::Permitted { outcome }));
+    }
+    probe_secret_redirect(nodes, stop, &key, recorder).await;
+}
+
+/// He has a letter go to another host, with the header that he cannot read; and then a program that sends one.
+async fn probe_secret_redirect(nodes: &mut VecDeque<String>, stop: &AtomicBool, key: &str, recorder: &Recorder) {
+    let webhook = |url: &str, secret: &str| {
+        let headers = [("authorization".to_owned(), secret.to_owned())].into();
+        TaskSpec::new(Vec::new(), Target::Http(HttpTarget { headers, ..HttpTarget::new(url) }))
+    };
+    let program = |url: &str, secret: &str| {
+        let env = [("URL", url), ("KEY", secret)].map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+        TaskSpec::new(Vec::new(), Target::Exec(ExecTarget { env, ..ExecTarget::new(vec!["/bin/send".into()]) }))
+    };
+    let (original_url, other_url) = ("http://10.0.9.1:1/", "http://10.0.9.2:1/");
+    for (original, redirected) in [
+        (webhook(original_url, "hush"), webhook(other_url, REDACTED)),
+        (program(original_url, "hush"), program(other_url, REDACTED)),
+    ] {
+        let put = call_with_retry(nodes, stop, |client| {
+            let original = original.clone();
+            async move { client.put_task(TASK_WITH_SECRET, &original, Condition::None).await }
+        });
+        if put.await.is_some() {
+            let outcome = async {
+                connect_with_token(&nodes[0], NAMESPACE, key)?
+                    .put_task(TASK_WITH_SECRET, &redirected, Condition::None)
+                    .await
+            };
+            let outcome = outcome_of(outcome.await);
+            recorder.record(Event::Access(AuthEvent::SecretRedirect { outcome }));
+        }
+    }
+    call_with_retry(nodes, stop, |client| async move { client.delete_task(TASK_WITH_SECRET, cancelling_runs()).await })
+        .await;
+}

@@ -1,0 +1,135 @@
+//! Reads the final state of a cluster that has converged, through the API, as any client could.
+//!
+//! A reading that fails is told like one that succeeds: without it nobody could say that the checkers of final states
+//! had nothing to look at.
+
+use campanile_client::{Client, Error, LedgerQuery, RunQuery, TaskQuery};
+use campanile_model::NodeId;
+use campanile_model::api::{LedgerView, NamespaceView};
+
+use super::clients::{RATE_LIMITED, RETRY_AFTER};
+use super::recorder::Recorder;
+use crate::history::{Event, FinalRead, NamespaceDeletion};
+
+/// So often may the deletion of a namespace be left without an answer.
+const MAX_UNANSWERED: u32 = 3;
+
+/// Tasks, ledgers and runs as one node tells them, so many to a page.
+pub async fn read(client: &Client, limit: Option<usize>) -> Result<Vec<Event>, Error> {
+    let mut events = Vec::new();
+    let mut query = TaskQuery { limit, ..TaskQuery::default() };
+    loop {
+        let page = retry_rate_limited(|| client.list_tasks(&query)).await?;
+        for task in page.items {
+            let id = task.id.to_string();
+            events.push(Event::FinalTask { task: Box::new(task) });
+            read_runs(client, &id, limit, &mut events).await?;
+            events.push(Event::FinalLedger { ledger: read_ledger(client, &id, limit).await? });
+        }
+        let Some(token) = page.next_page_token else { return Ok(events) };
+        query.page_token = Some(token);
+    }
+}
+
+/// There is much to read, and a node may answer only so many requests a second: then it is asked again when it wants to be.
+async fn retry_rate_limited<T, F>(call: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    loop {
+        match call().await {
+            Err(error) if error.code() == Some(RATE_LIMITED) => tokio::time::sleep(RETRY_AFTER).await,
+            result => return result,
+        }
+    }
+}
+
+/// Deletes the client's namespace: as if it were empty, and then with all that is in it.
+pub async fn delete_namespace(client: &Client) -> Result<NamespaceDeletion, Error> {
+    let name = client.namespace();
+    let tasks = retry_rate_limited(|| client.get_namespace(name)).await?.tasks;
+    let code_of = |result: Result<(), Error>| match result {
+        Ok(()) => "deleted".to_owned(),
+        Err(error) => error.problem().map_or_else(|| error.to_string(), |problem| problem.code.clone()),
+    };
+    let unforced = code_of(retry_rate_limited(|| client.delete_namespace(name, false)).await);
+    let forced = code_of(force_delete(client, name).await);
+    // What the cluster counts, and no other namespace has.
+    let others = retry_rate_limited(|| client.list_namespaces()).await?;
+    let cluster = retry_rate_limited(|| client.cluster()).await?;
+    let sum_of_others = |count: fn(&NamespaceView) -> u64| others.iter().map(count).sum::<u64>();
+    let tasks_left = cluster.tasks.saturating_sub(sum_of_others(|other| other.tasks));
+    let runs_left = cluster.live_runs.saturating_sub(sum_of_others(|other| other.live_runs));
+    Ok(NamespaceDeletion { tasks, unforced, forced, left: (tasks_left, runs_left), leaked_events: 0 })
+}
+
+/// Where few rows are read at a time it may take longer than a client waits for an answer. Then he asks again, and may hear
+/// that it has gone.
+async fn force_delete(client: &Client, name: &str) -> Result<(), Error> {
+    let mut unanswered = 0;
+    loop {
+        match retry_rate_limited(|| client.delete_namespace(name, true)).await {
+            Err(error) if error.problem().is_none() && unanswered < MAX_UNANSWERED => unanswered += 1,
+            Err(error) if unanswered > 0 && error.code() == Some("namespace_not_found") => return Ok(()),
+            result => return result,
+        }
+    }
+}
+
+/// Records that the reading begins.
+pub fn begin(node: NodeId, recorder: &Recorder) {
+    recorder.record(Event::FinalState { node, read: FinalRead::Begun });
+}
+
+/// Records what was read, or why it could not be.
+pub fn record(read: Result<Vec<Event>, String>, node: NodeId, recorder: &Recorder) {
+    let status = match read {
+        Ok(events) => {
+            events.into_iter().for_each(|event| recorder.record(event));
+            FinalRead::Complete
+        }
+        Err(error) => FinalRead::Failed { error },
+    };
+    recorder.record(Event::FinalState { node, read: status });
+}
+
+async fn read_runs(client: &Client, task: &str, limit: Option<usize>, events: &mut Vec<Event>) -> Result<(), Error> {
+    let mut query = RunQuery { limit, ..RunQuery::default() };
+    loop {
+        let page = retry_rate_limited(|| client.list_runs(task, &query)).await?;
+        events.extend(page.items.into_iter().map(|run| Event::FinalRun { run: Box::new(run) }));
+        let Some(token) = page.next_page_token else { return Ok(()) };
+        query.page_token = Some(token);
+    }
+}
+
+/// The largest page of a ledger.
+const LEDGER_PAGE: usize = campanile_model::limits::PAGE_ITEMS;
+
+async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Result<LedgerView, Error> {
+    // A ledger that changes while its pages are read may not add up: it is read again, in larger pages, within reason.
+    let mut tries = 20;
+    let mut limit = limit;
+    loop {
+        tries -= 1;
+        let mut query = LedgerQuery { limit, ..LedgerQuery::default() };
+        limit = limit.map(|limit| (limit * 4).min(LEDGER_PAGE));
+        let mut ledger = retry_rate_limited(|| client.ledger(task, &query)).await?;
+        while let Some(token) = ledger.next_page_token.take() {
+            query.page_token = Some(token);
+            let page = retry_rate_limited(|| client.ledger(task, &query)).await?;
+            // What was added meanwhile is on the last pages, as a rule, and they count it.
+            let mut items = std::mem::take(&mut ledger.items);
+            items.extend(page.items);
+            ledger = LedgerView { items, ..page };
+        }
+        if adds_up(&ledger) || tries == 0 {
+            return Ok(ledger);
+        }
+    }
+}
+
+fn adds_up(ledger: &LedgerView) -> bool {
+    let occurrences: u64 = ledger.items.iter().map(|entry| entry.count).sum();
+    ledger.folded.total() + occurrences == ledger.tally.total()
+}

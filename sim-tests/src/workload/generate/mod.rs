@@ -1,0 +1,360 @@
+//! Draws a plan from a seed: who asks for what, and what goes wrong. The same for simulated nodes and real ones.
+
+#[cfg(test)]
+mod coverage_tests;
+mod faults;
+mod final_phase;
+mod operations;
+mod reads;
+#[cfg(test)]
+mod settings_tests;
+mod spec;
+mod staged;
+
+use campanile_model::{DEFAULT_NAMESPACE, Millis, Target, TaskSpec, Timestamp};
+use campanile_seam::sim::Bound;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::history::Action;
+use crate::plan::{Bounds, Fault, Plan, PlannedOperation};
+use crate::scenario::{NODES_FROM_SEED, Scenario, TimeScale};
+use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
+pub use faults::{KINDS, clock_error_ms};
+pub use final_phase::final_phase_operations;
+pub use spec::{HIDDEN_HEADER, SECRETS};
+pub use staged::{DISPATCHER_BOUNDS, has_host_backlog};
+
+/// Of the scenario's span, the end that is left free of new faults and operations.
+const QUIET_PERCENT: u64 = 5;
+
+/// Half a minute before clocks change: in Berlin back (2026-10-25) and forward (2027-03-28), in New York back
+/// (2026-11-01) and forward (2027-03-14), and on Lord Howe by half an hour back (2027-04-03).
+const DST_STARTS: [Timestamp; 5] = [
+    Timestamp::from_millis(1_792_889_970_000),
+    Timestamp::from_millis(1_806_195_570_000),
+    Timestamp::from_millis(1_793_512_770_000),
+    Timestamp::from_millis(1_805_007_570_000),
+    Timestamp::from_millis(1_806_764_370_000),
+];
+/// One seed of so many begins in one of them, unless the scenario says when it begins.
+const DST_START_EVERY: u64 = 4;
+
+/// Below it, seeds are drawn whole. Above, they are variants: their lower half draws the world (nodes, faults, bounds,
+/// when it begins), as it does by itself, and the whole seed what is asked for, and every chance in the simulation.
+const WORLDS: u64 = 1 << 32;
+
+/// The seed that draws the world of this one.
+pub fn world_seed(seed: u64) -> u64 {
+    seed % WORLDS
+}
+
+/// The same world with other requests and chances, for each number from 1 on.
+pub fn variant(seed: u64, number: u32) -> u64 {
+    world_seed(seed) + WORLDS * u64::from(number)
+}
+
+/// When a scenario begins under a seed, where the clock can be chosen.
+pub fn start(scenario: &Scenario, seed: u64) -> Timestamp {
+    let is_open = scenario.swarm.is_some() && scenario.start == Scenario::default().start;
+    let seed = world_seed(seed);
+    let dst_start = DST_STARTS[(seed / DST_START_EVERY % DST_STARTS.len() as u64) as usize];
+    if is_open && seed.is_multiple_of(DST_START_EVERY) { dst_start } else { scenario.start }
+}
+
+/// How many nodes a scenario has under a seed: three, mostly, for speed, where it leaves that open.
+pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
+    if scenario.nodes != NODES_FROM_SEED {
+        return scenario.nodes;
+    }
+    match faults::world_stream(seed, *b"nodes---").random_range(0..100) {
+        0..60 => 3,
+        60..72 => 1,
+        72..82 => 2,
+        82..86 => 4,
+        86..94 => 5,
+        94..97 => 6,
+        _ => 7,
+    }
+}
+
+/// A scenario with what a seed decides about the cluster itself: how many nodes, and when it begins.
+pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
+    Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() }
+}
+
+/// What nodes sign with for tasks that have no secret of their own, under one seed in three.
+pub fn webhook_secret(seed: u64) -> Option<String> {
+    let signs = faults::world_stream(seed, *b"secrets-").random_bool(1.0 / 3.0);
+    signs.then(|| "whsec_bm9kZXMgc2lnbiB3aXRoIHRoaXMgb25l".to_owned())
+}
+
+/// Where clients have their tasks, under most seeds in a namespace of their own. A cluster of builds that know of no
+/// others has the default one, and so has one that nobody asks for anything.
+pub fn namespace(plan: &Plan, seed: u64) -> &'static str {
+    let is_old = plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
+    let has_own = !is_old && !plan.operations.is_empty() && faults::world_stream(seed, *b"name----").random_bool(0.7);
+    if has_own { "clients" } else { DEFAULT_NAMESPACE }
+}
+
+/// What the porter draws from, where the cluster asks callers who they are: under most of the seeds whose clients have a namespace
+/// of their own.
+pub fn auth_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
+    let mut rng = faults::world_stream(seed, *b"porter--");
+    let is_selected = rng.random_bool(0.6) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
+    (scenario.workload.porter || is_selected).then_some(rng)
+}
+
+/// What a workshop draws from, where there is one: under most of the seeds whose clients have a namespace of their own.
+pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
+    let mut rng = faults::world_stream(seed, *b"workshop");
+    let is_selected = rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
+    (scenario.workload.workshop || is_selected).then_some(rng)
+}
+
+/// The plan of a scenario under a seed, when its workload begins at `start`.
+pub fn plan(scenario: &Scenario, start: Timestamp, seed: u64) -> Plan {
+    let scenario = &Scenario { nodes: nodes(scenario, seed), ..scenario.clone() };
+    let mut rng = SmallRng::seed_from_u64(world_seed(seed));
+    // From a stream of their own, so that what is asked for and what goes wrong change apart.
+    let mut operations = operations::operations(scenario, start, &mut faults::variant_stream(seed, *b"requests"));
+    let (burst_tasks, burst_outage) = staged::overdue_burst(scenario, seed).unzip();
+    operations.extend(burst_tasks);
+    operations.sort_by_key(|operation| operation.at);
+    let mut faults = scenario.faults.clone();
+    if let Some(swarm) = &scenario.swarm {
+        faults.extend(faults::swarm_faults(scenario, swarm, &mut rng));
+        faults.extend(faults::upgrade(scenario, swarm, seed));
+        faults.extend(faults::flaky_receiver(swarm, seed));
+        faults.extend(faults::node_losses(scenario, swarm, &faults, seed));
+        faults.extend(faults::asymmetric_cuts(scenario, swarm, seed));
+        faults.extend(faults::panics(scenario, swarm, seed));
+        faults.extend(faults::membership_changes(scenario, swarm, &faults, seed));
+    }
+    faults.extend(burst_outage);
+    faults.sort_by_key(|fault| fault.at);
+    Plan { faults, operations, bounds: bounds(scenario, seed) }
+}
+
+/// Which bounds are small in a seed's world, and how small. Which share of them is drawn first, so that in some worlds
+/// nearly none is and in others most are. Each has a stream of its own: another bound in the list changes nothing else.
+fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
+    let mut bounds = Bounds::new();
+    if scenario.swarm.is_some() && scenario.pace == TimeScale::Normal {
+        let share = faults::world_stream(seed, *b"bounds--").random_range(0.05..0.65);
+        for bound in Bound::ALL {
+            let mut rng =
+                SmallRng::seed_from_u64(world_seed(seed) ^ xxhash_rust::xxh3::xxh3_64(bound.name().as_bytes()));
+            if rng.random_bool(share) {
+                bounds.insert(bound.name().to_owned(), rng.random_range(bound.small()));
+            }
+        }
+        staged::set_bounds(scenario, seed, &mut bounds);
+    }
+    bounds.extend(scenario.bounds.clone());
+    bounds
+}
+
+/// A scenario as a seed draws it, written out: there is nothing left to draw, and the seed does the same with it.
+pub fn expand_scenario(scenario: &Scenario, seed: u64) -> Scenario {
+    let resolved = resolve_scenario(scenario, seed);
+    let plan = scenario.plan().unwrap_or_else(|| plan(scenario, resolved.start, seed));
+    resolved.with_plan(&plan)
+}
+
+/// The puts of the scenario's own tasks, then the plan's operations; all webhooks go to `receiver`, a host and a port.
+pub fn all_operations(scenario: &Scenario, planned: Vec<PlannedOperation>, receiver: &str) -> Vec<PlannedOperation> {
+    let own = scenario.workload.tasks.iter().map(|(name, spec)| PlannedOperation {
+        at: Millis(0),
+        client: 0,
+        node: 0,
+        action: operations::put(name.clone(), spec.clone()),
+    });
+    redirect_webhooks(own.chain(planned).collect(), receiver)
+}
+
+/// The same operations with all their webhooks going to `receiver`, a host and a port.
+pub fn redirect_webhooks(mut operations: Vec<PlannedOperation>, receiver: &str) -> Vec<PlannedOperation> {
+    operations.iter_mut().for_each(|operation| change_specs(&mut operation.action, &|spec| redirect(spec, receiver)));
+    operations
+}
+
+/// The same operations without what the first build does not know: nobody has moved, and no run is in a hurry.
+pub fn strip_newer_features(mut operations: Vec<PlannedOperation>) -> Vec<PlannedOperation> {
+    let strip = |spec: &mut TaskSpec| {
+        spec.start_by = None;
+        if let Target::Http(target) = &mut spec.target
+            && std::mem::take(&mut target.follow_redirects)
+        {
+            target.url = target.url.replace(SAME_HOST_REDIRECT, "").replace(OTHER_HOST_REDIRECT, "");
+        }
+    };
+    operations.iter_mut().for_each(|operation| change_specs(&mut operation.action, &strip));
+    operations
+}
+
+fn change_specs(action: &mut Action, change: &impl Fn(&mut TaskSpec)) {
+    match action {
+        Action::Put { spec, .. } | Action::PutInvalid { spec, .. } | Action::PreviewSpec { spec, .. } => change(spec),
+        Action::Batch { items: lines } => lines.iter_mut().for_each(|item| change_specs(item, change)),
+        _ => {}
+    }
+}
+
+/// There is one receiver: whatever host a definition names, that is where its webhooks go.
+fn redirect(spec: &mut TaskSpec, receiver: &str) {
+    let Target::Http(target) = &mut spec.target else { return };
+    let path = target.url.splitn(4, '/').nth(3).unwrap_or_default();
+    target.url = format!("http://{receiver}/{path}");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use campanile_model::NodeId;
+
+    use super::faults::{ASYMMETRIC, FLAKY_RECEIVER, LOSE_NODE, PANIC, REMOVE_NODE, UPGRADE, minority};
+    use super::*;
+    use crate::plan::{NodeRole, NodeSelector, PlannedFault};
+    use crate::scenario::{self, Swarm};
+
+    fn scenario_with_faults(kinds: impl IntoIterator<Item = &'static str>) -> Scenario {
+        let kinds = kinds.into_iter().map(str::to_owned).collect();
+        Scenario { swarm: Some(Swarm { kinds, ..Swarm::default() }), ..Scenario::default() }
+    }
+
+    /// Seeds that found something go on finding it.
+    #[test]
+    fn disabling_a_separate_fault_kind_changes_nothing_else() {
+        let full = scenario_with_faults([]);
+        let asymmetric = ASYMMETRIC.map(|kind| (kind, 5..40));
+        for (disabled, seeds) in [(UPGRADE, 10..30), (FLAKY_RECEIVER, 90..101), (LOSE_NODE, 10..60), (PANIC, 15..35)]
+            .into_iter()
+            .chain(asymmetric)
+        {
+            let without = scenario_with_faults(KINDS.into_iter().filter(|kind| *kind != disabled));
+            let mut affected = 0;
+            for seed in 0..100 {
+                let mut plan = plan(&full, full.start, seed);
+                let fault_count = plan.faults.len();
+                plan.faults.retain(|planned| planned.fault.name() != disabled);
+                affected += u32::from(plan.faults.len() < fault_count);
+                assert_eq!(plan, super::plan(&without, without.start, seed));
+            }
+            assert!(seeds.contains(&affected), "{disabled}: {affected} of 100 seeds");
+        }
+    }
+
+    #[test]
+    fn seeds_shrink_different_bounds() {
+        let full = scenario_with_faults([]);
+        let worlds: Vec<Bounds> = (0..200).map(|seed| bounds(&full, seed)).collect();
+        for bound in Bound::ALL {
+            let small: Vec<u64> = worlds.iter().filter_map(|world| world.get(bound.name()).copied()).collect();
+            assert!((30..130).contains(&small.len()), "{} is small in {} of 200 worlds", bound.name(), small.len());
+            assert!(small.iter().all(|amount| bound.small().contains(amount)));
+        }
+        let sizes: Vec<usize> = worlds.iter().map(Bounds::len).collect();
+        assert!(sizes.iter().any(|size| *size < 6) && sizes.iter().any(|size| *size > Bound::ALL.len() / 2));
+        let calm = Scenario { swarm: None, ..full.clone() };
+        assert_eq!(bounds(&calm, 1), Bounds::new(), "what is not drawn is usual");
+        let coarse = Scenario { pace: TimeScale::Coarse, ..full.clone() };
+        assert_eq!(bounds(&coarse, 1), Bounds::new());
+        let explicit = Scenario { bounds: Bounds::from([("plans".to_owned(), 99)]), ..full };
+        assert!((0..9).all(|seed| bounds(&explicit, seed)["plans"] == 99));
+    }
+
+    #[test]
+    fn a_majority_is_never_lost() {
+        for nodes in 1..=7 {
+            let scenario = Scenario { nodes, ..scenario_with_faults([LOSE_NODE]) };
+            let (mut most, end) = (0, scenario.span);
+            for seed in 0..100 {
+                let lost = plan(&scenario, scenario.start, seed).faults;
+                assert!(lost.iter().all(|planned| planned.at < end && planned.duration.is_none()));
+                most = most.max(lost.len());
+            }
+            assert_eq!(most, (nodes as usize - 1) / 2);
+            let lose_leader = Fault::LoseNode { node: NodeSelector::Role(NodeRole::Leader) };
+            for fault in [lose_leader, Fault::AddNode] {
+                let faults = vec![PlannedFault { at: Millis(0), duration: None, fault }];
+                let scenario = Scenario { faults, ..scenario.clone() };
+                assert!((0..100).all(|seed| plan(&scenario, scenario.start, seed).faults.len() == 1));
+            }
+        }
+    }
+
+    #[test]
+    fn every_cluster_size_occurs_and_three_most_often() {
+        let open = Scenario { nodes: NODES_FROM_SEED, ..scenario_with_faults([]) };
+        let sizes: Vec<u32> = (0..500).map(|seed| nodes(&open, seed)).collect();
+        let count = |size| sizes.iter().filter(|generated| **generated == size).count();
+        assert!((1..=7).all(|size| count(size) > 5) && (250..350).contains(&count(3)));
+        assert!((0..100).all(|seed| nodes(&scenario_with_faults([]), seed) == 3));
+    }
+
+    /// What nobody else has is never taken away, and nobody is cut off from nobody.
+    #[test]
+    fn faults_never_destroy_the_data_of_any_cluster_size() {
+        let names = |nodes, seed| -> Vec<&'static str> {
+            let scenario = Scenario { nodes, ..scenario_with_faults([]) };
+            plan(&scenario, scenario.start, seed).faults.iter().map(|planned| planned.fault.name()).collect()
+        };
+        let disks = |names: &[&str]| names.iter().filter(|name| matches!(**name, "wipe_disk" | "bit_flip")).count();
+        for nodes in 1..=7 {
+            let seeds: Vec<Vec<&str>> = (0..200).map(|seed| names(nodes, seed)).collect();
+            assert_eq!(seeds.iter().map(|names| disks(names)).max(), Some(minority(nodes as usize)));
+            assert!(seeds.iter().filter(|names| names.contains(&REMOVE_NODE)).all(|names| disks(names) == 0));
+            assert_eq!(seeds.iter().flatten().any(|name| *name == "partition"), nodes > 1);
+        }
+    }
+
+    /// It matters who of them leads.
+    #[test]
+    fn every_pair_of_nodes_is_cut_one_way() {
+        for nodes in 2..=5 {
+            let scenario = Scenario { nodes, ..scenario_with_faults([]) };
+            let faults = (0..500).flat_map(|seed| plan(&scenario, scenario.start, seed).faults);
+            let links = faults.flat_map(|planned| match planned.fault {
+                Fault::OneWay { from, to } => {
+                    from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))).collect()
+                }
+                _ => Vec::new(),
+            });
+            let links: BTreeSet<(NodeId, NodeId)> = links.collect();
+            assert_eq!(links.len(), (nodes * (nodes - 1)) as usize, "of {nodes} nodes: {links:?}");
+        }
+    }
+
+    #[test]
+    fn a_variant_has_the_same_world_and_other_requests() {
+        let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
+        for seed in [4, 7, 121] {
+            let other = variant(seed, 3);
+            assert_eq!((world_seed(seed), world_seed(other), variant(other, 3)), (seed, seed, other));
+            let (first, second) = (resolve_scenario(&full, seed), resolve_scenario(&full, other));
+            assert_eq!((first.nodes, first.start), (second.nodes, second.start));
+            let (first, second) = (plan(&full, first.start, seed), plan(&full, second.start, other));
+            assert_eq!((&first.faults, &first.bounds), (&second.faults, &second.bounds));
+            assert_ne!(first.operations, second.operations);
+        }
+    }
+
+    /// What a seed does is all in what it draws, and that can be written out: else `shrink` could not take it apart.
+    #[test]
+    fn an_expanded_scenario_has_the_same_plan_as_its_seed() {
+        let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
+        for seed in 0..200 {
+            let text = expand_scenario(&full, seed).text().unwrap();
+            let written = scenario::read_str(&text, "written".as_ref()).unwrap();
+            let start = super::start(&full, seed);
+            assert_eq!((written.plan(), super::start(&written, seed)), (Some(plan(&full, start, seed)), start));
+            assert_eq!(written.nodes, nodes(&full, seed));
+            assert_eq!((&written.workload.tasks, written.span), (&full.workload.tasks, full.span));
+            assert_eq!(expand_scenario(&written, seed), written);
+        }
+        // One seed in four begins in a night in which the clocks go back. The swarm, which says so, is not in it any more.
+        assert_ne!(super::start(&full, 3), super::start(&full, 4));
+    }
+}

@@ -1,0 +1,602 @@
+//! Orders whose runs share limits with others, and what follows them.
+//!
+//! Errands and what is reported of them go one at a time, whatever task they are of, and two for a while (see
+//! [`super::limit_changes`]). Of two letters with one number one is enough, and letters leave apart. A draft takes the place of the
+//! one before, if nobody has begun with that.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use campanile_client::{Client, Condition, Error, NamedTask, TaskQuery};
+use campanile_model::api::{DeadRequest, DeadRun, Page, RunView, TaskView, TriggerRequest};
+use campanile_model::{
+    Broadcast, CatchUp, Concurrency, Dedup, DedupMode, ExecTarget, HTTP_QUEUE, HandlerTarget, HttpMethod, HttpTarget,
+    Json, Labels, Millis, NodeId, QueueTarget, RateLimit, Ratio, Retry, RunId, RunState, Schedule, Target, TaskId,
+    TaskSpec, limits,
+};
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use super::{ActiveWindow, CONCURRENCY_QUEUE, GRACE, Nodes, queue_task};
+use crate::history::{Event, FanOutResult, WorkEvent};
+use crate::workload::recorder::Recorder;
+
+/// So many errands and reports are under way in this queue at one time, at most.
+pub(super) const SHARED_LIMIT_QUEUE: &str = "side";
+pub(super) const MAX_SHARED_LIMIT: u32 = if cfg!(madsim) { 2 } else { 1 };
+pub(super) const SHARED_RATE_QUEUE: &str = "post";
+/// Runs come into these when their keys allow it. Then nothing holds them back.
+pub const KEY_LIMITED_QUEUES: [&str; 2] = [SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE];
+
+/// Each is followed by a report.
+const ON_END_TASK: &str = "errand";
+pub(super) const SUCCESSOR_TASK: &str = "report";
+/// An errand that is not worth it later.
+const START_BY_TASK: &str = "hasty";
+const PAYLOAD_DEDUP_TASK: &str = "letter";
+const REPLACEABLE_TASK: &str = "draft";
+/// Only a worker that has a lathe can do it.
+pub const LABELED_TASK: &str = "turning";
+const REQUIRED_LABEL: (&str, &str) = ("tool", "lathe");
+pub(super) const WORKER_TASKS: [&str; 6] =
+    [ON_END_TASK, SUCCESSOR_TASK, START_BY_TASK, PAYLOAD_DEDUP_TASK, REPLACEABLE_TASK, LABELED_TASK];
+
+/// What nodes do themselves: a command, and a function of the service that embeds them, which a process of its own does not
+/// have.
+pub(super) const EXEC_TASK: &str = "mill";
+pub const HANDLER_TASK: &str = "press";
+/// How long they take, in milliseconds.
+const EXEC_MS: u64 = 5000;
+pub const HANDLER_MS: u64 = 2000;
+/// A command that no node can run.
+pub(super) const UNRUNNABLE_TASK: &str = "quern";
+/// A command that exits with 3.
+const FAILING_TASK: &str = "failing";
+/// A queue that is created and deleted.
+const TEMPORARY_QUEUE: &str = "temporary";
+/// The task and the queue of workers that are processes of their own, where nodes are real ones.
+pub const PROCESS_QUEUE: &str = "forge";
+/// Somebody has a webhook sent to a node of the cluster, which is not let go there. Of real nodes nobody here knows the addresses.
+const BLOCKED_WEBHOOK_TASK: &str = "prank";
+/// What none of the workshop's own workers does. In the end it is told how these runs are.
+pub(super) const EXTERNAL_TASKS: &[&str] = if cfg!(madsim) {
+    &[BLOCKED_WEBHOOK_TASK, EXEC_TASK, HANDLER_TASK, ZONE_TASK]
+} else {
+    &[EXEC_TASK, PROCESS_QUEUE]
+};
+/// So much of it is ordered every time that some is always under way when a real process is struck.
+const STEADY_TASKS: &[&str] =
+    if cfg!(madsim) { &[] } else { &[EXEC_TASK, EXEC_TASK, EXEC_TASK, PROCESS_QUEUE, PROCESS_QUEUE] };
+/// Each is done in parts by that function, which refuses the first of them. Of the one that is enough, of the other it is not.
+const TOLERANT_FAN_OUT_TASK: &str = "harvest";
+const STRICT_FAN_OUT_TASK: &str = "gleaning";
+pub(super) const FAN_OUT_TASKS: &[&str] = if cfg!(madsim) {
+    &[WORKER_BROADCAST_TASK, TOLERANT_FAN_OUT_TASK, STRICT_FAN_OUT_TASK, NODE_BROADCAST_TASK, ZONE_BROADCAST_TASK]
+} else {
+    &[WORKER_BROADCAST_TASK]
+};
+const FAN_OUT: u32 = 3;
+/// Why the first of them is refused.
+pub const FIRST_CHILD_ERROR: &str = "the first field is bare";
+/// What every worker does once, what every node does, and what the nodes of one wing do.
+pub const WORKER_BROADCAST_TASK: &str = "stocktaking";
+const NODE_BROADCAST_TASK: &str = "drill";
+const ZONE_BROADCAST_TASK: &str = "patrol";
+/// What any node of the other wing does.
+const ZONE_TASK: &str = "sentry";
+/// The label of nodes that says where they stand, and what it says of those on patrol, and of those who stand sentry.
+pub const ZONE_LABEL: &str = "wing";
+const WEST: &str = "west";
+pub const EAST: &str = "east";
+/// The file in which programs complain of each other.
+pub const COLLISIONS_FILE: &str = "complaints";
+/// So many dead letters are sent again in the end.
+const REPLAYED_DEAD_LETTERS: u32 = 3;
+/// How the reason begins for which an attempt has failed that no node could make.
+const UNRUNNABLE_ERROR: &str = "no node can run it";
+
+/// In which wing a node stands.
+pub fn zone(node: NodeId) -> &'static str {
+    if node.0.is_multiple_of(2) { WEST } else { EAST }
+}
+
+/// Whether a node has the mill's program: every third does not.
+pub fn has_exec_program(node: NodeId) -> bool {
+    !node.0.is_multiple_of(3)
+}
+
+/// How long ago a press has ended that is let go so long after it began. One that should have been done by then, and is
+/// not, stood still with its node: it has done nothing since.
+pub fn handler_ended_ago(began_ago: Duration, is_done: bool) -> Duration {
+    if is_done { Duration::ZERO } else { began_ago.saturating_sub(Duration::from_millis(HANDLER_MS)) }
+}
+
+/// How a run is in the end that nobody here has done.
+pub(super) fn external_run_event(view: &RunView) -> WorkEvent {
+    let takes_ms = match view.task.as_deref() {
+        Some(EXEC_TASK) => EXEC_MS,
+        // One is a webhook, and the other is never done.
+        Some(BLOCKED_WEBHOOK_TASK | UNRUNNABLE_TASK) => 0,
+        _ => HANDLER_MS,
+    };
+    let unrunnable_at = view.attempts.iter().filter(|attempt| attempt.error.starts_with(UNRUNNABLE_ERROR));
+    // Nobody is to blame for what no node can do.
+    let unrunnable_at = unrunnable_at
+        .filter(|_| view.task.as_deref() != Some(UNRUNNABLE_TASK))
+        .map(|attempt| attempt.ended_at)
+        .collect();
+    let permanent_failure = view.attempts.iter().position(|attempt| attempt.error.starts_with(FIRST_CHILD_ERROR));
+    let retried_after_fatal = permanent_failure.is_some_and(|index| index + 1 < view.attempts.len());
+    WorkEvent::ExternalRun {
+        run: view.id,
+        state: view.state,
+        takes_ms: if cfg!(madsim) { takes_ms } else { 0 },
+        unrunnable_at,
+        retried_after_fatal,
+    }
+}
+
+/// The labels of a worker.
+pub(super) fn worker_labels(has_required_label: bool) -> Labels {
+    let label = if has_required_label { REQUIRED_LABEL } else { ("tool", "file") };
+    [(label.0.to_owned(), label.1.to_owned())].into()
+}
+
+/// Letters leave so far apart.
+pub const SHARED_RATE_SPACING: Millis = Millis(500);
+
+/// All that is ordered here.
+pub(super) fn tasks(locks: Option<&Path>) -> Vec<(&'static str, TaskSpec)> {
+    let rate_limited = |key: &str, mode| TaskSpec {
+        dedup: Some(Dedup { key: key.into(), ttl: Millis::from_hours(1), mode }),
+        rate_limit: Some(RateLimit { key: "{{ queue }}".into(), rate: "2/s".parse().expect("a rate") }),
+        ..queue_task(Vec::new(), SHARED_RATE_QUEUE, None)
+    };
+    let mut tasks = Vec::from(shared_limit_tasks(1));
+    tasks.extend(super::limit_changes::dedup_tasks());
+    tasks.push(super::limit_changes::started_replace_task());
+    tasks.extend(super::queue_probes::tasks());
+    tasks.extend([
+        (PAYLOAD_DEDUP_TASK, rate_limited("letter-{{ payload }}", DedupMode::Extend)),
+        (REPLACEABLE_TASK, rate_limited("draft", DedupMode::Replace)),
+        (LABELED_TASK, labeled_task()),
+        (EXEC_TASK, node_task(Target::Exec(exec_target(locks)))),
+        (UNRUNNABLE_TASK, unrunnable_task()),
+        (
+            FAILING_TASK,
+            TaskSpec {
+                target: Target::Exec(ExecTarget::new(["/bin/sleep", "0", "3"].map(String::from).into())),
+                ..unrunnable_task()
+            },
+        ),
+        (HANDLER_TASK, handler_task()),
+        (BLOCKED_WEBHOOK_TASK, blocked_webhook_task()),
+        (TOLERANT_FAN_OUT_TASK, TaskSpec { shards: Some(FAN_OUT), success_ratio: Some(Ratio(600)), ..handler_task() }),
+        (STRICT_FAN_OUT_TASK, TaskSpec { shards: Some(FAN_OUT), ..handler_task() }),
+        (WORKER_BROADCAST_TASK, as_broadcast(queue_task(Vec::new(), CONCURRENCY_QUEUE, None))),
+        (NODE_BROADCAST_TASK, as_broadcast(handler_task())),
+        (
+            ZONE_BROADCAST_TASK,
+            TaskSpec { broadcast: Some(Broadcast { labels: zone_labels(WEST) }), ..as_broadcast(handler_task()) },
+        ),
+        (ZONE_TASK, zone_task()),
+    ]);
+    if !cfg!(madsim) {
+        tasks.push((PROCESS_QUEUE, queue_task(Vec::new(), PROCESS_QUEUE, None)));
+    }
+    tasks
+}
+
+pub(super) async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Recorder) {
+    let mut all_created = true;
+    for (name, spec) in &tasks(locks) {
+        let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await.map(drop) };
+        all_created &= nodes.call_with_retry(put).await.is_ok();
+    }
+    if all_created {
+        recorder.record(Event::Work(WorkEvent::ConcurrencyLimit {
+            queue: SHARED_LIMIT_QUEUE.to_owned(),
+            concurrency: MAX_SHARED_LIMIT,
+        }));
+        for queue in KEY_LIMITED_QUEUES {
+            recorder.record(Event::Work(WorkEvent::KeyLimitedQueue { queue: queue.to_owned() }));
+        }
+    }
+    if all_created && cfg!(madsim) {
+        // The first thing that any node is to do here is for all of them. Then comes what takes longest, and what none can do.
+        for task in [NODE_BROADCAST_TASK, ZONE_BROADCAST_TASK, EXEC_TASK, UNRUNNABLE_TASK, FAILING_TASK] {
+            let _ =
+                nodes.call_with_retry(|client| async move { client.trigger_task(task, None).await.map(drop) }).await;
+        }
+        let _ =
+            nodes.call_once(|client| async move { client.put_queue(TEMPORARY_QUEUE, &Default::default()).await }).await;
+        let _ = nodes.call_once(|client| async move { client.delete_queue(TEMPORARY_QUEUE).await }).await;
+    }
+}
+
+/// Tasks whose runs share a limit, which is this. A report goes before errands that came a moment earlier.
+pub(super) fn shared_limit_tasks(limit: u32) -> [(&'static str, TaskSpec); 3] {
+    let concurrency = || Some(Concurrency { key: "one".into(), limit });
+    let base = || TaskSpec { concurrency: concurrency(), ..queue_task(Vec::new(), SHARED_LIMIT_QUEUE, None) };
+    [
+        (ON_END_TASK, TaskSpec { on_end: Some(SUCCESSOR_TASK.into()), ..base() }),
+        (SUCCESSOR_TASK, TaskSpec { priority: 1, ..base() }),
+        (START_BY_TASK, with_start_by(base())),
+    ]
+}
+
+/// What takes a few seconds.
+fn exec_target(locks: Option<&Path>) -> ExecTarget {
+    let Some(locks) = locks else { return ExecTarget::new(vec!["/bin/sleep".into(), (EXEC_MS / 1000).to_string()]) };
+    let argv = vec![LOCKING_SCRIPT.into(), locks.display().to_string(), COLLISIONS_FILE.into()];
+    ExecTarget { shell: true, ..ExecTarget::new(argv) }
+}
+
+/// A real program has its run's file in the directory `$1` locked for as long as anything of it lives: what does the work has left
+/// its session, inherits the lock, and goes on for longer than a lease if it loses its program. If another one has the lock, it
+/// complains in the file `$2` there; else it leaves its token.
+const LOCKING_SCRIPT: &str = r#"exec 9>>"$1/$CAMPANILE_RUN_ID"
+flock -n -E 75 9
+case $? in
+    0) echo "$CAMPANILE_FENCING_TOKEN" >&9 ;;
+    75) echo "$CAMPANILE_RUN_ID" >>"$1/$2" ;;
+    *) exit 9 ;;
+esac
+setsid sh -c 'sleep 3; kill -0 $0 || sleep 20' $$ &
+wait"#;
+
+/// It is told of where it fails, and somebody is called who never answers.
+fn with_start_by(spec: TaskSpec) -> TaskSpec {
+    let (start_by, on_failure) = (Some(Millis(1500)), Some(SUCCESSOR_TASK.to_owned()));
+    TaskSpec { start_by, on_failure, callback: Some(unreachable_target()), ..spec }
+}
+
+fn unreachable_target() -> HttpTarget {
+    HttpTarget::new(if cfg!(madsim) { "http://10.0.9.1:1/" } else { "http://127.0.0.1:1/" })
+}
+
+fn node_task(target: Target) -> TaskSpec {
+    TaskSpec { target, ..queue_task(Vec::new(), CONCURRENCY_QUEUE, None) }
+}
+
+fn unrunnable_task() -> TaskSpec {
+    let retry = Retry { max_attempts: 1, ..Retry::default() };
+    TaskSpec { retry, ..node_task(Target::Exec(ExecTarget::new(vec!["/bin/quern".into()]))) }
+}
+
+fn blocked_webhook_task() -> TaskSpec {
+    node_task(Target::Http(HttpTarget { method: HttpMethod::Get, ..HttpTarget::new("http://10.0.0.1:7701/livez") }))
+}
+
+fn handler_task() -> TaskSpec {
+    node_task(Target::Handler(HandlerTarget::new(HANDLER_TASK)))
+}
+
+/// Not all do it in time: some are silent, and some have gone.
+fn as_broadcast(spec: TaskSpec) -> TaskSpec {
+    let broadcast = Some(Broadcast::default());
+    TaskSpec { broadcast, success_ratio: Some(Ratio(500)), start_by: Some(Millis::from_secs(5)), ..spec }
+}
+
+fn zone_labels(zone_name: &str) -> Labels {
+    [(ZONE_LABEL.to_owned(), zone_name.to_owned())].into()
+}
+
+/// There may be nobody in that wing, or nobody any more once a sentry was lost. `start_by` does not end what has begun.
+fn zone_task() -> TaskSpec {
+    let target = HandlerTarget { labels: zone_labels(EAST), ..HandlerTarget::new(HANDLER_TASK) };
+    let (start_by, deadline) = (Some(Millis::from_secs(5)), Some(Millis::from_secs(30)));
+    TaskSpec { start_by, deadline, ..node_task(Target::Handler(target)) }
+}
+
+fn labeled_task() -> TaskSpec {
+    let target = Target::Queue(QueueTarget { labels: worker_labels(true), ..QueueTarget::new(CONCURRENCY_QUEUE) });
+    TaskSpec { target, on_success: Some(SUCCESSOR_TASK.to_owned()), ..queue_task(Vec::new(), CONCURRENCY_QUEUE, None) }
+}
+
+/// Whether a report is to follow such a run.
+pub(super) fn expects_successor(task: &str, state: RunState) -> bool {
+    let has_failed = matches!(state, RunState::Failed | RunState::TimedOut | RunState::Missed);
+    task == ON_END_TASK
+        || (task == START_BY_TASK && has_failed)
+        || (task == LABELED_TASK && state == RunState::Succeeded)
+}
+
+/// What customers want beside the usual.
+pub(super) async fn trigger_batch(
+    nodes: &mut Nodes,
+    window: &ActiveWindow,
+    last_replaceable: &mut Option<RunId>,
+    rng: &mut SmallRng,
+    recorder: &Recorder,
+) {
+    for task in STEADY_TASKS {
+        trigger(nodes, window, task, None, rng, recorder).await;
+    }
+    for task in
+        [ON_END_TASK, START_BY_TASK, ON_END_TASK, LABELED_TASK].into_iter().chain(EXTERNAL_TASKS.iter().copied())
+    {
+        let run = if rng.random_bool(0.3) { trigger(nodes, window, task, None, rng, recorder).await } else { None };
+        // What is told of where it fails is not told of where nobody wants it any more.
+        if let Some(run) = run.filter(|_| task == START_BY_TASK && rng.random_bool(0.5)) {
+            super::cancel(nodes, run, Millis(0), recorder).await;
+        }
+    }
+    for task in FAN_OUT_TASKS {
+        let run = if rng.random_bool(0.2) { trigger(nodes, window, task, None, rng, recorder).await } else { None };
+        if let Some(run) = run.filter(|_| rng.random_bool(0.3)) {
+            // In the first moment its parts are still being made.
+            let within_ms = if rng.random_bool(0.5) { 10 } else { 2500 };
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..within_ms))).await;
+            super::cancel(nodes, run, Millis(rng.random_range(0..2) * GRACE.0), recorder).await;
+        }
+    }
+    for _ in 0..rng.random_range(0..4) {
+        let number = rng.random_range(0..1_000_000_000_u64);
+        for _ in 0..2 {
+            let sent_at = recorder.now();
+            let payload = Some(Json::from_value(&number.into()));
+            let Some(run) = trigger(nodes, window, PAYLOAD_DEDUP_TASK, payload, rng, recorder).await else { break };
+            recorder.record(Event::Work(WorkEvent::PayloadDedupTrigger { run, number, sent_at }));
+        }
+    }
+    if rng.random_bool(0.4) {
+        // Whatever becomes of this order, the one before may have given way to it.
+        last_replaceable.iter().for_each(|run| recorder.record(Event::Work(WorkEvent::CancelRequested { run: *run })));
+        *last_replaceable = trigger(nodes, window, REPLACEABLE_TASK, None, rng, recorder).await.or(*last_replaceable);
+    }
+}
+
+/// Who has stood sentry, if that is what a run is.
+pub(super) fn zone_attempts(view: &RunView) -> impl Iterator<Item = WorkEvent> {
+    let attempts = view.attempts.iter().filter(move |_| view.task.as_deref() == Some(ZONE_TASK));
+    attempts.map(move |attempt| WorkEvent::ZoneAttempt { run: view.id, node: attempt.node })
+}
+
+/// Now and then creates a one-shot whose webhook goes to somebody who never answers. It fails for good, and its task
+/// would soon be removed if the queue did not keep its dead letter.
+pub(super) async fn create_failing_one_shot(
+    nodes: &mut Nodes,
+    window: &ActiveWindow,
+    rng: &mut SmallRng,
+) -> Option<TaskId> {
+    let (should_create, key) = (rng.random_bool(0.3), format!("{:016x}", rng.random::<u64>()));
+    let spec = TaskSpec {
+        retry: Retry { max_attempts: 1, ..Retry::default() },
+        // It is not to be missed, whatever clocks do.
+        catch_up: CatchUp { window: Millis::from_days(366), ..CatchUp::default() },
+        timeout: Millis::from_secs(2),
+        ..TaskSpec::new(vec![Schedule::Delay(Millis(0))], Target::Http(unreachable_target()))
+    };
+    let task = NamedTask { name: None, state: None, decided_until: None, spec };
+    let create = |client: Client| {
+        let (task, key) = (task.clone(), key.clone());
+        async move { client.create_task(&task, Some(&key)).await }
+    };
+    if should_create {
+        super::retry_while_producing(nodes, window, create).await.map(|created| created.id)
+    } else {
+        None
+    }
+}
+
+/// Tells how webhooks have ended, and which of them are dead letters. Until then nobody starts those again or purges them.
+pub(super) async fn record_webhooks(nodes: &mut Nodes, one_shots: &[TaskId], recorder: &Recorder) -> Result<(), Error> {
+    let (blocked, mut failed) = (super::runs_of(nodes, BLOCKED_WEBHOOK_TASK).await?, Vec::new());
+    for task in one_shots {
+        match super::runs_of(nodes, &task.to_string()).await {
+            // It has yet to fire.
+            Ok(runs) if !runs.iter().any(|run| run.state.is_finished()) => {}
+            Err(error) if error.code() != Some("task_not_found") => return Err(error),
+            _ => failed.push(*task),
+        }
+    }
+    let (mut dead, mut token) = (Vec::new(), None::<String>);
+    loop {
+        let list = |client: Client| {
+            let token = token.clone();
+            async move { client.list_dead(HTTP_QUEUE, None, token.as_deref()).await }
+        };
+        let page = nodes.call_with_retry(list).await?;
+        dead.extend(page.items);
+        token = page.next_page_token;
+        if token.is_none() {
+            break;
+        }
+    }
+    for RunView { id: run, state, .. } in blocked {
+        let is_dead = dead.iter().any(|dead| dead.id == run);
+        recorder.record(Event::Work(WorkEvent::WebhookEnded { run, state, is_dead }));
+    }
+    for task in failed {
+        let is_dead = dead.iter().any(|dead| dead.task_id == task);
+        recorder.record(Event::Work(WorkEvent::FailedOneShot { task, is_dead }));
+    }
+    Ok(())
+}
+
+/// Records how each attempt of the commands with a known exit code ended.
+pub(super) async fn record_commands(nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
+    for (task, takes_ms, should_succeed) in [(EXEC_TASK, EXEC_MS, true), (FAILING_TASK, 0, false)] {
+        for run in super::runs_of(nodes, task).await? {
+            // Whether a node has the program is for another checker.
+            for attempt in run.attempts.iter().filter(|attempt| !attempt.error.starts_with(UNRUNNABLE_ERROR)) {
+                let succeeded = attempt.result == campanile_model::AttemptResult::Succeeded;
+                recorder.record(Event::Work(WorkEvent::Attempted {
+                    run: run.id,
+                    ended: attempt.ended_at,
+                    takes_ms,
+                    succeeded,
+                    should_succeed,
+                }));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Has some dead letters sent again, and then the same ones once more, as somebody does who has not heard the answer.
+pub(super) async fn replay_dead_letters_twice(nodes: &mut Nodes, recorder: &Recorder) {
+    let request = DeadRequest { max: REPLAYED_DEAD_LETTERS, ..DeadRequest::default() };
+    let replayed = nodes.call_once(|client| async move { client.replay_dead(HTTP_QUEUE, &request).await }).await;
+    let replayed = replayed.map(|response| response.runs).unwrap_or_default();
+    let same =
+        DeadRequest { runs: Some(replayed.iter().map(|dead_run| dead_run.run).collect()), ..DeadRequest::default() };
+    let again = nodes.call_once(|client| async move { client.replay_dead(HTTP_QUEUE, &same).await }).await;
+    let again = again.map(|response| response.runs).unwrap_or_default();
+    for DeadRun { run: dead_run, replayed_as, .. } in replayed {
+        let second = again.iter().find(|again| again.run == dead_run).and_then(|again| again.replayed_as);
+        if let Some((run, returned)) = replayed_as.zip(second) {
+            recorder.record(Event::Work(WorkEvent::RepeatedRequest {
+                run,
+                returned,
+                lasts_ms: limits::DEAD_KEPT_MAX.0,
+            }));
+        }
+    }
+}
+
+async fn list_tasks(nodes: &mut Nodes, query: &TaskQuery) -> Result<Page<TaskView>, Error> {
+    let list = |client: Client| {
+        let query = query.clone();
+        async move { client.list_tasks(&query).await }
+    };
+    nodes.call_with_retry(list).await
+}
+
+/// Somebody is called who never answers, which would go on for a day: tells how far each call has come, and ends it.
+pub(super) async fn cancel_callbacks(
+    nodes: &mut Nodes,
+    ended: &mut BTreeSet<TaskId>,
+    recorder: &Recorder,
+) -> Result<(), Error> {
+    let mut query = TaskQuery::default();
+    loop {
+        let page = list_tasks(nodes, &query).await?;
+        for task in page.items {
+            if !task.spec.labels.contains_key("campanile/callback-of") || ended.contains(&task.id) {
+                continue;
+            }
+            // One that has yet to fire has a run at the next look, and one that has gone meanwhile has none.
+            let runs = super::runs_of(nodes, &task.id.to_string()).await.unwrap_or_default();
+            for RunView { id: run, state, attempt, .. } in runs {
+                recorder.record(Event::Work(WorkEvent::Callback { run, state, attempt }));
+                if !state.is_finished() {
+                    let _ = nodes.call_with_retry(|client| async move { client.cancel_run(run).await.map(drop) }).await;
+                }
+                ended.insert(task.id);
+            }
+        }
+        query.page_token = page.next_page_token;
+        if query.page_token.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Tells how a run is that is done in parts, and how they are.
+pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder: &Recorder) -> Result<(), Error> {
+    let Some(parts) = parent.parts else { return Ok(()) };
+    let label = Some(("campanile/part-of".to_owned(), parent.id.to_string()));
+    let mut query = TaskQuery { label, ..TaskQuery::default() };
+    let (mut child_states, mut assigned) = (Vec::new(), Vec::new());
+    loop {
+        let page = list_tasks(nodes, &query).await?;
+        for task in page.items {
+            let runs = match super::runs_of(nodes, &task.id.to_string()).await {
+                // A part that is over does not stay for ever: it has gone since it was listed.
+                Err(error) if error.code() == Some("task_not_found") => continue,
+                runs => runs?,
+            };
+            // What somebody has started again later is no part of it any more.
+            let first = runs.iter().map(|run| run.id).min();
+            for run in &runs {
+                let (expects_successor, caused_by) = (false, None);
+                recorder.record(Event::Work(if parent.task.as_deref() == Some(WORKER_BROADCAST_TASK) {
+                    WorkEvent::FinalRun {
+                        run: run.id,
+                        state: run.state,
+                        expects_successor,
+                        caused_by,
+                        ended: run.finished_at,
+                    }
+                } else {
+                    external_run_event(run)
+                }));
+                child_states.extend(run.part.filter(|_| Some(run.id) == first).map(|part| (part.index, run.state)));
+                assigned.extend(task.spec.labels.get("campanile/worker").map(|worker| (run.id, worker.clone())));
+            }
+        }
+        query.page_token = page.next_page_token;
+        if query.page_token.is_none() {
+            break;
+        }
+    }
+    let (run, state, by_nodes) = (parent.id, parent.state, parent.task.as_deref() == Some(NODE_BROADCAST_TASK));
+    let by_zone = (parent.task.as_deref() == Some(ZONE_BROADCAST_TASK)).then(|| WEST.to_owned());
+    recorder.record(Event::Work(WorkEvent::FanOut(FanOutResult {
+        run,
+        state,
+        parts,
+        child_states,
+        assigned,
+        by_nodes,
+        by_zone,
+    })));
+    Ok(())
+}
+
+/// The run that the customer is told, unless it goes elsewhere.
+async fn trigger(
+    nodes: &mut Nodes,
+    window: &ActiveWindow,
+    task: &str,
+    payload: Option<Json>,
+    rng: &mut SmallRng,
+    recorder: &Recorder,
+) -> Option<RunId> {
+    let (key, request) = (format!("{:016x}", rng.random::<u64>()), TriggerRequest { payload });
+    // What such a run brings about belongs to the same trace.
+    let trace = &rng.random_bool(0.5).then(|| format!("00-{key}{key}-{key}-01"));
+    let run = super::retry_while_producing(nodes, window, |client| {
+        let (key, request) = (key.clone(), request.clone());
+        async move {
+            let client = if let Some(trace) = trace { client.with_trace(trace)? } else { client };
+            client.trigger_task_with(task, &request, Some(&key)).await
+        }
+    });
+    let run = run.await?.run;
+    recorder.record(Event::Work(WorkEvent::Triggered { run }));
+    Some(run)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{MAX_POLLS, RETRY_DELAY};
+    use super::*;
+
+    #[test]
+    fn a_frozen_handler_counts_as_ended_when_it_was_due() {
+        let ago = |ms, is_done| handler_ended_ago(Duration::from_millis(ms), is_done).as_millis();
+        assert_eq!(ago(500, false), 0, "it is ended at work");
+        assert_eq!(ago(13_000, false), 11_000, "its node has stood still");
+        assert_eq!(ago(13_000, true), 0, "its node has stood still, and it went on all the same");
+    }
+
+    #[test]
+    fn tasks_with_node_labels_have_a_deadline() {
+        // Workers stay to the end.
+        let is_for_nodes = |spec: &TaskSpec| !matches!(spec.target, Target::Queue(_));
+        let has_labels = |spec: &TaskSpec| spec.target.labels().is_some_and(|labels| !labels.is_empty());
+        let drain_timeout = RETRY_DELAY * u32::try_from(MAX_POLLS).unwrap();
+        let mut labeled = tasks(None);
+        // A part for one node has a deadline in any case.
+        labeled.retain(|(_, spec)| is_for_nodes(spec) && has_labels(spec) && spec.broadcast.is_none());
+        assert!(!labeled.is_empty());
+        for (name, spec) in labeled {
+            let child_states = spec.deadline.is_some_and(|deadline| deadline.to_std() < drain_timeout);
+            assert!(child_states, "{name} may be begun by a node that is then taken out, and wait for ever");
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! The workers: each of another character, and each writes down what it asked for and what it was told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use campanile_client::{Error, ErrorKind};
+use campanile_model::api::{
+    BeatRequest, BeatRun, ClaimRequest, CompleteRequest, CompleteRun, EndedRun, Held, Holding, RetryAsked, WorkResult,
+};
+use campanile_model::{Json, LEASE_CLOCK_MARGIN, Level, Millis, Ratio, RunId, limits};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::time::Instant;
+
+use super::limited_runs::{SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE, SUCCESSOR_TASK, worker_labels};
+use super::{
+    ActiveWindow, BULK_TASK, CONCURRENCY_QUEUE, EMPTY_QUEUE, GRACE, Nodes, RATE_QUEUE, RETRY_DELAY, SINGLE_TASK, cancel,
+};
+use crate::history::{Claimed, CompletionOutcome, Event, HeartbeatOutcome, WorkEvent};
+use crate::workload::recorder::Recorder;
+
+/// How often a worker says how a run ended, if nobody answers.
+const COMPLETION_TRIES: usize = 3;
+/// How often it asks for its claim again, if it cannot make up its mind to begin: for longer than it is given the same runs.
+const CLAIM_REPEATS: usize = 45;
+/// About so long take an answer, the next request and their entries together, at most.
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+/// A number with this behind it is the same.
+const ZERO_EXPONENT: &str = "e0";
+/// Of so many checkpoints one is larger than it may be.
+const OVERSIZED_CHECKPOINT_EVERY: u32 = 16;
+/// More than there is to do.
+const INVALID_PROGRESS: Ratio = Ratio(1001);
+/// Nobody has made this queue. A worker may look into it all the same.
+const MISSING_QUEUE: &str = "absent";
+
+/// What a worker does with the runs that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Behavior {
+    /// Beats when a third of its lease is over, and completes.
+    Diligent,
+    /// Is never heard again, and gives its claims no names.
+    Silent,
+    /// Works longer than its lease without a word, says then how far it is, and completes late.
+    Slow,
+    /// Asks for its claims again, though one of the runs may be cancelled, and completes twice, the second time otherwise.
+    Forgetful,
+    /// Gives back what it has claimed, begun or not, and says so twice.
+    Reluctant,
+    /// Fails.
+    Unlucky,
+}
+
+pub(super) struct Worker {
+    name: String,
+    behavior: Behavior,
+    has_required_label: bool,
+    lease: Millis,
+    nodes: Nodes,
+    window: Arc<ActiveWindow>,
+    recorder: Recorder,
+    rng: SmallRng,
+    /// Checkpoints that it has sent.
+    checkpoints_sent: u32,
+    /// A run of its last claim that nobody misses, and when its lease ends, as far as the worker can tell.
+    cancellable: Option<(RunId, Instant)>,
+}
+
+/// A diligent worker, and two or three others. Each begins with another node.
+pub(super) fn create_workers(
+    nodes: &Nodes,
+    window: &Arc<ActiveWindow>,
+    rng: &mut SmallRng,
+    recorder: &Recorder,
+) -> Vec<Worker> {
+    use Behavior::{Diligent, Forgetful, Reluctant, Silent, Slow, Unlucky};
+    let mut others = [Silent, Slow, Forgetful, Reluctant, Unlucky];
+    others.shuffle(rng);
+    let count = rng.random_range(2..=3);
+    let mut nodes = nodes.clone();
+    let mut workers = Vec::new();
+    for behavior in [Diligent].into_iter().chain(others.into_iter().take(count)) {
+        nodes.rotate();
+        let name = format!("{behavior:?}").to_lowercase();
+        let has_required_label = behavior == Diligent || rng.random_bool(0.5);
+        if has_required_label {
+            recorder.record(Event::Work(WorkEvent::HasRequiredLabel { worker: name.clone() }));
+        }
+        workers.push(Worker {
+            name,
+            behavior,
+            has_required_label,
+            lease: Millis(rng.random_range(limits::LEASE_MIN.0..=4000)),
+            nodes: nodes.clone(),
+            window: window.clone(),
+            recorder: recorder.clone(),
+            rng: SmallRng::seed_from_u64(rng.random()),
+            checkpoints_sent: 0,
+            cancellable: None,
+        });
+    }
+    workers
+}
+
+impl Worker {
+    pub fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    pub async fn run(mut self) {
+        let mut claim = 0_u64;
+        while !self.window.is_over() {
+            let sent_at = self.recorder.now();
+            let Some(mut runs) = self.claim(claim).await else {
+                // What it would have been told it may yet learn.
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            };
+            if runs.is_empty() {
+                self.record(WorkEvent::EmptyClaim { worker: self.name.clone(), sent_at });
+            }
+            let behavior = if self.window.is_producing() { self.behavior } else { Behavior::Diligent };
+            if behavior == Behavior::Forgetful && self.rng.random_bool(0.5) {
+                self.sleep_lease_thirds(0, 2).await;
+                let cancelled = self.cancellable.filter(|_| self.rng.random_bool(0.5));
+                if let Some((run, _)) = cancelled {
+                    cancel(&mut self.nodes, run, GRACE, &self.recorder).await;
+                }
+                self.nodes.rotate();
+                runs = self.claim(claim).await.unwrap_or_default();
+                if cancelled.is_some() {
+                    // It hears how long it has left for that.
+                    runs = self.heartbeat(runs, false).await;
+                }
+                let mut repeats = if cancelled.is_none() && self.rng.random_bool(0.1) { CLAIM_REPEATS } else { 0 };
+                while repeats > 0 && !runs.is_empty() && self.window.is_producing() {
+                    repeats -= 1;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    runs = self.claim(claim).await.unwrap_or_default();
+                }
+            }
+            claim += 1;
+            if runs.is_empty() {
+                self.claim_from_empty_queue().await;
+                tokio::time::sleep(RETRY_DELAY).await;
+            } else {
+                self.perform(behavior, runs).await;
+            }
+        }
+    }
+
+    async fn perform(&mut self, behavior: Behavior, mut runs: Vec<Held>) {
+        let begins = behavior == Behavior::Diligent || self.rng.random_bool(0.5);
+        if begins && behavior != Behavior::Silent {
+            runs = self.heartbeat(runs, true).await;
+        }
+        // Each attempt leaves something else.
+        let output = self.recorder.now();
+        if matches!(behavior, Behavior::Silent | Behavior::Slow) && self.rng.random_bool(0.5) {
+            self.cancel_at_lease_expiry().await;
+        }
+        match behavior {
+            Behavior::Diligent => {
+                // Some runs take longer than a lease, and some longer than an attempt may. In the end all are to be done soon.
+                let heartbeats = if self.window.is_producing() { self.rng.random_range(0..9) } else { 0 };
+                for nth in 1..=heartbeats {
+                    tokio::time::sleep(self.lease.to_std() / 3).await;
+                    runs = self.heartbeat(runs, nth % 4 == 0).await;
+                }
+                self.complete(&runs, WorkResult::Succeed, output).await;
+            }
+            Behavior::Silent => self.sleep_lease_thirds(3, 6).await,
+            Behavior::Slow => {
+                self.sleep_lease_thirds(2, 8).await;
+                // Whatever it is told, it says how they ended, too.
+                self.heartbeat(runs.clone(), true).await;
+                self.complete(&runs, WorkResult::Succeed, output).await;
+            }
+            Behavior::Forgetful => {
+                let mut results = [WorkResult::Succeed, WorkResult::Fail];
+                results.shuffle(&mut self.rng);
+                let other = output + self.rng.random_range(0..2_u64);
+                for (result, output) in [(results[0], output), (results[0], other), (results[1], output)] {
+                    self.complete(&runs, result, output).await;
+                }
+            }
+            Behavior::Reluctant => {
+                self.sleep_lease_thirds(0, 2).await;
+                let cluster = self.nodes.call_once(|client| async move { client.cluster().await }).await;
+                // Builds before that level forget what was given back.
+                let is_remembered = cluster.is_ok_and(|cluster| cluster.level >= Level::PACE);
+                let result = if self.rng.random_bool(0.5) { WorkResult::Release } else { WorkResult::Decline };
+                self.complete(&runs, result, output).await;
+                if is_remembered {
+                    self.complete(&runs, result, output).await;
+                }
+            }
+            Behavior::Unlucky => self.complete(&runs, WorkResult::Fail, output).await,
+        }
+    }
+
+    /// Has its spare run cancelled just when the leader decides what becomes of its lease.
+    async fn cancel_at_lease_expiry(&mut self) {
+        let Some((run, ends)) = self.cancellable else { return };
+        tokio::time::sleep_until(ends - self.rng.random_range(Duration::ZERO..ROUND_TRIP)).await;
+        cancel(&mut self.nodes, run, GRACE, &self.recorder).await;
+    }
+
+    /// So many thirds of its lease.
+    async fn sleep_lease_thirds(&mut self, min: u64, max: u64) {
+        let thirds = min * self.lease.0 / 3..=max * self.lease.0 / 3;
+        tokio::time::sleep(Duration::from_millis(self.rng.random_range(thirds))).await;
+    }
+
+    /// The runs that it is told it has; nothing, if it was told nothing.
+    async fn claim(&mut self, nth: u64) -> Option<Vec<Held>> {
+        let claim = nth.to_string();
+        let mut queues = vec![RATE_QUEUE, CONCURRENCY_QUEUE, SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE];
+        queues.extend(nth.is_multiple_of(4).then_some(MISSING_QUEUE));
+        queues.shuffle(&mut self.rng);
+        let queues = queues.into_iter().map(str::to_owned).collect();
+        let request = ClaimRequest {
+            claim_id: Some(claim.clone()).filter(|_| self.behavior != Behavior::Silent),
+            max: self.rng.random_range(1..=3),
+            wait: Millis(self.rng.random_range(0..2000)),
+            lease: self.lease,
+            labels: worker_labels(self.has_required_label),
+            ..ClaimRequest::new(&self.name, queues)
+        };
+        let sent_at = self.recorder.now();
+        let response = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
+        let response = response.inspect_err(|error| self.record_rejection(error)).ok()?;
+        let cancellable = response.runs.iter().find(|run| [BULK_TASK, SINGLE_TASK].contains(&run.task.as_str()));
+        self.cancellable = cancellable.map(|run| (run.run, lease_expiry(run.expires_in.min(response.beat_within))));
+        for run in &response.runs {
+            self.record(WorkEvent::Claimed(Claimed {
+                worker: self.name.clone(),
+                claim: claim.clone(),
+                run: run.run,
+                token: run.token,
+                attempt: run.attempt,
+                task: run.task.clone(),
+                queue: run.queue.clone(),
+                sent_at,
+                lasts_ms: run.expires_in.min(response.beat_within).0,
+                part_of: run.part.map(|part| part.of),
+                checkpoint: run.checkpoint.as_ref().map(parse_number),
+            }));
+            if run.task == SUCCESSOR_TASK {
+                let payload =
+                    run.payload.as_ref().and_then(|payload| serde_json::from_str::<EndedRun>(payload.as_str()).ok());
+                self.record(WorkEvent::SuccessorClaimed {
+                    run: run.run,
+                    outcome: payload.map(|ended| (ended.run, ended.state)),
+                });
+            }
+        }
+        Some(response.runs.iter().map(|run| Held { run: run.run, token: run.token }).collect())
+    }
+
+    /// Asks for one more queue by itself, and is there for the others all the same.
+    async fn claim_from_empty_queue(&mut self) {
+        let labels = worker_labels(self.has_required_label);
+        let request = ClaimRequest { labels, ..ClaimRequest::new(&self.name, vec![EMPTY_QUEUE.to_owned()]) };
+        let _ = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
+    }
+
+    /// Says that it has these runs, and perhaps how far it is: then it leaves a checkpoint, which is the time of now. Answers
+    /// which of them it goes on with.
+    async fn heartbeat(&mut self, runs: Vec<Held>, saves: bool) -> Vec<Held> {
+        if runs.is_empty() {
+            return runs;
+        }
+        let sent_at = self.recorder.now();
+        self.checkpoints_sent += u32::from(saves);
+        let is_too_large = saves && self.checkpoints_sent.is_multiple_of(OVERSIZED_CHECKPOINT_EVERY);
+        let value = if is_too_large { "x".repeat(limits::OUTPUT_BYTES).into() } else { sent_at.into() };
+        let checkpoint = saves.then(|| Json::from_value(&value));
+        let item = |held: &Held| BeatRun {
+            run: held.run,
+            token: held.token,
+            progress: saves.then_some(Ratio(500)),
+            checkpoint: checkpoint.clone(),
+        };
+        let mut request = BeatRequest { worker: self.name.clone(), runs: runs.iter().map(item).collect() };
+        if self.checkpoints_sent.is_multiple_of(3) {
+            request.runs[0].progress = Some(INVALID_PROGRESS);
+        }
+        let outcomes: Vec<HeartbeatOutcome> =
+            match self.nodes.call_once(|client| async move { client.beat(&request).await }).await {
+                Ok(response) => {
+                    if let Some((cancellable, ends)) = &mut self.cancellable
+                        && let Some(expires_in) =
+                            response.runs.iter().find(|run| run.run == *cancellable).and_then(|run| run.expires_in)
+                    {
+                        *ends = lease_expiry(expires_in);
+                    }
+                    for run in response.runs.iter().filter(|run| run.state == Holding::Cancel) {
+                        if let Some(Millis(lasts_ms)) = run.expires_in {
+                            self.record(WorkEvent::CancelNotified { run: run.run, lasts_ms });
+                        }
+                    }
+                    let outcomes = response.runs.iter().map(|run| match (run.state, run.expires_in) {
+                        (Holding::Ok, Some(expires_in)) => HeartbeatOutcome::Renewed { lasts_ms: expires_in.0 },
+                        _ => HeartbeatOutcome::Over,
+                    });
+                    outcomes.collect()
+                }
+                Err(error) if is_without_effect(&error) => {
+                    self.record_rejection(&error);
+                    return runs;
+                }
+                Err(_) => vec![HeartbeatOutcome::Unknown; runs.len()],
+            };
+        for (Held { run, token }, outcome) in runs.iter().copied().zip(&outcomes) {
+            self.record(WorkEvent::Heartbeat { run, token, sent_at, outcome: *outcome, saves: saves && !is_too_large });
+        }
+        runs.into_iter()
+            .zip(outcomes)
+            .filter(|(_, outcome)| *outcome != HeartbeatOutcome::Over)
+            .map(|(held, _)| held)
+            .collect()
+    }
+
+    /// Says how these runs ended, until that is answered or it gives up. The output goes along if they have succeeded, written in one
+    /// of two ways.
+    async fn complete(&mut self, runs: &[Held], result: WorkResult, output: u64) {
+        if runs.is_empty() {
+            return;
+        }
+        let retry = match self.rng.random_range(0..10) {
+            0 => RetryAsked::Never,
+            1 => RetryAsked::After(Millis::from_secs(5)),
+            2..4 => RetryAsked::After(Millis(self.rng.random_range(1..1000))),
+            _ => RetryAsked::Auto,
+        };
+        let retry = (result == WorkResult::Fail).then_some(retry);
+        let output = (result == WorkResult::Succeed).then_some(output);
+        let item = |held: &Held| CompleteRun {
+            run: held.run,
+            token: held.token,
+            result,
+            output: output.and_then(|output| {
+                let exponent = if self.recorder.now().is_multiple_of(2) { ZERO_EXPONENT } else { "" };
+                format!("{output}{exponent}").parse().ok()
+            }),
+            error: retry.map(|_| "no luck".to_owned()),
+            retry,
+        };
+        let first_sent_at = self.recorder.now();
+        for _ in 0..COMPLETION_TRIES {
+            let request = CompleteRequest { worker: self.name.clone(), runs: runs.iter().map(item).collect() };
+            let sent_at = self.recorder.now();
+            let response = self.nodes.call_once(|client| async move { client.complete(&request).await }).await;
+            let outcomes: Vec<CompletionOutcome> = match &response {
+                Ok(completed) => {
+                    let outcomes = completed.runs.iter().map(|run| match run.status {
+                        200 => CompletionOutcome::Accepted,
+                        _ => CompletionOutcome::Refused { code: run.code.clone().unwrap_or_default() },
+                    });
+                    outcomes.collect()
+                }
+                Err(error) if is_without_effect(error) => {
+                    let code = error.problem().map_or_else(|| "unreachable".to_owned(), |problem| problem.code.clone());
+                    vec![CompletionOutcome::Refused { code }; runs.len()]
+                }
+                Err(_) => vec![CompletionOutcome::Unknown; runs.len()],
+            };
+            for (Held { run, token }, outcome) in runs.iter().copied().zip(outcomes) {
+                if let (Some(RetryAsked::After(Millis(wait_ms))), CompletionOutcome::Accepted) = (retry, &outcome) {
+                    self.record(WorkEvent::RetryDeferred { run, token, sent_at: first_sent_at, wait_ms });
+                }
+                self.record(WorkEvent::Completed { run, token, sent_at, result, outcome, output });
+            }
+            if response.is_ok() {
+                return;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Of a request that nobody took.
+    fn record_rejection(&self, error: &Error) {
+        if let Some(problem) = error.problem() {
+            self.record(WorkEvent::Refused { worker: self.name.clone(), code: problem.code.clone() });
+        }
+    }
+
+    fn record(&self, work: WorkEvent) {
+        self.recorder.record(Event::Work(work));
+    }
+}
+
+/// When the leader finds a lease ended that lasts so long from now.
+fn lease_expiry(expires_in: Millis) -> Instant {
+    Instant::now() + expires_in.to_std() + LEASE_CLOCK_MARGIN.to_std()
+}
+
+/// What a worker has left: 0 is none of that.
+pub(super) fn parse_number(value: &Json) -> u64 {
+    value.as_str().trim_end_matches(ZERO_EXPONENT).parse().unwrap_or_default()
+}
+
+fn is_without_effect(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Refused | ErrorKind::Unreachable | ErrorKind::InvalidRequest)
+}

@@ -1,0 +1,176 @@
+//! One life of a node, from start to whatever ends it, and what is seen of it meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use campanile_model::{Level, NodeId};
+use campanile_raft::{Replica, Role, Status};
+use campanile_seam::knob;
+use campanile_server::Node;
+use campanile_store::{RowCounts, StoreResult, View};
+
+use super::{Incarnation, NodeExit, NodeSummary};
+use crate::history::{Event, Members, NodeEvent, RaftState, Rows, STOP_REQUESTED, TaskRows};
+use crate::workload::recorder::Recorder;
+use crate::world::livelock;
+
+/// After so many looks at least its state is digested, if it has changed; and after a twentieth of those it has had, as
+/// digesting reads the whole of a state that grows.
+const MIN_POLLS_PER_DIGEST: u32 = 40;
+/// A port for peers that none of them knows.
+const WRONG_PEER_PORT: u16 = 7811;
+/// After so many looks a leader's rows are counted.
+const POLLS_PER_ROW_COUNT: u32 = 100;
+/// What a node has to do gets so long when it is told to stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One life of a node, from start to whatever ends it.
+pub(super) async fn run_node(mut incarnation: Incarnation) {
+    let node = incarnation.config.replica.node;
+    incarnation.terminate.mark_unchanged();
+    if incarnation.wrong_peer_port.load(Ordering::Relaxed) {
+        incarnation.config.replica.peer_listen = format!("10.0.0.{node}:{WRONG_PEER_PORT}");
+    }
+    incarnation.config.replica.max_level = Level(incarnation.build.load(Ordering::Relaxed));
+    let (reason, is_graceful) =
+        match Node::start(incarnation.config.clone(), incarnation.disk.attach(), incarnation.clock.clone()).await {
+            Err(error) => (error.to_string(), false),
+            Ok(running) => {
+                incarnation.recorder.record(Event::Node { node, what: NodeEvent::Started });
+                let poller = tokio::spawn(poll(
+                    running.replica().clone(),
+                    incarnation.recorder.clone(),
+                    incarnation.summaries.clone(),
+                    incarnation.poll_interval,
+                ));
+                let fatal = tokio::select! {
+                    biased;
+                    error = running.failed() => Some(error.to_string()),
+                    _ = incarnation.terminate.changed() => None,
+                };
+                let outcome = match fatal {
+                    Some(error) => (error, false),
+                    None => match running.shutdown(knob!(DrainTimeout, DRAIN_TIMEOUT)).await {
+                        Ok(()) => (STOP_REQUESTED.to_owned(), true),
+                        Err(error) => (error.to_string(), false),
+                    },
+                };
+                poller.abort();
+                outcome
+            }
+        };
+    incarnation.recorder.record(Event::Node { node, what: NodeEvent::Stopped { reason: reason } });
+    // The world may be gone already; then nobody needs to know.
+    let _ = incarnation.exit_sender.send(NodeExit { node, is_graceful });
+}
+
+/// Counts the rows of a state, and holds them against each other.
+fn count_rows(node: NodeId, view: &View) -> StoreResult<Rows> {
+    let RowCounts { tasks, runs, first_key, first_timer, is_lease_first } = view.row_counts()?;
+    let mut shards: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for shard in view.shards()?.shards {
+        *shards.entry(shard.owner).or_default() += 1;
+    }
+    let tasks = tasks.into_iter().map(|(task, rows)| TaskRows {
+        task,
+        fired: rows.fired,
+        ranges: rows.ranges,
+        versions: rows.versions,
+    });
+    Ok(Rows {
+        node,
+        index: view.index(),
+        tasks: tasks.collect(),
+        runs,
+        first_key,
+        first_timer,
+        is_lease_first,
+        shards: shards.into_iter().collect(),
+        contradictions: view.check_integrity()?,
+    })
+}
+
+fn observation_failed(node: NodeId, what: &str, error: &impl ToString) -> Event {
+    Event::ObservationFailed { node, what: what.to_owned(), error: error.to_string() }
+}
+
+/// Those who vote, and those who do not yet.
+fn members(node: NodeId, status: &Status) -> Members {
+    let (learners, voters): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|member| member.role == Role::Learner);
+    let ids = |nodes: Vec<&campanile_raft::NodeStatus>| nodes.into_iter().map(|member| member.id).collect();
+    let (term, index) = status.members_since;
+    Members { node, term, index, joint: status.joint, voters: ids(voters), learners: ids(learners) }
+}
+
+/// Says how the node is, as often as it changes.
+async fn poll(
+    replica: Replica,
+    recorder: Recorder,
+    summaries: Arc<Mutex<BTreeMap<NodeId, NodeSummary>>>,
+    interval: Duration,
+) {
+    let node = replica.node_id();
+    let (mut last_state, mut last_members) = (None, None);
+    let mut last_led_term = 0;
+    let (mut digested, mut digest_at) = (0, MIN_POLLS_PER_DIGEST);
+    for round in 1_u32.. {
+        livelock::report_time(recorder.now());
+        let status = replica.status();
+        let leadership = *replica.leadership().borrow();
+        let view = replica.store().view();
+        let live_runs = view.counts().map_or(0, |counts| counts.live_runs);
+        let summary = NodeSummary {
+            term: leadership.term,
+            is_leader: leadership.is_leader,
+            ready: leadership.ready,
+            leader: leadership.leader,
+            applied: status.applied,
+            live_runs,
+            members: status.nodes.iter().map(|member| member.id).collect(),
+        };
+        summaries.lock().unwrap_or_else(PoisonError::into_inner).insert(node, summary);
+        let state = RaftState {
+            node,
+            term: status.term,
+            voted_for: Some(status.voted_for).filter(|node| node.0 != 0),
+            elected: status.elected,
+            leads: leadership.is_leader,
+            last: status.last_log,
+            committed: status.committed,
+            applied: status.applied,
+            snapshot: status.snapshot,
+            purged: status.purged,
+        };
+        if last_state.as_ref() != Some(&state) {
+            recorder.record(Event::Raft(state.clone()));
+            last_state = Some(state);
+        }
+        let members = members(node, &status);
+        if last_members.as_ref() != Some(&members) {
+            recorder.record(Event::Members(members.clone()));
+            last_members = Some(members);
+        }
+        if leadership.ready && last_led_term != leadership.term {
+            last_led_term = leadership.term;
+            recorder.record(Event::Node { node, what: NodeEvent::Leads { term: last_led_term } });
+        }
+        if round % POLLS_PER_ROW_COUNT == 0 && leadership.ready {
+            recorder.record(match count_rows(node, &view) {
+                Ok(rows) => Event::Rows(rows),
+                Err(error) => observation_failed(node, "its rows", &error),
+            });
+        }
+        if round >= digest_at && view.index() != digested {
+            digested = view.index();
+            digest_at = round + MIN_POLLS_PER_DIGEST.max(round / 20);
+            recorder.record(match view.digest() {
+                Ok(digest) => Event::Digest { node, index: digested, digest: digest.to_string() },
+                Err(error) => observation_failed(node, "its digest", &error),
+            });
+        }
+        // Not in step with what happens every so often: it would see always, or never, what is so for a moment.
+        tokio::time::sleep(interval + Duration::from_millis(u64::from(round % 7))).await;
+    }
+}

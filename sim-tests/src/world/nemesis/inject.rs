@@ -1,0 +1,224 @@
+//! How each fault strikes.
+
+use campanile_model::NodeId;
+use campanile_seam::{self as seam, supervisor::breaks};
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use super::{ActiveFault, NO_TARGET, Nemesis};
+use crate::history::ClusterChange;
+use crate::plan::{Fault, NodeSelector, PlannedFault, both_ways};
+use crate::world::api_address;
+
+impl Nemesis {
+    /// Does a fault. Whom it struck; or why it struck nobody.
+    pub(super) fn inject(&mut self, planned: &PlannedFault) -> Result<ActiveFault, &'static str> {
+        let all: Vec<NodeId> = self.cluster.hosts.keys().copied().collect();
+        let others = |node: NodeId| -> Vec<NodeId> { all.iter().copied().filter(|other| *other != node).collect() };
+        let mut active =
+            ActiveFault { planned: planned.clone(), nodes: Vec::new(), links: Vec::new(), down: Vec::new() };
+        let mut select = |nemesis: &Self, selector: NodeSelector| -> Result<NodeId, &'static str> {
+            let node = nemesis.resolve(selector).ok_or(NO_TARGET)?;
+            active.nodes.push(node);
+            Ok(node)
+        };
+        match &planned.fault {
+            Fault::Partition { side } => {
+                active.nodes = side.clone();
+                let rest = all.iter().filter(|node| !side.contains(node));
+                active.links = both_ways(side, &rest.copied().collect::<Vec<_>>());
+            }
+            Fault::OneWay { from, to } => {
+                active.nodes = from.clone();
+                active.links = from
+                    .iter()
+                    .flat_map(|from| to.iter().map(move |to| (*from, *to)))
+                    .filter(|(a, b)| a != b)
+                    .collect();
+            }
+            Fault::Isolate { node } | Fault::Clog { node } => {
+                let node = select(self, *node)?;
+                active.links = both_ways(&[node], &others(node));
+            }
+            Fault::InboundCut { node } => {
+                let node = select(self, *node)?;
+                active.links = others(node).into_iter().map(|other| (other, node)).collect();
+            }
+            Fault::OutboundCut { node } => {
+                let node = select(self, *node)?;
+                active.links = others(node).into_iter().map(|other| (node, other)).collect();
+            }
+            Fault::PeerPortClosed { node } => {
+                let node = select(self, *node)?;
+                self.network.close_peer_port(node);
+            }
+            Fault::WrongAddress { node } => {
+                let node = select(self, *node)?;
+                self.network.close_peer_port(node);
+                self.cluster.move_peer_port(node, true);
+            }
+            Fault::LeaderInMinority | Fault::LeaderInMajority => {
+                let leader = self.cluster.leader().ok_or(NO_TARGET)?;
+                let mut rest = others(leader);
+                rest.shuffle(&mut seam::rng());
+                let quorum = all.len() / 2 + 1;
+                let side_size = if planned.fault == Fault::LeaderInMinority { all.len() - quorum } else { quorum };
+                let mut side = vec![leader];
+                side.extend(rest.drain(..side_size.saturating_sub(1)));
+                active.links = both_ways(&side, &rest);
+                active.nodes = side;
+            }
+            Fault::Flap { node, .. } => {
+                select(self, *node)?;
+            }
+            Fault::Swizzle { .. } => {
+                active.nodes = all.clone();
+                active.nodes.shuffle(&mut seam::rng());
+            }
+            Fault::Loss { per_mille } => self.network.set_loss(*per_mille),
+            Fault::Delay { min, max } => self.network.set_latency(*min, *max),
+            Fault::Replay { per_mille } => seam::links::set_replay(*per_mille),
+            Fault::Kill { node } => {
+                let node = select(self, *node)?;
+                self.cluster.kill(node);
+                active.down.push(node);
+            }
+            Fault::PowerCut { node } => {
+                let node = select(self, *node)?;
+                self.cluster.power_cut(node);
+                active.down.push(node);
+            }
+            Fault::PowerCutAll => {
+                for node in self.cluster.running() {
+                    self.cluster.power_cut(node);
+                    active.nodes.push(node);
+                    active.down.push(node);
+                }
+            }
+            Fault::RollingRestart { .. } => active.nodes = self.cluster.running(),
+            Fault::RollingUpgrade { back, .. } => {
+                self.cluster.release_newest_build();
+                let all = self.cluster.outdated();
+                // Never all of them, or the level may be raised, and there is no way back.
+                let half = &all[..if *back { all.len() / 2 } else { 0 }];
+                active.nodes = [half, half, &all].concat();
+            }
+            Fault::RestartStorm { node, .. } => {
+                select(self, *node)?;
+            }
+            Fault::Pause { node } => {
+                let node = select(self, *node)?;
+                self.cluster.pause(node);
+            }
+            Fault::Panic { node, part } => {
+                let node = select(self, *node)?;
+                let machine = self.cluster.hosts[&node].machine;
+                let components = breaks::components(machine);
+                let random_index = seam::rng().random_range(0..components.len().max(1));
+                let chosen = match part {
+                    Some(named) => components.iter().find(|part| **part == named.as_str()),
+                    None => components.get(random_index),
+                };
+                let part = chosen.ok_or("the node had no such part yet")?;
+                breaks::panic_in(machine, part);
+            }
+            Fault::Terminate { node } => {
+                let node = select(self, *node)?;
+                self.cluster.terminate(node);
+                active.down.push(node);
+            }
+            Fault::LoseNode { node } => {
+                let named = match node {
+                    NodeSelector::Node(node) => self.cluster.hosts.contains_key(node).then_some(*node),
+                    NodeSelector::Role(_) => self.resolve(*node),
+                };
+                let node = named.ok_or(NO_TARGET)?;
+                self.cluster.kill(node);
+                self.lost.insert(node);
+                active.nodes.push(node);
+            }
+            Fault::SlowDisk { node, sync } => {
+                let node = select(self, *node)?;
+                let span = sync.to_std();
+                self.cluster.hosts[&node].disk.set_sync_delay(move || Box::pin(tokio::time::sleep(span)));
+            }
+            Fault::FailSync { node } => {
+                let node = select(self, *node)?;
+                self.cluster.hosts[&node].disk.fail_next_sync();
+            }
+            Fault::DiskErrors { node } => {
+                let node = select(self, *node)?;
+                self.cluster.hosts[&node].disk.set_failing(true);
+            }
+            Fault::DiskFull { node } => {
+                let node = select(self, *node)?;
+                self.cluster.hosts[&node].disk.set_full(true);
+            }
+            Fault::BitFlip { node } => {
+                let node = select(self, *node)?;
+                let random = seam::rng().random_range(0..u64::MAX);
+                self.cluster.power_cut(node);
+                self.cluster.hosts[&node].disk.flip_bit(random);
+                active.down.push(node);
+            }
+            Fault::WipeDisk { node } | Fault::RemoveNode { node } => {
+                let node = select(self, *node)?;
+                self.replace(node, planned.fault.name() == "wipe_disk");
+            }
+            Fault::AddNode => {
+                let id = self.cluster.next_id();
+                active.nodes.push(id);
+                self.cluster.add(id);
+                let endpoints = self.endpoints(Some(id));
+                self.change_members(endpoints, vec![ClusterChange::AddNode { id }]);
+            }
+            Fault::TransferLeader => {
+                let leader = self.cluster.leader();
+                let to = self.cluster.running().into_iter().find(|node| Some(*node) != leader);
+                let (Some(leader), Some(to)) = (leader, to) else { return Err(NO_TARGET) };
+                active.nodes.push(to);
+                let (operators, endpoint) = (self.operators.clone(), (leader, api_address(leader)));
+                self.operator.spawn(async move { operators.transfer_leader(endpoint, to).await });
+            }
+            Fault::ClockJump { node, by_ms } => {
+                let node = select(self, *node)?;
+                self.cluster.shift_clock(node, *by_ms);
+            }
+            Fault::ClockDrift { node, ppm } => {
+                let node = select(self, *node)?;
+                self.cluster.drift_clocks(node, *ppm);
+            }
+            Fault::ClockFreeze { node } => {
+                let node = select(self, *node)?;
+                self.cluster.hosts[&node].clock.freeze();
+            }
+            // See `begin`.
+            Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } | Fault::ReceiverSlow { .. } => {}
+            Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
+        }
+        // A cut that cuts nothing must not be told: it would excuse what it did not do.
+        if only_cuts_links(&planned.fault) && active.links.is_empty() {
+            return Err("there was no link to cut");
+        }
+        let needs_nodes = planned.fault.every().is_some() || planned.fault == Fault::PowerCutAll;
+        if needs_nodes && active.nodes.is_empty() {
+            return Err(NO_TARGET);
+        }
+        Ok(active)
+    }
+}
+
+/// Whether all that the fault does is to cut links, at once.
+fn only_cuts_links(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Partition { .. }
+            | Fault::OneWay { .. }
+            | Fault::Isolate { .. }
+            | Fault::InboundCut { .. }
+            | Fault::OutboundCut { .. }
+            | Fault::LeaderInMinority
+            | Fault::LeaderInMajority
+            | Fault::Clog { .. }
+    )
+}

@@ -1,0 +1,86 @@
+//! What the log does to the lines of the workshop, and to its queues that have a rate: where the runs come that wait there, and how
+//! many may go at one time.
+
+use std::collections::BTreeMap;
+
+use campanile_model::{BlockedOn, QueueBinding, QueueStage, Run, RunId, TaskId, TaskState, Timestamp};
+use campanile_seam::sim::{Applied, Row};
+
+use crate::history::{Event, RunStage, StageChange, WorkEvent};
+use crate::workload::recorder::Recorder;
+use crate::workload::workers::{
+    BURST_QUEUE, COMBINED_LIMITS_QUEUE, KEY_LIMITED_QUEUES, LIMIT_REMOVAL_QUEUE, NAMESPACE, RATE_QUEUE, REORDER_QUEUE,
+};
+
+/// As it was told last.
+#[derive(Default)]
+pub struct StageTracker {
+    stages: BTreeMap<RunId, (RunStage, i8)>,
+    limits: BTreeMap<TaskId, u32>,
+}
+
+impl StageTracker {
+    /// Records what an entry changes.
+    pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
+        for row in &applied.rows {
+            let changed = match row {
+                Row::Run(run) => self.stage_change(run, applied.entry.time),
+                Row::Task(task) => self.limit_change(task),
+                Row::Lapse(_) | Row::Node(_) | Row::TaskDeleted(_) | Row::Detail(_) => None,
+            };
+            if let Some(event) = changed {
+                recorder.record(Event::Work(event));
+            }
+        }
+    }
+
+    fn stage_change(&mut self, run: &Run, at: Timestamp) -> Option<WorkEvent> {
+        let work = run.work.as_ref().filter(|work| is_tracked(&work.route))?;
+        let (route, to, priority) = (&work.route, stage_of(run), work.route.priority);
+        let since = if let QueueStage::Waiting { since } = work.stage { Some(since) } else { None };
+        let before = self.stages.insert(run.id, (to, priority));
+        // In line it moves when it has another priority, too, and so it does in the slow queue.
+        let is_ranked = to == RunStage::WaitQueue || (to == RunStage::Queue && route.queue == RATE_QUEUE);
+        let has_moved = before.is_none_or(|before| before.0 != to || (is_ranked && before.1 != priority));
+        has_moved.then(|| {
+            WorkEvent::StageChanged(StageChange { run: run.id, queue: route.queue.clone(), priority, at, to, since })
+        })
+    }
+
+    fn limit_change(&mut self, task: &TaskState) -> Option<WorkEvent> {
+        let route = task.route.as_ref().filter(|route| is_tracked(route))?;
+        let before = self.limits.get(&task.id).copied();
+        // Where there is none any more, all may go.
+        let concurrency = task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref());
+        let limit = concurrency.map(|concurrency| concurrency.limit).or(before.map(|_| u32::MAX))?;
+        self.limits.insert(task.id, limit);
+        (before != Some(limit)).then(|| WorkEvent::TaskLimit { task: task.id, queue: route.queue.clone(), limit })
+    }
+}
+
+fn is_tracked(route: &QueueBinding) -> bool {
+    let mut tracked = KEY_LIMITED_QUEUES.into_iter().chain([
+        LIMIT_REMOVAL_QUEUE,
+        REORDER_QUEUE,
+        COMBINED_LIMITS_QUEUE,
+        RATE_QUEUE,
+        BURST_QUEUE,
+    ]);
+    route.namespace == NAMESPACE && tracked.any(|queue| queue == route.queue)
+}
+
+fn stage_of(run: &Run) -> RunStage {
+    if run.state.is_finished() {
+        RunStage::Inactive
+    } else if run.waits_for_limit() {
+        let has_limit = run.flow.as_deref().is_some_and(|flow| flow.flow.concurrency.is_some());
+        let waits_for_rate = run.waits_for_rate() || run.blocked_on() == Some(BlockedOn::Turn);
+        if has_limit && waits_for_rate { RunStage::RateWait } else { RunStage::WaitQueue }
+    } else if run.is_in_queue() {
+        RunStage::Queue
+    } else if run.lease().is_some() {
+        RunStage::Worker
+    } else {
+        RunStage::Inactive
+    }
+}

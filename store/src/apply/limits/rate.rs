@@ -1,0 +1,251 @@
+//! The rate of a key: when its attempts begin, and whose turn it is.
+//!
+//! The times of a key lie apart (the generic cell rate algorithm of ATM, I.371), and none is given out before it has
+//! come. A run that comes too early stands in line, and goes by priority and age as before a `concurrency` key. The next
+//! time has one timer, however many runs stand there. So a run that waits costs nothing, one that leaves takes no time
+//! with it, and a new rate holds from the next time on.
+//!
+//! Builds before [`Level::PACE`] gave each run a time of its own as it came. Runs that have one keep it, and the line
+//! begins behind them.
+
+use campanile_model::codec::Trailing;
+use campanile_model::{
+    Admission, BlockedOn, IdempotencyRow, Level, Millis, Rate, RateLimit, Reply, Run, RunState, TaskState, Timestamp,
+    WaitQueue, WakeTimer,
+};
+use campanile_seam::sometimes;
+
+use super::MAX_ADMITTED_PER_ENTRY;
+use crate::apply::context::Apply;
+use crate::effect::Effect;
+use crate::error::StoreResult;
+use crate::keys::{self, TtlKeyKind};
+use crate::tables;
+
+/// So much may begin at once after a pause: what comes in this time, and one at least.
+const BURST: Millis = Millis(250);
+/// What comes in this time goes together: a thousand in a second are fifty entries, and not a thousand.
+const COALESCE_WINDOW: Millis = Millis(20);
+/// So late may a time be given out, as the log takes a moment, and those behind it are not later for it.
+const LATE_TOLERANCE: Millis = Millis(50);
+
+impl Apply<'_> {
+    /// Whether a run may start its next attempt by the rate of its key. One that may not is left where it waits.
+    pub(super) fn admit_by_rate(&mut self, run: &mut Run) -> StoreResult<bool> {
+        let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
+        let Some(limit) = &flow.flow.rate else { return Ok(true) };
+        if self.cached.globals.level < Level::PACE {
+            let row_key = keys::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
+            let rate = limit.rate;
+            return self.reserve_rate_slot(run, row_key, rate);
+        }
+        let (key, priority) =
+            (keys::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
+        let queue = tables::wait_queue(&self.read(), &key)?;
+        // If its task has no rate any more, it passes all who wait for one.
+        let bypasses_queue = queue.waiting == 0 || self.rate_limit_of(run)?.is_none();
+        if bypasses_queue && self.try_take_rate_slot(run, false, true)?.is_none() {
+            if let Some(flow) = run.flow.as_mut() {
+                flow.is_paced = true;
+            }
+            return Ok(true);
+        }
+        sometimes!(RunRateLimited);
+        // Its task may say another rate than those of the others: then its time comes before the line is woken.
+        let is_new_head = queue.first.is_none_or(|(first, _)| priority > first);
+        self.block_in_wait_queue(run, &key, queue, Admission::Slowed { since: self.time })?;
+        tables::put_live_run(self.overlay, run);
+        if is_new_head {
+            self.grant_rate_slots(&key)?;
+        }
+        Ok(false)
+    }
+
+    /// The timer of a run's line has rung, or there is another rate. Whether anybody goes.
+    pub(super) fn wake_rate_queue(&mut self, run: Run) -> StoreResult<bool> {
+        let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(false) };
+        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
+            // If the clock that found it due was ahead of the log's, it rings again.
+            queue.bell = Trailing::default();
+            tables::put_wait_queue(self.overlay, &key, &queue);
+        }
+        if self.rate_limit_of(&run)?.is_none() {
+            // Those who stand before it may have to wait all the same.
+            self.start_with_rate_slot(run, &key, queue)?;
+            self.grant_rate_slots(&key)?;
+            return Ok(true);
+        }
+        Ok(self.grant_rate_slots(&key)? > 0)
+    }
+
+    /// A run leaves its line before its time has come. The caller writes the run.
+    pub(super) fn leave_rate_queue(&mut self, run: &Run) -> StoreResult<()> {
+        let Some(flow) = run.flow.as_deref() else { return Ok(()) };
+        let Some(key) = self.current_wait_queue(flow) else { return Ok(()) };
+        let mut queue = tables::wait_queue(&self.read(), &key)?;
+        let owns_timer = queue.bell.as_ref().is_some_and(|timer| timer.run == run.id);
+        self.remove_run_and_wakeup(run, &key, &mut queue)?;
+        // It was to wake the others: one of them does, as its own task's rate has it.
+        if owns_timer {
+            self.grant_rate_slots(&key)?;
+        }
+        Ok(())
+    }
+
+    /// The task's rate may have been raised since it was `before`, or taken away: those who wait by its own key hear of
+    /// it. Of keys that payloads make the leader finds them.
+    pub fn on_rate_raised(&mut self, task: &TaskState, before: Option<RateLimit>) -> StoreResult<()> {
+        let Some(before) = before.filter(|_| self.cached.globals.level >= Level::PACE) else { return Ok(()) };
+        let current = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|limit| limit.rate);
+        if current.is_none_or(|current| current.interval_nanos() < before.rate.interval_nanos()) {
+            self.emit(Effect::LimitRaised);
+            self.grant_rate_slots(&keys::rate_wait_queue_key(self.partition, &task.namespace, &before.key))?;
+        }
+        Ok(())
+    }
+
+    /// Lets those go who are next, as far as their times have come, and has the line woken when the next one comes.
+    /// Answers how many went.
+    pub(super) fn grant_rate_slots(&mut self, key: &[u8]) -> StoreResult<u32> {
+        let mut granted = 0;
+        loop {
+            let queue = tables::wait_queue(&self.read(), key)?;
+            let Some(first) = queue.first else { return Ok(granted) };
+            let (_, run) = self.next_waiting_run(key, first)?;
+            // The others go with the next entry. One that is too late is given up then, and takes no time with it.
+            let may_start =
+                self.admitted_in_entry < MAX_ADMITTED_PER_ENTRY && run.expires_at().is_none_or(|at| at > self.time);
+            let consume =
+                matches!(run.blocked_on(), None | Some(BlockedOn::TimeToKeep)) || self.is_permit_available(&run)?;
+            let wake_at = if may_start { self.try_take_rate_slot(&run, true, consume)? } else { Some(self.time) };
+            if let Some(at) = wake_at {
+                self.arm_wakeup(&run, key, queue, at);
+                return Ok(granted);
+            }
+            self.admitted_in_entry += 1;
+            granted += 1;
+            self.start_with_rate_slot(run, key, queue)?;
+        }
+    }
+
+    /// Has a line woken then, if nothing wakes it before.
+    fn arm_wakeup(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue, at: Timestamp) {
+        if queue.bell.as_ref().is_some_and(|timer| timer.at <= at) {
+            return;
+        }
+        tables::put_retry_timer(self.overlay, at, run.id, run.token);
+        self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: at });
+        queue.bell = Trailing(Some(Box::new(WakeTimer { run: run.id, at })));
+        tables::put_wait_queue(self.overlay, key, &queue);
+    }
+
+    /// A run has its time.
+    fn start_with_rate_slot(&mut self, mut run: Run, key: &[u8], mut queue: WaitQueue) -> StoreResult<()> {
+        if run.blocked_on().is_some() {
+            return self.on_rate_slot_available(run);
+        }
+        self.remove_run_and_wakeup(&run, key, &mut queue)?;
+        if let Some(flow) = run.flow.as_mut() {
+            flow.is_paced = true;
+            flow.gate = if flow.flow.concurrency.is_some() { Admission::Through } else { Admission::Outside };
+        }
+        let token = self.shared_token();
+        self.start_attempt(run, token)
+    }
+
+    /// A run stands in the line no more, and wakes it no more.
+    pub(super) fn remove_run_and_wakeup(&mut self, run: &Run, key: &[u8], queue: &mut WaitQueue) -> StoreResult<()> {
+        let priority = run.flow.as_ref().map_or(0, |flow| flow.flow.priority);
+        self.remove_waiting_run(key, (priority, run.id), queue)?;
+        if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
+            queue.bell = Trailing::default();
+        }
+        tables::put_wait_queue(self.overlay, key, queue);
+        Ok(())
+    }
+
+    /// Where the next free time of a run's key is kept, and the rate. There may be none any more.
+    pub(super) fn rate_limit_of(&self, run: &Run) -> StoreResult<Option<(Vec<u8>, Rate)>> {
+        let Some(flow) = run.flow.as_deref() else { return Ok(None) };
+        let Some(limit) = &flow.flow.rate else { return Ok(None) };
+        let row_key = keys::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
+        let rate =
+            self.effective_limit(run, |flow| Some(flow.rate.as_ref()?.rate), |spec| Some(spec.rate_limit?.key))?;
+        Ok(rate.map(|rate| (row_key, rate)))
+    }
+
+    /// Whether the next time of a run's key has come, which it `takes` then or leaves to others. Otherwise says when to look
+    /// again.
+    pub(super) fn try_take_rate_slot(
+        &mut self,
+        run: &Run,
+        has_waited: bool,
+        consume: bool,
+    ) -> StoreResult<Option<Timestamp>> {
+        let Some((row_key, rate)) = self.rate_limit_of(run)? else { return Ok(None) };
+        let (now, interval) = (nanos(self.time), rate.interval_nanos());
+        let [burst, coalesce, late] =
+            [BURST, COALESCE_WINDOW, LATE_TOLERANCE].map(|span| u128::from(span.0) * NANOS_PER_MILLI);
+        let burst_allowance = burst.saturating_sub(interval);
+        let last = tables::idempotency(&self.read(), &row_key)?.map_or(0, |last| last.fingerprint);
+        // The next free time, by how far apart they lay when that was said. Where builds before have said it, it
+        // stands.
+        let (free, old_interval) = (last & u128::from(u64::MAX), last >> 64);
+        let next = if old_interval == 0 { free } else { free - old_interval + interval };
+        let allowed_at = next.saturating_sub(burst_allowance);
+        if allowed_at > now {
+            return Ok(Some(instant(allowed_at + coalesce.saturating_sub(interval))));
+        }
+        if !consume {
+            return Ok(None);
+        }
+        let late = if has_waited { late.saturating_sub(burst_allowance) } else { 0 };
+        let slot = next.max(now.saturating_sub(late));
+        let free = slot + interval;
+        // Once that has passed, there is nothing to remember.
+        let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
+        self.put_expiring_key(row_key, &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done })?;
+        Ok(None)
+    }
+
+    /// Gives a run the next free time, even if it is to come: it is this run's, whatever becomes of it. So builds
+    /// before [`Level::PACE`] have it. Whether it has come.
+    fn reserve_rate_slot(&mut self, run: &mut Run, row_key: Vec<u8>, rate: Rate) -> StoreResult<bool> {
+        let (now, interval) = (nanos(self.time), rate.interval_nanos());
+        let next_free = tables::idempotency(&self.read(), &row_key)?.map_or(0, |row| row.fingerprint);
+        let burst_allowance = (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(interval);
+        let begins_at = instant(now.max(next_free.saturating_sub(burst_allowance)));
+        let free = next_free.max(now) + interval;
+        let row = IdempotencyRow { fingerprint: free, expires_at: instant(free), reply: Reply::Done };
+        self.put_expiring_key(row_key, &row)?;
+        if let Some(flow) = run.flow.as_mut() {
+            flow.is_paced = true;
+        }
+        if begins_at <= self.time {
+            return Ok(true);
+        }
+        (run.state, run.retry_at) = (RunState::Pending, Some(begins_at));
+        tables::put_retry_timer(self.overlay, begins_at, run.id, run.token);
+        self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at: begins_at });
+        self.arm_deadline(run);
+        self.emit_run_changed(run);
+        tables::put_live_run(self.overlay, run);
+        Ok(false)
+    }
+}
+
+/// Nanoseconds in a millisecond.
+const NANOS_PER_MILLI: u128 = 1_000_000;
+
+fn nanos(at: Timestamp) -> u128 {
+    at.as_millis().max(0) as u128 * NANOS_PER_MILLI
+}
+
+fn instant(nanos: u128) -> Timestamp {
+    Timestamp::from_millis(i64::try_from(nanos.div_ceil(NANOS_PER_MILLI)).unwrap_or(i64::MAX))
+}
+
+#[cfg(test)]
+#[path = "pace_tests.rs"]
+mod tests;

@@ -1,0 +1,88 @@
+//! Reads that do not fail quietly. A reader of a view may answer an error, skip a row or try again later; a disk that
+//! cannot be read is the node's end all the same, so the first error is told here, where all reads pass.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
+
+use crate::engine::{Family, Read, Rows};
+
+/// Hears of errors.
+type Listener = Box<dyn Fn(&io::Error) + Send + Sync>;
+
+/// Whom to tell of reads that failed; nobody, until somebody listens. Clones are the same.
+#[derive(Clone, Default)]
+pub(crate) struct ReadErrorReporter(Arc<OnceLock<Listener>>);
+
+impl ReadErrorReporter {
+    /// The first listener stays.
+    pub fn listen(&self, listener: impl Fn(&io::Error) + Send + Sync + 'static) {
+        // One that comes later is not needed: a node has one supervisor.
+        drop(self.0.set(Box::new(listener)));
+    }
+
+    fn report<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|error| {
+            if let Some(listener) = self.0.get() {
+                listener(error);
+            }
+        })
+    }
+}
+
+/// A state whose failures are told.
+pub(super) struct ReportingRead {
+    pub read: Arc<dyn Read>,
+    pub reporter: ReadErrorReporter,
+}
+
+impl Read for ReportingRead {
+    fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.reporter.report(self.read.get(family, key))
+    }
+
+    fn get_many(&self, family: Family, keys: &[&[u8]]) -> io::Result<Vec<Option<Vec<u8>>>> {
+        self.reporter.report(self.read.get_many(family, keys))
+    }
+
+    fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a> {
+        Box::new(self.read.scan(family, lower, upper, reverse).map(|row| self.reporter.report(row)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use crate::keys;
+
+    /// A disk of which nothing can be read.
+    struct Broken;
+
+    impl Read for Broken {
+        fn get(&self, _: Family, _: &[u8]) -> io::Result<Option<Vec<u8>>> {
+            Err(io::Error::other("broken"))
+        }
+
+        fn scan<'a>(&'a self, _: Family, _: Bound<&[u8]>, _: Bound<&[u8]>, _: bool) -> Rows<'a> {
+            Box::new(std::iter::once_with(|| Err(io::Error::other("broken"))))
+        }
+    }
+
+    #[test]
+    fn every_failed_read_is_reported() {
+        let (reporter, reported) = (ReadErrorReporter::default(), Arc::new(AtomicU32::new(0)));
+        let read = ReportingRead { read: Arc::new(Broken), reporter: reporter.clone() };
+        assert!(read.get(keys::TASKS, b"a").is_err(), "nobody listens yet");
+        let count = reported.clone();
+        reporter.listen(move |error| {
+            assert_eq!(error.to_string(), "broken");
+            count.fetch_add(1, Ordering::Relaxed);
+        });
+        assert!(read.get(keys::TASKS, b"a").is_err());
+        assert!(read.get_many(keys::TASKS, &[b"a"]).is_err());
+        assert!(read.scan(keys::TASKS, Bound::Unbounded, Bound::Unbounded, false).all(|row| row.is_err()));
+        assert_eq!(reported.load(Ordering::Relaxed), 3);
+    }
+}

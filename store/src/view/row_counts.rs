@@ -1,0 +1,78 @@
+//! How many rows there are of what: the simulator asks, to see that nothing grows that ought to go. In no real build.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use campanile_model::{LedgerRow, TaskId, TaskState, Timer, Timestamp};
+
+use super::View;
+use crate::engine::Family;
+use crate::error::StoreResult;
+use crate::keys;
+use crate::tables;
+
+/// Rows of a state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowCounts {
+    /// Every task that has a row, deleted ones included.
+    pub tasks: BTreeMap<TaskId, TaskRows>,
+    /// Runs that have finished.
+    pub runs: u64,
+    /// When the first idempotency key runs out.
+    pub first_key: Option<Timestamp>,
+    /// The first row of the time index.
+    pub first_timer: Option<Timestamp>,
+    /// Whether leases end at that instant.
+    pub is_lease_first: bool,
+}
+
+/// Rows of one task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TaskRows {
+    /// Ledger lines of runs.
+    pub fired: u64,
+    /// Other ledger lines.
+    pub ranges: u64,
+    /// Definitions.
+    pub versions: u64,
+}
+
+impl View {
+    pub fn row_counts(&self) -> StoreResult<RowCounts> {
+        let mut counts = RowCounts::default();
+        let all = |family: Family| self.read().scan(family, Bound::Unbounded, Bound::Unbounded, false);
+        for row in all(keys::TASKS) {
+            let task: TaskState = tables::decode(&row?.1)?;
+            counts.tasks.entry(task.id).or_default();
+        }
+        for row in all(keys::LEDGER) {
+            let (entry, row) = tables::decode_ledger_row(row?)?;
+            let rows = counts.tasks.entry(entry.task).or_default();
+            match row {
+                LedgerRow::Fired { .. } => rows.fired += 1,
+                LedgerRow::Range { .. } => rows.ranges += 1,
+            }
+        }
+        for row in all(keys::SPECS) {
+            let (key, _) = row?;
+            if let Some(id) = key.first_chunk() {
+                counts.tasks.entry(TaskId(u64::from_be_bytes(*id))).or_default().versions += 1;
+            }
+        }
+        for row in all(keys::RUNS) {
+            // What a run left lies behind it.
+            counts.runs += u64::from(row?.0.len() == 8);
+        }
+        if let Some(row) = all(keys::IDEM_EXPIRY).next() {
+            counts.first_key = keys::parse_expiry_key(&row?.0).map(|(at, _)| at);
+        }
+        for row in all(keys::TIME) {
+            let Some(key) = keys::parse_timer_key(&row?.0) else { continue };
+            if *counts.first_timer.get_or_insert(key.wake_at) < key.wake_at {
+                break;
+            }
+            counts.is_lease_first |= matches!(key.timer, Timer::Leases(_));
+        }
+        Ok(counts)
+    }
+}

@@ -1,0 +1,57 @@
+//! All of a state, read a little at a time for the sake of reading: whatever has rotted on the disk is met before somebody needs it.
+
+use std::ops::Bound;
+
+use super::View;
+use crate::error::StoreResult;
+use crate::keys;
+
+/// Where to read on: behind this row, or at the beginning. That of one state will do for a later one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScrubCursor {
+    /// Its place in [`keys::FAMILIES`].
+    family: usize,
+    after: Option<Vec<u8>>,
+}
+
+impl View {
+    /// Reads so many bytes of rows and the row behind them, and says where to read on. `None`: that was the last row.
+    pub fn scrub(&self, from: ScrubCursor, bytes: usize) -> StoreResult<Option<ScrubCursor>> {
+        let (mut after, mut budget) = (from.after, bytes);
+        for (index, family) in keys::FAMILIES.into_iter().enumerate().skip(from.family) {
+            let last = after.take();
+            let lower = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            for row in self.read().scan(family, lower, Bound::Unbounded, false) {
+                let (key, value) = row?;
+                match budget.checked_sub(key.len() + value.len()) {
+                    Some(rest) => budget = rest,
+                    None => return Ok(Some(ScrubCursor { family: index, after: Some(key) })),
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::testing::*;
+
+    #[test]
+    fn every_row_is_read_even_with_a_zero_budget() {
+        let mut m = Machine::new();
+        for name in ["a", "b", "c"] {
+            m.create(name, recurring(), next(60));
+        }
+        let view = m.view();
+        let rows = |family| view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false).count();
+        let all: usize = keys::FAMILIES.into_iter().map(rows).sum();
+        let (mut cursor, mut read) = (ScrubCursor::default(), 0);
+        while let Some(next_cursor) = view.scrub(cursor, 0).unwrap() {
+            (cursor, read) = (next_cursor, read + 1);
+        }
+        assert_eq!(read, all);
+        assert_eq!(view.scrub(ScrubCursor::default(), usize::MAX).unwrap(), None);
+    }
+}
