@@ -1,9 +1,11 @@
-//! The verdict over a finished piece of work: what had to fire, what the cluster says it fired, and what arrived.
+//! Checks a finished workload by comparing three histories: what should have fired, what the cluster committed, and
+//! what the receiver got.
 //!
-//! Duties, in this order: the committed fires are exactly those expected; every fire arrived and nothing else did;
-//! nothing was fired or sent early; every attempt arrived at most once, in order, and a further attempt only where the
-//! earlier one's success was not committed. Pure: everything it judges is handed to it, so that it can be shown bad
-//! histories. It must never believe the cluster about what was due.
+//! The checks, in order: the committed fires are exactly the expected ones; every fire was delivered and nothing else
+//! was; nothing was fired or delivered early; each attempt arrived at most once and in order; and no attempt followed a
+//! committed success.
+//!
+//! This module does no I/O, so tests can feed it bad histories. It must never take the cluster's word for what was due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,18 +14,18 @@ use campanile_model::{AttemptRecord, AttemptResult, OccurrenceId, Origin, RunId,
 
 use crate::receiver::{Delivery, Received};
 
-/// What must become of an occurrence.
+/// What must happen to an occurrence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expectation {
-    /// It fires, once.
+    /// It must fire exactly once.
     Fire,
-    /// It fires once or stands in the ledger as not fired: catch-up and overlap policies decide.
+    /// It must fire once or be recorded in the ledger as not fired, as the catch-up and overlap policies decide.
     FireOrSkip,
-    /// It may fire or not: the answer to the write it comes from was lost, or came when it was due.
+    /// It may or may not fire: the response to the write that decides it was lost, or arrived only when it was due.
     Optional,
 }
 
-/// What was due, known from what was submitted.
+/// The expected occurrences, derived from what was submitted.
 #[derive(Clone, Debug, Default)]
 pub struct Expected(BTreeMap<OccurrenceId, Expectation>);
 
@@ -32,13 +34,13 @@ impl Expected {
         self.0.insert(occurrence, expectation);
     }
 
-    /// An occurrence of one of the task's schedules.
+    /// Adds an occurrence of one of the task's schedules.
     pub fn scheduled(&mut self, task: TaskId, scheduled_at: Timestamp, expectation: Expectation) {
         self.insert(OccurrenceId { task, scheduled_at, origin: Origin::Schedule }, expectation);
     }
 
-    /// A task was stopped by a write sent and acknowledged at these instants: what is later is not due at all, and what
-    /// lies between may fire or not.
+    /// Records that a write stopped the task. Occurrences after `acknowledged` are no longer expected, and those
+    /// between `sent` and `acknowledged` become optional.
     pub fn stop_task(&mut self, task: TaskId, sent: Timestamp, acknowledged: Timestamp) {
         self.0.retain(|id, _| id.task != task || id.scheduled_at <= acknowledged);
         for (_, expectation) in self.0.iter_mut().filter(|(id, _)| id.task == task && id.scheduled_at >= sent) {
@@ -46,7 +48,7 @@ impl Expected {
         }
     }
 
-    /// Occurrences that must fire.
+    /// Counts the occurrences that must fire.
     pub fn must_fire(&self) -> usize {
         self.0.values().filter(|expectation| **expectation == Expectation::Fire).count()
     }
@@ -56,19 +58,19 @@ impl Expected {
     }
 }
 
-/// An occurrence that the cluster says has fired.
+/// An occurrence that the cluster reports as fired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fire {
     pub occurrence: OccurrenceId,
     pub run: RunId,
     pub state: RunState,
-    /// When the leader stamped it; read only for the runs that are looked at closely.
+    /// When the leader fired it. Set only for runs that were read in full.
     pub fired_at: Option<Timestamp>,
-    /// What became of its attempts; read only for the runs that are looked at closely.
+    /// The run's attempts. Filled only for runs that were read in full.
     pub attempts: Vec<AttemptRecord>,
 }
 
-/// Occurrences that the cluster says have not fired, of one task, from the first to the last.
+/// A range of one task's occurrences that the cluster reports as not fired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Skip {
     pub task: TaskId,
@@ -77,66 +79,66 @@ pub struct Skip {
     pub count: u64,
 }
 
-/// The cluster's own account.
+/// The history that the cluster reports.
 #[derive(Clone, Debug, Default)]
 pub struct Committed {
     pub fires: Vec<Fire>,
     pub skips: Vec<Skip>,
-    /// Tasks whose tally differs from the sum of their ledger, and how.
+    /// A description of each task whose occurrence counts differ from the sum of its ledger.
     pub unbalanced: Vec<String>,
 }
 
-/// Everything that is wrong, each with what it is wrong with; and some figures.
+/// The result of the check: some counts, and every violation found.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     /// Occurrences that had to fire.
     pub expected: usize,
     /// Occurrences that have a committed fire.
     pub committed: usize,
-    /// Different occurrences that arrived.
+    /// Distinct occurrences that were delivered.
     pub received: usize,
-    /// Occurrences that stand in the ledger as not fired.
+    /// Occurrences that the ledger records as not fired.
     pub skipped: u64,
-    /// Runs of which more than one attempt was accepted: the outcome of the earlier one never reached the log.
+    /// Runs with more than one accepted attempt, because the outcome of an earlier attempt never reached the log.
     pub repeats: usize,
-    /// Runs tried again after the receiver had refused an attempt.
+    /// Runs of which the receiver rejected an attempt.
     pub retries: usize,
-    /// By kind.
+    /// The details of each violation, by kind.
     pub violations: BTreeMap<Violation, Vec<String>>,
 }
 
-/// A kind of fault.
+/// A kind of violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Violation {
-    /// Due, and no committed fire.
+    /// An occurrence was due but has no committed fire.
     NotFired,
-    /// Neither fired nor in the ledger.
+    /// An occurrence neither fired nor was recorded as not fired.
     NotInLedger,
-    /// Fired, and never due.
+    /// An occurrence fired but was never due.
     UnexpectedFire,
-    /// Two committed fires of one occurrence.
+    /// An occurrence has two committed fires.
     FiredTwice,
-    /// Stands in the ledger as fired and as not fired.
+    /// The ledger records an occurrence both as fired and as not fired.
     FiredAndSkipped,
-    /// Fired, and never arrived.
+    /// An occurrence fired but was never delivered.
     NotReceived,
-    /// Arrived without a committed fire.
+    /// A delivery has no committed fire.
     UnexpectedDelivery,
-    /// Fired or arrived before its instant.
+    /// An occurrence was fired or delivered before it was due.
     Early,
-    /// One attempt of one run arrived twice.
+    /// The same attempt of a run was delivered twice.
     SameAttemptTwice,
-    /// An attempt of another run than the one the occurrence fired as.
+    /// A delivery belongs to a different run than the occurrence's fire.
     WrongRun,
-    /// A higher attempt whose token is not higher, or a lower attempt after a higher one.
+    /// Attempts arrived out of order, or a later attempt did not have a higher fencing token.
     StaleAttempt,
     /// An attempt was sent after the success of an earlier one had been committed.
     RepeatAfterSuccess,
-    /// The run was not brought to success, though an attempt was accepted.
+    /// The receiver accepted an attempt, but the run did not end as succeeded.
     OutcomeLost,
-    /// A task's tally is not the sum of its ledger.
+    /// A task's occurrence counts differ from the sum of its ledger.
     LedgerUnbalanced,
-    /// A request that is no proper webhook.
+    /// A request was not a valid webhook.
     Malformed,
 }
 
@@ -176,7 +178,7 @@ impl Verdict {
     }
 }
 
-/// One line a kind of fault, with a few examples; empty when all holds.
+/// Prints one line for each kind of violation, with a few examples. Prints nothing if the check passed.
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const EXAMPLES: usize = 3;
@@ -189,7 +191,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Judges finished work: call it when everything expected has been received and every run has ended.
+/// Checks a finished workload. Call it after every expected delivery has arrived and every run has ended.
 pub fn check_history(expected: &Expected, committed: &Committed, received: &Received) -> Verdict {
     let mut verdict = Verdict {
         expected: expected.must_fire(),
@@ -263,7 +265,7 @@ fn check_deliveries(fires: &BTreeMap<OccurrenceId, &Fire>, received: &Received, 
     }
 }
 
-/// All deliveries of one occurrence, in the order they came.
+/// Checks all deliveries of one occurrence, given in arrival order.
 fn check_run(fire: &Fire, deliveries: &[&Delivery], verdict: &mut Verdict) {
     let id = fire.occurrence;
     let mut seen = BTreeSet::new();
@@ -275,7 +277,7 @@ fn check_run(fire: &Fire, deliveries: &[&Delivery], verdict: &mut Verdict) {
         }
     }
     for pair in deliveries.windows(2) {
-        // A repeat of one attempt has been named above.
+        // A duplicate of the same attempt was reported above.
         let in_order = pair[0].attempt < pair[1].attempt && pair[0].token < pair[1].token;
         if !in_order && pair[0].attempt != pair[1].attempt {
             verdict.add_violation(Violation::StaleAttempt, format!("{id} attempt {}", pair[1].attempt));
@@ -298,7 +300,7 @@ fn check_run(fire: &Fire, deliveries: &[&Delivery], verdict: &mut Verdict) {
     }
 }
 
-/// Runs that the verdict needs the attempts of: those that arrived more than once.
+/// Returns the runs whose attempts the check needs: those that were delivered more than once.
 pub fn redelivered_runs(received: &Received) -> BTreeSet<RunId> {
     let mut seen = BTreeSet::new();
     let repeats = received.deliveries.iter().filter(|delivery| !seen.insert(delivery.occurrence));

@@ -1,5 +1,4 @@
-//! The wall clock of this machine, which the nodes on it share. Everything in this crate that asks for the time asks
-//! here.
+//! This machine's wall clock, which its nodes share. All wall-clock reads in this crate go through this module.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,7 +14,7 @@ impl Micros {
         Self(i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX))
     }
 
-    /// How long after `instant` this is; negative before it.
+    /// Returns the microseconds from `instant` to this time; negative if this time is earlier.
     pub fn after(self, instant: Timestamp) -> i64 {
         self.0.saturating_sub(instant.as_millis().saturating_mul(1000))
     }
@@ -25,7 +24,7 @@ impl Micros {
     }
 }
 
-/// The millisecond that has begun.
+/// Returns the current time, rounded down to a millisecond.
 pub fn now() -> Timestamp {
     Timestamp::from_millis(Micros::now().0.div_euclid(1000))
 }

@@ -1,5 +1,5 @@
-//! Reads the cluster's own account of some tasks through its API: what fired, what did not and why, and whether each
-//! ledger adds up. The verdict over it is [`crate::check`]'s business.
+//! Reads through the API what the cluster has committed for a set of tasks: which occurrences fired, which did not, and
+//! whether each ledger adds up. [`crate::check`] verifies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +12,18 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use crate::check::{Committed, Fire, Skip};
 
-/// Tasks asked for at the same time.
+/// How many tasks are read concurrently.
 const PARALLEL: usize = 64;
 
-/// Which runs are read as well, and not only the ledger lines that name them.
+/// Which runs to read in full, in addition to their ledger entries.
 #[derive(Clone, Debug)]
 pub enum RunDetail {
     All,
-    /// Those that [`crate::check::redelivered_runs`] asks for.
+    /// The runs that [`crate::check::redelivered_runs`] selects.
     Only(BTreeSet<RunId>),
 }
 
-/// The account of these tasks. Lists that are longer than a page are read to their end.
+/// Reads the committed history of these tasks, following every page.
 pub async fn read(client: &Client, tasks: &[TaskId], runs: &RunDetail) -> Result<Committed> {
     let parts: Vec<Committed> = stream::iter(tasks.iter().map(|task| read_task(client, *task, runs)))
         .buffer_unordered(PARALLEL)

@@ -1,8 +1,8 @@
-//! Reads figures out of what a node says at `/metrics` (OpenMetrics text, https://prometheus.io/docs/specs/om/).
+//! Parses values and histograms from a node's `/metrics` (OpenMetrics text, https://prometheus.io/docs/specs/om/).
 
 use anyhow::{Context, Result, ensure};
 
-/// One answer of `/metrics`.
+/// One response of `/metrics`.
 pub struct Exposition(String);
 
 impl Exposition {
@@ -10,7 +10,7 @@ impl Exposition {
         Self(text)
     }
 
-    /// The value of a metric without labels.
+    /// Returns the value of a metric without labels.
     pub fn value(&self, name: &str) -> Result<f64> {
         let line = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.and_then(|value| value.parse().ok()).with_context(|| format!("/metrics has no {name}"))
@@ -29,13 +29,13 @@ impl Exposition {
     }
 }
 
-/// Upper bounds and how many observations were not above them.
+/// Cumulative buckets: each upper bound with the number of observations at or below it.
 pub struct Histogram {
     buckets: Vec<(f64, f64)>,
 }
 
 impl Histogram {
-    /// What has been observed since an earlier look at the same one.
+    /// Subtracts an earlier sample of the same histogram.
     pub fn since(mut self, earlier: &Self) -> Self {
         for ((_, count), (_, before)) in self.buckets.iter_mut().zip(&earlier.buckets) {
             *count -= before;
@@ -43,8 +43,8 @@ impl Histogram {
         self
     }
 
-    /// As Prometheus' `histogram_quantile`: observations lie evenly within their bucket. Of what is above the last
-    /// bound, that bound.
+    /// Estimates a quantile like Prometheus's `histogram_quantile`, by linear interpolation within a bucket. A quantile
+    /// above the last finite bound is reported as that bound.
     pub fn quantile(&self, quantile: f64) -> Option<f64> {
         let total = self.buckets.last()?.1;
         if total == 0.0 {

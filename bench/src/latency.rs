@@ -1,14 +1,14 @@
-//! Latencies as a histogram with three significant digits, and their figures in milliseconds.
+//! A latency histogram with three significant digits, which reports in milliseconds.
 
 use std::fmt;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Longer ones count as this: one hour.
+/// One hour. Longer latencies are clamped to this.
 const MAX_US: u64 = 3_600_000_000;
 
-/// Recorded in microseconds. Negative ones count as zero: earliness is the verdict's business.
+/// Latencies, recorded in microseconds. Negative values count as zero; the history check reports early deliveries.
 #[derive(Clone, Debug)]
 pub struct Latencies(Histogram<u64>);
 

@@ -1,8 +1,8 @@
-//! Drives a real cluster of `campanile` processes from outside: the demo, the benchmarks, and the tools that process
-//! tests are made of (a cluster to kill, a receiver to deliver to, a verdict over what both saw).
+//! Drives a real cluster of `campanile` processes from outside. It contains the demo, the benchmarks, and the tools for
+//! process tests: a cluster that can be killed, a webhook receiver, and a check of what both recorded.
 //!
-//! It knows the HTTP API and the program's command line, and must never depend on how a node is built: no crate below
-//! `client` and `model` is used here. It runs on a real machine only, never under the simulator.
+//! This crate uses only the HTTP API and the command line. It must never depend on a node's internals, so `client` and
+//! `model` are the only workspace crates that it uses. It runs only on a real machine, never in the simulator.
 
 pub mod baselines;
 pub mod check;

@@ -1,5 +1,5 @@
-//! Load on the API: raw keep-alive connections that send prepared bodies, because the generator shares its processors
-//! with the nodes it measures.
+//! An API load generator. It sends prepared bodies over raw keep-alive connections to save CPU, which it shares with
+//! the nodes that it measures.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::latency::Latencies;
 
-/// By which a secured cluster and its callers know each other.
+/// The TLS configuration and bearer token for a secure cluster.
 #[derive(Clone)]
 pub struct Credentials {
     tls: TlsConnector,
@@ -33,7 +33,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// From the CA of `campanile init`, and a token.
+    /// Builds credentials from the CA certificate of `campanile init` and a token.
     pub fn new(ca: &str, token: &str) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         for cert in CertificateDer::pem_slice_iter(ca.as_bytes()) {
@@ -49,9 +49,9 @@ impl Credentials {
 /// The kinds of write that are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// One task a request.
+    /// One task in each request.
     Single,
-    /// Many tasks a request, one a line.
+    /// Many tasks in each request, one on each line.
     Batch,
 }
 
@@ -63,7 +63,7 @@ impl Endpoint {
         }
     }
 
-    /// Read off the beginning of each line: the load shares its processors with the nodes.
+    /// Counts the created and rejected tasks in a response. Reads only the start of each line, to save CPU.
     fn count_tasks(self, response: &[u8]) -> TaskCounts {
         if self == Self::Single {
             return TaskCounts { created: 1, rejected: 0 };
@@ -98,7 +98,7 @@ impl Connection {
         Self::open_with(api, endpoint, None).await
     }
 
-    /// To a node that wants to know who asks, and shows who it is.
+    /// Opens a connection, with TLS and a token if credentials are given.
     pub async fn open_with(api: &str, endpoint: Endpoint, credentials: Option<&Credentials>) -> Result<Self> {
         let address: SocketAddr = api.parse().with_context(|| format!("the address {api}"))?;
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {api}"))?;
@@ -121,7 +121,7 @@ impl Connection {
         self.send(request).await
     }
 
-    /// Another path than that of the endpoint, with a body of JSON.
+    /// Posts a JSON body to a path other than the connection's endpoint.
     pub async fn post_to(&mut self, path: &'static str, body: Bytes) -> Result<(StatusCode, Bytes)> {
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
@@ -150,24 +150,24 @@ impl Connection {
 
 async fn start_http(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<SendRequest<Full<Bytes>>> {
     let (sender, connection) = handshake(TokioIo::new(io)).await?;
-    // How it ends, the sender's next call tells.
+    // A connection error surfaces in the sender's next call.
     tokio::spawn(async move { drop(connection.await) });
     Ok(sender)
 }
 
-/// What became of the requests.
+/// The results of a load run.
 #[derive(Debug, Default)]
 pub struct Submitted {
-    /// Those that were accepted.
+    /// The number of accepted requests.
     pub requests: u64,
-    /// Tasks that were made.
+    /// The number of tasks created.
     pub tasks: u64,
-    /// Of accepted requests.
+    /// The latencies of accepted requests.
     pub latencies: Latencies,
-    /// Of requests that were refused: 429 or 503.
+    /// The latencies of requests that were rejected with 429 or 503.
     pub rejections: Latencies,
     pub took: Duration,
-    /// Bodies of the answers, if they were asked for.
+    /// The response bodies, if `keep_responses` is set.
     pub responses: Vec<Bytes>,
 }
 
@@ -177,35 +177,35 @@ impl Submitted {
     }
 }
 
-/// Requests over several connections, each of which has one on its way at a time.
+/// A load of requests over several connections, each with one request in flight at a time.
 #[derive(Clone)]
 pub struct Load {
     pub endpoint: Endpoint,
-    /// Spread over the nodes in turn.
+    /// The number of connections, assigned to the nodes round-robin.
     pub connections: usize,
     pub requests: u64,
     pub within: Duration,
     pub keep_responses: bool,
-    /// A closed loop: every connection sends its next request when it has the answer to the one before. Or a flood.
+    /// `None` is a closed loop: each connection sends its next request as soon as it has the previous response.
     pub flood: Option<Flood>,
-    /// For a secured cluster.
+    /// Required for a secure cluster.
     pub credentials: Option<Credentials>,
 }
 
-/// More than there is room for: requests start at a rate, whatever becomes of those before, and may be refused.
+/// An open-loop load: requests start at a fixed rate regardless of earlier responses, and may be rejected.
 #[derive(Clone, Copy, Debug)]
 pub struct Flood {
     pub per_second: f64,
 }
 
 impl Load {
-    /// A closed loop that nothing is refused to.
+    /// Creates a closed-loop load, in which a rejection is an error.
     pub fn closed(endpoint: Endpoint, connections: usize, requests: u64, within: Duration) -> Self {
         Self { endpoint, connections, requests, within, keep_responses: false, flood: None, credentials: None }
     }
 
-    /// `body` makes the n-th request's body. Ends when `requests` are sent or time is up, and with an error at any
-    /// answer but success, or a refusal of a flood.
+    /// Runs the load until `requests` have been sent or the time is up. `body` builds the body of the n-th request. Any
+    /// unsuccessful response is an error, except for a 429 or 503 during a flood.
     pub async fn run<F>(&self, nodes: &[String], body: F) -> Result<Submitted>
     where
         F: Fn(u64) -> Bytes + Send + Sync + 'static,
@@ -284,7 +284,7 @@ impl Load {
     }
 }
 
-/// What an answer says of its tasks.
+/// How many tasks of one request were created and rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TaskCounts {
     created: u64,

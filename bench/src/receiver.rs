@@ -1,8 +1,8 @@
-//! A local webhook receiver that remembers what it got: the witness that the tests, the demo and the benchmarks compare
-//! the cluster's own account with.
+//! A local webhook receiver that records every request. Tests, the demo and the benchmarks compare its log with the
+//! history that the cluster reports.
 //!
-//! It runs on a thread of its own, so that the load of its user does not show up as lateness. It must never
-//! merge or drop what it receives: repeats are the verdict's business.
+//! It runs on its own thread, so that the caller's load does not show up as lateness. It must never merge or drop
+//! deliveries: the history check needs to see repeats.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -25,21 +25,21 @@ use tokio::time::{sleep, timeout};
 
 use crate::clock::Micros;
 
-/// Connections that may wait to be accepted.
+/// The listen backlog.
 const BACKLOG: i32 = 4096;
 
-/// One request that a node sent.
+/// One webhook request from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     pub occurrence: OccurrenceId,
     pub run: RunId,
     pub attempt: u32,
     pub token: Token,
-    /// As the header says; always that of `occurrence`, or the request is malformed.
+    /// From the request's header. It equals the time in `occurrence`; otherwise the request counts as malformed.
     pub scheduled_at: Timestamp,
-    /// When its head had been read.
+    /// When the request's headers had been read.
     pub received_at: Micros,
-    /// The status it was answered with.
+    /// The HTTP status of the response.
     pub status: u16,
     /// The task's name.
     pub task: String,
@@ -55,38 +55,38 @@ impl Delivery {
     }
 }
 
-/// How requests are answered.
+/// How the receiver responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Behaviour {
     pub status: StatusCode,
-    /// Time taken before the answer.
+    /// The delay before each response.
     pub delay: Duration,
-    /// Attempts up to this number of every run are answered with 500 instead.
+    /// The first `fail_first` attempts of every run get a 500 instead of `status`.
     pub fail_first: u32,
 }
 
 impl Default for Behaviour {
-    /// 200, at once.
+    /// Responds with 200 immediately.
     fn default() -> Self {
         Self { status: StatusCode::OK, delay: Duration::ZERO, fail_first: 0 }
     }
 }
 
-/// How much has come in.
+/// How many requests have arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub deliveries: usize,
-    /// Different occurrences among them.
+    /// Distinct occurrences among the deliveries.
     pub occurrences: usize,
-    /// Requests that were no proper webhook of a node.
+    /// Requests that were not valid webhooks.
     pub malformed: usize,
 }
 
-/// Everything received, in the order it came.
+/// Everything received, in arrival order.
 #[derive(Clone, Debug, Default)]
 pub struct Received {
     pub deliveries: Vec<Delivery>,
-    /// What was wrong with each request that was no proper webhook.
+    /// The error for each request that was not a valid webhook.
     pub malformed: Vec<String>,
 }
 
@@ -119,12 +119,12 @@ impl Receiver {
         Self::start_at(SocketAddr::from(([127, 0, 0, 1], 0)))
     }
 
-    /// Listens at an address; port 0 takes a free one.
+    /// Listens at an address; port 0 picks a free port.
     pub fn start_at(address: SocketAddr) -> Result<Self> {
         let listener = StdListener::bind(address).with_context(|| format!("listening at {address}"))?;
         listener.set_nonblocking(true)?;
-        // When much is due at once, nodes open many connections, and one that finds no room is tried again a second
-        // later. The socket listens already: this changes only how many may wait.
+        // In a burst the nodes open many connections, and one that overflows the backlog is retried only a second
+        // later. The socket already listens, so this call only enlarges the backlog.
         rustix::net::listen(&listener, BACKLOG)?;
         let address = listener.local_addr()?;
         let (sender, counts) = watch::channel(Counts::default());
@@ -148,12 +148,12 @@ impl Receiver {
         self.address
     }
 
-    /// A URL that is received here.
+    /// Returns a webhook URL for this receiver.
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.address)
     }
 
-    /// Answers differently from now on.
+    /// Changes how the receiver responds from now on.
     pub fn set_behaviour(&self, behaviour: Behaviour) {
         *self.shared.behaviour.write().unwrap_or_else(|poisoned| poisoned.into_inner()) = behaviour;
     }
@@ -162,30 +162,30 @@ impl Receiver {
         *self.counts.borrow()
     }
 
-    /// All of it, so far.
+    /// Returns everything received so far.
     pub fn received(&self) -> Received {
         self.shared.log().received.clone()
     }
 
-    /// All of it since the last time, which it then forgets: the counts begin anew.
+    /// Returns everything received so far, and resets the log and the counts.
     pub fn drain(&self) -> Received {
         let mut log = self.shared.log();
         self.shared.counts.send_replace(Counts::default());
         std::mem::take(&mut *log).received
     }
 
-    /// The deliveries from the `start`-th on.
+    /// Returns the deliveries from index `start` on.
     pub fn deliveries_from(&self, start: usize) -> Vec<Delivery> {
         self.shared.log().received.deliveries.get(start..).unwrap_or_default().to_vec()
     }
 
-    /// Whether `condition` holds of the counts within that time.
+    /// Waits until the counts satisfy `condition`. Returns false on timeout.
     pub async fn wait_for(&self, within: Duration, condition: impl FnMut(&Counts) -> bool) -> bool {
         let mut counts = self.counts.clone();
         matches!(timeout(within, counts.wait_for(condition)).await, Ok(Ok(_)))
     }
 
-    /// Whether this many different occurrences come in within that time.
+    /// Waits until `count` distinct occurrences have arrived. Returns false on timeout.
     pub async fn wait_occurrences(&self, count: usize, within: Duration) -> bool {
         self.wait_for(within, |counts| counts.occurrences >= count).await
     }
@@ -195,7 +195,7 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic over there has been printed, and shows in the counts.
+            // A panic on that thread has already been printed, and shows up as missing deliveries.
             let _ = thread.join();
         }
     }
@@ -215,7 +215,7 @@ impl Shared {
             }
             Err(error) => log.received.malformed.push(error),
         }
-        // Still under the lock, so that counts never go back.
+        // Publish under the lock, so that the counts never go backwards.
         self.counts.send_replace(Counts {
             deliveries: log.received.deliveries.len(),
             occurrences: log.occurrences.len(),
@@ -237,7 +237,7 @@ async fn accept(listener: StdListener, shared: Arc<Shared>) {
             Ok((stream, _)) => {
                 tokio::spawn(serve(stream, shared.clone()));
             }
-            // Out of file descriptors, or a connection reset before it was taken: the next may fare better.
+            // Out of file descriptors, or the connection was reset before the accept. Try again.
             Err(_) => sleep(Duration::from_millis(10)).await,
         }
     }
@@ -248,7 +248,7 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         return;
     }
     let service = service_fn(|request| respond(request, &shared));
-    // A node that was killed breaks its connections; what it sent before has been noted.
+    // A killed node breaks its connections; the requests that it sent before are already recorded.
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -265,7 +265,7 @@ async fn respond(request: Request<Incoming>, shared: &Shared) -> Result<Response
         StatusCode::from_u16(delivery.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     });
     shared.record(outcome.map_err(|error| format!("{} {}: {error:#}", head.method, head.uri)));
-    // Read to its end so that the connection can be used again; one that breaks off is the sender's loss.
+    // Drain the body so that the connection can be reused. A truncated body does not matter here.
     let _ = body.collect().await;
     if !behaviour.delay.is_zero() {
         sleep(behaviour.delay).await;
@@ -321,7 +321,7 @@ mod tests {
         )
     }
 
-    /// The statuses that requests on one connection are answered with.
+    /// Sends the requests on one connection, and returns the response statuses.
     async fn send(receiver: &Receiver, requests: &[String]) -> Vec<u16> {
         let mut stream = TcpStream::connect(receiver.address()).await.unwrap();
         let mut statuses = Vec::new();

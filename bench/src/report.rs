@@ -1,4 +1,4 @@
-//! The figures of a benchmark run: as a document, and as a table for people.
+//! The results of a benchmark run, as a JSON document and as a table.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::latency::Latencies;
 
-/// One figure.
+/// One measured value.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     pub name: String,
@@ -21,19 +21,19 @@ pub struct Row {
     pub p99_ms: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_ms: Option<f64>,
-    /// What it has to reach.
+    /// The target that the value must meet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub floor: Option<Floor>,
-    /// How often it was measured; the median is shown.
+    /// How many times it was measured; `value` is the median.
     pub runs: u32,
-    /// Largest minus smallest, as a share of the median.
+    /// The largest value minus the smallest, as a fraction of the median.
     pub spread: f64,
-    /// The calibration that a rate is compared with, and the rate as a multiple of it.
+    /// For a rate, the baseline that it is compared with; `ratio` is the rate divided by that baseline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ratio: Option<f64>,
-    /// What else is worth knowing.
+    /// Notes on the measurement.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
@@ -89,7 +89,7 @@ impl Row {
     }
 }
 
-/// Repetitions of the same rows as one set: of each the one with the median value, and how far they spread.
+/// Merges repetitions into one set of rows, keeping the median of each row and recording its spread.
 pub fn merge(repetitions: Vec<Vec<Row>>) -> Vec<Row> {
     let mut order = Vec::new();
     let mut by_name: BTreeMap<String, Vec<Row>> = BTreeMap::new();
@@ -114,7 +114,7 @@ pub fn merge(repetitions: Vec<Vec<Row>>) -> Vec<Row> {
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     pub machine: String,
-    /// Of the source tree the program is run from, if it is one.
+    /// The commit of the current directory, or `unknown` outside a git checkout.
     pub commit: String,
     pub version: &'static str,
     /// Load averages when the run began.
@@ -169,7 +169,7 @@ impl Report {
     }
 }
 
-/// `12345.6` as `12,346`; small numbers with two digits.
+/// Formats `12345.6` as `12,346`, and numbers below 100 with two decimals.
 fn format_number(value: f64) -> String {
     if value.abs() < 100.0 {
         return format!("{value:.2}");
@@ -201,12 +201,12 @@ fn commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12"]).output();
     match output {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-        // Run outside a checkout, or without git: the version is all there is to say.
+        // Outside a checkout, or git is not installed.
         _ => "unknown".into(),
     }
 }
 
-/// One, five and fifteen minutes.
+/// Returns the 1, 5 and 15 minute load averages.
 pub fn load_average() -> String {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().take(3).collect::<Vec<_>>().join(" ")

@@ -1,4 +1,4 @@
-//! Waiting for work to come to rest, so that what is read afterwards will not change.
+//! Waits for work to finish, so that what is read afterwards does not change.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::cluster::ProcessCluster;
 
-/// Waits until the leader knows of no run that has not ended.
+/// Waits until the leader reports no live runs.
 pub async fn runs_ended(cluster: &ProcessCluster, within: Duration) -> Result<()> {
     let deadline = Instant::now() + within;
     loop {

@@ -1,6 +1,6 @@
-//! What embedded nodes take when they have nothing to do, and how many runs of empty handlers three of them do in a second,
-//! all in this process and on its disk. `make bench-embedded` prints both, with what they are to reach, and fails if they do
-//! not.
+//! Measures an idle embedded node's memory and CPU use, and how many empty handler runs per second three nodes
+//! complete. All nodes share this process and one disk. `make bench-embedded` prints the results with their targets,
+//! and fails if one is missed.
 
 use std::error::Error;
 use std::fs;
@@ -14,27 +14,27 @@ use campanile::client::{Client, NamedTask};
 use campanile::model::{HandlerTarget, Millis, Schedule, Target, TaskSpec};
 use tokio::time::sleep;
 
-/// A library leaves that to its host. This one has what `campanile serve` has.
+/// The library leaves the choice of allocator to its host. This is the one that `campanile serve` uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const RUNS: usize = 100_000;
 const BATCH: usize = 1000;
-/// For putting them in place before they are due.
+/// Time allowed for creating the tasks before they are due.
 const SETUP_TIME: Duration = Duration::from_secs(15);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     if !std::env::args().any(|arg| arg == "--bench") {
-        // `cargo test --all-targets` only wants to know that it is there.
+        // `cargo test --all-targets` also runs this binary: skip the measurements.
         return Ok(());
     }
     let (is_small, is_fast) = (footprint().await?, handlers().await?);
     if is_small && is_fast { Ok(()) } else { Err("not all figures are what they are to be".into()) }
 }
 
-/// Whether an idle node takes as little as it is to.
+/// Measures an idle node. Returns whether its memory and CPU use meet their targets.
 async fn footprint() -> Result<bool, Box<dyn Error>> {
     let data = tempfile::tempdir()?;
     let node = Node::builder().data(data.path()).start().await?;
@@ -49,7 +49,7 @@ async fn footprint() -> Result<bool, Box<dyn Error>> {
     Ok(mib < 60.0 && percent < 0.5)
 }
 
-/// Whether handlers are called as fast as they are to be.
+/// Measures handler throughput. Returns whether it meets its target.
 async fn handlers() -> Result<bool, Box<dyn Error>> {
     let data = tempfile::tempdir()?;
     let done = Arc::new(AtomicUsize::new(0));
@@ -106,7 +106,7 @@ async fn live_runs(client: &Client) -> Result<u64, Box<dyn Error>> {
     Ok(client.cluster().await?.live_runs)
 }
 
-/// Processor time of this process, in the kernel's ticks of a hundredth of a second (proc(5)).
+/// Returns this process's CPU time. The kernel counts it in ticks of 10 ms (proc(5)).
 fn cpu_time() -> Result<Duration, Box<dyn Error>> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     let (_, fields) = stat.rsplit_once(") ").ok_or("no times")?;

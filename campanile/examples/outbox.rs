@@ -1,15 +1,15 @@
-//! "Commit and schedule" as one step, with a database of your own: an outbox.
+//! The transactional outbox pattern: commit to your own database and schedule a task, atomically.
 //!
-//! An order is to be followed by a reminder. If the service wrote the order and then asked for the reminder, it could die in
-//! between; if it asked first, the order might not be committed. So it writes the reminder beside the order, in one
-//! transaction, and a relay hands it on. It may be handed on twice, when the relay dies before it has noted that it did: the
-//! name and the idempotency key see to it that there is one task all the same.
+//! Every order needs a reminder. A service that commits the order and then creates the task can crash in between. One
+//! that creates the task first may never commit the order. So the service writes the reminder to an outbox table in the
+//! same transaction as the order, and a relay submits it to Campanile. The relay may submit a row twice if it crashes
+//! before deleting it; the task's name and the idempotency key ensure that only one task is created.
 //!
 //! ```sh
 //! cargo run -p campanile --example outbox
 //! ```
 //!
-//! With Postgres it is the same; several relays take their rows with `FOR UPDATE SKIP LOCKED` then.
+//! The same works with Postgres, where several relays can share the table with `FOR UPDATE SKIP LOCKED`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,15 +18,15 @@ use campanile::model::{HandlerTarget, Json, Millis, Schedule, Target, TaskSpec, 
 use campanile::{HandlerContext, Node};
 use rusqlite::Connection;
 
-/// One that can go from thread to thread, as what is spawned does.
+/// `Send + Sync`, so that spawned tasks can return it.
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Handed on in one go.
+/// The most rows that one call of `relay` submits.
 const BATCH_SIZE: usize = 100;
 
 pub fn open(path: &str) -> rusqlite::Result<Connection> {
     let database = Connection::open(path)?;
-    // Names and idempotency keys are made of these ids: none comes again when its row is gone.
+    // Task names and idempotency keys derive from these ids, so `AUTOINCREMENT` keeps deleted ids from being reused.
     database.execute_batch(
         "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY AUTOINCREMENT, customer TEXT NOT NULL);
          CREATE TABLE IF NOT EXISTS outbox
@@ -35,9 +35,9 @@ pub fn open(path: &str) -> rusqlite::Result<Connection> {
     Ok(database)
 }
 
-/// Either both are there, the order and its reminder, or none.
+/// Writes an order and its reminder in one transaction.
 pub fn place_order(database: &mut Connection, customer: &str, remind_in: Millis) -> Result<i64, Error> {
-    // An instant: a delay would begin only when the relay hands it on, however late that is.
+    // Use an absolute time: a delay would only start when the relay submits the task, however late that is.
     let now = Timestamp::from_millis(0).saturating_add(SystemTime::now().duration_since(UNIX_EPOCH)?.into());
     let remind_at = Schedule::At(now.saturating_add(remind_in));
     let transaction = database.transaction()?;
@@ -51,10 +51,12 @@ pub fn place_order(database: &mut Connection, customer: &str, remind_in: Millis)
     Ok(order)
 }
 
-/// Hands on what has been committed, and returns how much that was. To be called again and again. A task that is refused for
-/// good keeps no other waiting: its row says why, in the column `refused`. Once the cause is gone, empty that, and it is handed on.
+/// Submits a batch of committed outbox rows, and returns how many were accepted. Call it in a loop.
 ///
-/// It has the connection to itself (`&mut`), because threads cannot share one.
+/// A permanently rejected task does not block the others: the reason goes into its row's `refused` column. After fixing
+/// the cause, set that column to NULL and the row is submitted again.
+///
+/// Takes the connection by `&mut` because threads cannot share it.
 pub async fn relay(database: &mut Connection, client: &Client) -> Result<usize, Error> {
     let (rows, mut submitted) = (pending_rows(database)?, 0);
     for (id, name, task) in rows {
@@ -68,7 +70,8 @@ pub async fn relay(database: &mut Connection, client: &Client) -> Result<usize, 
     Ok(submitted)
 }
 
-/// Those that have waited longest. Their statement ends here: it cannot go from thread to thread.
+/// Reads the oldest pending rows. This is a separate function because a statement is not `Send`, and so must not live
+/// across an `await`.
 fn pending_rows(database: &Connection) -> rusqlite::Result<Vec<(i64, String, String)>> {
     let mut statement =
         database.prepare("SELECT id, name, task FROM outbox WHERE refused IS NULL ORDER BY id LIMIT ?1")?;
@@ -76,7 +79,7 @@ fn pending_rows(database: &Connection) -> rusqlite::Result<Vec<(i64, String, Str
     rows.collect()
 }
 
-/// Hands one task on, or says why it is not taken as it is. After an error it may be taken later.
+/// Submits one task. Returns the reason if the task is permanently rejected. After an `Err`, a retry may succeed.
 async fn submit(client: &Client, id: i64, name: String, task: &str) -> Result<Option<String>, client::Error> {
     let spec = match serde_json::from_str(task) {
         Ok(spec) => spec,
@@ -85,9 +88,10 @@ async fn submit(client: &Client, id: i64, name: String, task: &str) -> Result<Op
     let task = NamedTask { name: Some(name), state: None, decided_until: None, spec };
     match client.create_task(&task, Some(&format!("outbox-{id}"))).await {
         Ok(_) => Ok(None),
-        // Handed on so long ago that the key is forgotten.
+        // Submitted so long ago that the idempotency key has expired.
         Err(error) if error.code() == Some("task_exists") => Ok(None),
-        // Whatever is wrong with it. A token that is not known (401) or a node that fails (500) is no fault of the task.
+        // Reject the row only if the task itself is at fault. An unknown token (401) or a failing node (500) is not the
+        // task's fault.
         Err(error) => match error.problem() {
             Some(problem) if !problem.retryable && matches!(problem.status, 400 | 402..=499) => {
                 Ok(Some(error.to_string()))

@@ -1,4 +1,4 @@
-//! A service that keeps its own schedule: it embeds a node, asks it to remind people, and lets operators see the schedule under
+//! A service with an embedded node. It schedules reminders, and serves the node's HTTP API to operators under
 //! `/schedule`.
 //!
 //! ```sh
@@ -7,7 +7,7 @@
 //! curl http://127.0.0.1:8080/schedule/v1/namespaces/default/tasks
 //! ```
 //!
-//! Ctrl-C ends it.
+//! Press Ctrl-C to stop it.
 
 use std::error::Error;
 use std::time::Duration;
@@ -21,13 +21,13 @@ use campanile::model::{HandlerTarget, Json, Millis, Schedule, Target, TaskSpec};
 use campanile::{HandlerContext, HandlerError, Listen, Node};
 use serde::Deserialize;
 
-/// The node is a cluster of its own. To be one of several, it is given `peers` from its first start.
+/// Starts a single-node cluster. For a larger cluster, set `peers` from the first start.
 pub async fn start_node(data: &std::path::Path) -> Result<Node, Box<dyn Error>> {
     let listen = Listen::Routes("127.0.0.1:8080".into());
     Ok(Node::builder().data(data).listen(listen).handler("remind", remind).start().await?)
 }
 
-/// What the schedule calls when it is time. After an error it comes again, later.
+/// The handler that the node calls when a reminder is due. If it returns an error, the run is retried later.
 async fn remind(context: HandlerContext, who: String) -> Result<String, HandlerError> {
     println!("{who}, it is {}", context.scheduled_at);
     Ok(format!("{who} was told"))

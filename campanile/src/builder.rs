@@ -1,4 +1,4 @@
-//! What a node has to be told before it starts.
+//! Configures and starts an embedded node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,18 +14,19 @@ use serde::de::DeserializeOwned;
 
 use crate::node::Node;
 
-/// Who reaches the node's HTTP API, beside [`Node::client`].
+/// How the node's HTTP API is exposed. [`Node::client`] works in every case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Listen {
-    /// Nobody.
+    /// The API is not exposed.
     #[default]
     None,
-    /// Anyone who reaches the service, which serves [`Node::router`] at this `host:port`. Other nodes tell it to clients.
+    /// The host service serves [`Node::router`] at this `host:port`. The cluster advertises the address to clients.
     Routes(String),
-    /// Anyone who reaches this `host:port`. Port 0 takes a free one.
+    /// The node listens on this `host:port`. Port 0 picks a free port.
     Tcp(String),
 }
 
+/// Why [`NodeBuilder::start`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("a node needs a directory for its data: NodeBuilder::data")]
@@ -44,7 +45,7 @@ pub enum StartError {
     Node(#[from] NodeError),
 }
 
-/// What closes a port to strangers.
+/// Names the settings that would secure the exposed port.
 fn needed(exposed: &Exposed) -> &'static str {
     match exposed.port {
         Port::Api => "tokens (`access`) and certificates (`tls`)",
@@ -52,13 +53,13 @@ fn needed(exposed: &Exposed) -> &'static str {
     }
 }
 
-/// Where a node keeps what it knows.
+/// Where a node stores its data.
 pub(crate) enum Data {
     Directory(PathBuf),
     Disk(Arc<dyn Disk>),
 }
 
-/// A node that has yet to start. By default it is a cluster of its own, which only this process reaches.
+/// Builds an embedded node. The default is a single-node cluster whose API only this process can call.
 #[must_use]
 pub struct NodeBuilder {
     id: NodeId,
@@ -77,52 +78,56 @@ impl Default for NodeBuilder {
 }
 
 impl Node {
+    /// Returns a builder with the default settings.
     pub fn builder() -> NodeBuilder {
         NodeBuilder::default()
     }
 }
 
 impl NodeBuilder {
-    /// The directory of its data, which is made if it is not there. No two nodes can have the same one.
+    /// Sets the data directory, which is created if it is missing. Every node needs its own.
     pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(Data::Directory(directory.into()));
         self
     }
 
-    /// Which of the peers this node is (1).
+    /// Sets this node's id, which must be among the peers. The default is 1.
     pub fn id(mut self, id: u64) -> Self {
         self.id = NodeId(id);
         self
     }
 
-    /// Every node of the cluster, this one too, and the `host:port` at which the others reach it: the same list on each.
+    /// Lists every node of the cluster, including this one, with the `host:port` at which the others reach it. Pass the
+    /// same list to each node.
     pub fn peers(mut self, peers: impl IntoIterator<Item = (u64, impl Into<String>)>) -> Self {
         self.peers = peers.into_iter().map(|(id, address)| (NodeId(id), address.into())).collect();
         self
     }
 
-    /// Instead of forming a cluster, the node waits to be taken into that of the other peers (`campanile cluster add`, or
-    /// [`Client::add_node`](campanile_client::Client::add_node)). Its id is one that none of them ever had.
+    /// Makes the node wait to be added to the other peers' cluster (`campanile cluster add`, or
+    /// [`Client::add_node`](campanile_client::Client::add_node)) instead of forming a new one. That cluster must never
+    /// have used this node's id.
     pub fn join(mut self) -> Self {
         self.config.replica.join = true;
         self
     }
 
-    /// Who reaches its HTTP API (nobody).
+    /// Sets how the HTTP API is exposed. The default is [`Listen::None`].
     pub fn listen(mut self, listen: Listen) -> Self {
         self.listen = listen;
         self
     }
 
-    /// Other machines may reach it although they can do everything then, or read everything. Without this, and without tokens and
-    /// certificates, a node that listens to others does not start.
+    /// Lets the node accept connections from other machines without tokens and certificates, although anyone who
+    /// reaches it can then read or change everything. Without this call, such a node refuses to start.
     pub fn insecure(mut self) -> Self {
         self.config.insecure = true;
         self
     }
 
-    /// Runs of tasks with the target `{"handler": {"name": NAME}}` call this function, on one node of those that have it.
-    /// It gets the payload as the type it asks for; what it answers is kept as the run's output.
+    /// Registers a handler for tasks with the target `{"handler": {"name": NAME}}`. Each run calls the function on one
+    /// of the nodes that have registered it. The payload is deserialized into `P`, and the return value is stored as
+    /// the run's output.
     pub fn handler<P, T, F, Fut>(self, name: impl Into<String>, function: F) -> Self
     where
         P: DeserializeOwned,
@@ -134,30 +139,31 @@ impl NodeBuilder {
         self
     }
 
-    /// What the node is, for tasks that are done by every node with some label: `[("zone", "eu")]`. It has the label `node`, its id, by
-    /// itself.
+    /// Sets the node's labels, such as `[("zone", "eu")]`, by which broadcast tasks select nodes. The label `node`,
+    /// with the node's id, is set automatically.
     pub fn labels(mut self, labels: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
         self.config.labels = labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
         self
     }
 
-    /// Everything else that a node can be told, as the settings of `campanile serve` are.
+    /// Changes any other setting. The settings correspond to those of `campanile serve`.
     pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
         change(&mut self.config);
         self
     }
 
+    /// Replaces the disk, the clock and the handlers, for test clusters.
     pub(crate) fn for_test(mut self, disk: Arc<dyn Disk>, clock: Clock, handlers: Handlers) -> Self {
         (self.data, self.clock, self.config.handlers) = (Some(Data::Disk(disk)), clock, handlers);
         self
     }
 
-    /// Starts the node, on threads of its own and on those of the runtime that calls. It may still have to find the others:
+    /// Starts the node, which runs on its own threads and on the caller's runtime. It may not have found its peers yet:
     /// see [`Node::ready`].
     pub async fn start(self) -> Result<Node, StartError> {
         let Self { id, data, peers, listen, clock, mut config } = self;
         let data = data.ok_or(StartError::NoData)?;
-        // Nobody looks for the only node there is.
+        // No peer connects to a single node, so any port will do.
         let peers = if peers.is_empty() { BTreeMap::from([(id, "127.0.0.1:0".to_owned())]) } else { peers };
         config.replica.node = id;
         let address = peers.get(&id).ok_or(StartError::NotAmongPeers(id))?;
@@ -174,10 +180,10 @@ impl NodeBuilder {
         if let Some(exposed) = exposed.clone().filter(|_| !config.insecure) {
             return Err(StartError::Exposed(exposed));
         }
-        // It says so again and again.
+        // The node warns periodically while this is set, so set it only if a port really is exposed.
         config.insecure = exposed.is_some();
         let disk = match data {
-            // The nodes of a cluster for tests have one clock.
+            // The nodes of a test cluster share one clock, so the skew limit does not apply.
             Data::Disk(disk) => disk,
             Data::Directory(_) if config.replica.max_clock_skew > LEASE_CLOCK_MARGIN.to_std() => {
                 return Err(StartError::ClockSkew);

@@ -1,5 +1,5 @@
-//! A node of a Campanile cluster inside your own service: no other process, no database, and every task rings exactly
-//! once.
+//! Embeds a node of a Campanile cluster in your own service. It needs no other process and no database, and every
+//! occurrence of a task fires exactly once.
 //!
 //! ```no_run
 //! use campanile::client::Condition;
@@ -23,26 +23,26 @@
 //! # }
 //! ```
 //!
-//! With [`NodeBuilder::peers`] several services, or nodes of `campanile serve` among them, are one cluster: a task's run
-//! is done by one of those that have its handler. [`testing`] has clusters for tests, whose time you set.
+//! With [`NodeBuilder::peers`], several services form one cluster, which may also include `campanile serve` nodes. Each
+//! run executes on one of the nodes that have its handler. [`testing`] provides test clusters with a manual clock.
 //!
 //! Later releases add fields to structs and variants to enums. Build values with their constructors or
 //! `..Default::default()`, and end each `match` with a `_` arm.
 //!
-//! A node inside a service is its guest: it never ends the process, handles no signals, and sets no allocator, no
-//! subscriber for `tracing` and no provider for cryptography. What is fatal to it is the value of [`Node::failed`].
+//! An embedded node leaves the process to its host. It never exits, handles no signals, and installs no allocator,
+//! `tracing` subscriber or crypto provider. [`Node::failed`] reports fatal errors.
 
 mod builder;
 mod node;
 pub mod testing;
 
-/// The client of the HTTP API, for workers and for clusters elsewhere.
+/// The HTTP API client, for workers and remote clusters.
 pub use campanile_client as client;
-/// The vocabulary: tasks, schedules, ids.
+/// The data model: tasks, schedules and ids.
 pub use campanile_model as model;
 pub use campanile_server::{HandlerContext, HandlerError, NodeConfig, NodeError};
 
-// What `NodeBuilder::configure` may need.
+// Types used with `NodeBuilder::configure`.
 pub use campanile_raft::{SnapshotPolicy, Timing};
 pub use campanile_seam::tls::{Tls, TlsError, TlsFiles};
 pub use campanile_server::{

@@ -1,4 +1,4 @@
-//! A node that runs, as the service that embeds it sees it.
+//! The host service's handle to a running embedded node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use campanile_server::{HandlerContext, HandlerError, Handlers, NodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A running node. End it with [`Node::shutdown`]; dropped, it ends as if its process had been killed, which costs nothing
-/// but time: others go on where it was.
+/// A running node. Stop it with [`Node::shutdown`]. Dropping it acts like a killed process: no data is lost, but the
+/// other nodes need time to take over its work.
 pub struct Node {
     pub(crate) node: campanile_server::Node,
     pub(crate) handlers: Handlers,
@@ -24,25 +24,26 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Waits until the node can take writes and the cluster counts on it. Fails if that will never be.
+    /// Waits until the node accepts writes and the cluster has registered it as up. Fails if the node can never become
+    /// ready.
     pub async fn ready(&self) -> Result<(), NodeError> {
         self.node.ready().await
     }
 
-    /// A client that asks this node, without a connection. It is the same as for clusters elsewhere, and outlives the node:
-    /// then it is told that the node has shut down.
+    /// Returns a client that calls this node in process, without a connection. It has the same type as a client of a
+    /// remote cluster. It may outlive the node; its calls then fail with an error that says the node has shut down.
     pub fn client(&self) -> Client {
         Client::in_process(self.node.own_router())
     }
 
-    /// All routes of the HTTP API, to be served by this service, under a prefix too (`Router::nest`). Who may ask, and how much,
-    /// is then the service's business.
+    /// Returns the routes of the HTTP API for the host service to serve, optionally under a prefix (`Router::nest`).
+    /// The service is then responsible for who can reach them, and for limiting their load.
     pub fn router(&self) -> Router {
         self.node.router()
     }
 
-    /// Registers a function while the node runs; see [`NodeBuilder::handler`](crate::NodeBuilder::handler). One of the
-    /// same name is replaced.
+    /// Registers a handler on the running node, replacing any of the same name. See
+    /// [`NodeBuilder::handler`](crate::NodeBuilder::handler).
     pub fn handler<P, T, F, Fut>(&self, name: impl Into<String>, function: F)
     where
         P: DeserializeOwned,
@@ -53,18 +54,18 @@ impl Node {
         self.handlers.register(name, function);
     }
 
-    /// Where it listens, if it was told to: with the port that the system chose.
+    /// Returns the address that the API listens on, if any, with the port that the system chose.
     pub fn api_address(&self) -> Option<SocketAddr> {
         self.node.api_address()
     }
 
-    /// Ends when the node cannot go on: its disk has failed, or a part of it did. Shut it down then, or drop it, and start it
+    /// Waits for a fatal error: a disk failure or a failed component. Then shut the node down or drop it, and start it
     /// again.
     pub async fn failed(&self) -> NodeError {
         self.node.failed().await
     }
 
-    /// Takes nothing more, gives what it has so long to end, hands leadership over and stops.
+    /// Stops taking new work, gives running work up to `drain` to finish, transfers leadership and stops.
     pub async fn shutdown(self, drain: Duration) -> Result<(), NodeError> {
         self.node.shutdown(drain).await
     }

@@ -1,4 +1,4 @@
-//! Clusters for tests: several nodes in this process, on disks in memory, with a clock that you set.
+//! Test clusters: several nodes in this process, with in-memory disks and a manual clock.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -19,9 +19,9 @@
 //! # }
 //! ```
 //!
-//! A handler by itself needs no cluster: see [`attempt`].
+//! To test a handler without a cluster, see [`attempt`].
 //!
-//! It is for tests: what goes wrong is a panic.
+//! The functions in this module panic on errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,25 +43,25 @@ use tokio::sync::watch;
 use crate::builder::StartError;
 use crate::node::Node;
 
-/// When time begins: 2026-01-01T00:00:00Z, a Thursday.
+/// The time at which a test cluster's clock starts: 2026-01-01T00:00:00Z, a Thursday.
 pub const BEGINNING: Timestamp = Timestamp::from_millis(1_767_225_600_000);
-/// What runs take of real time before the clock goes on without them.
+/// How long, in real time, the clock waits for runs to finish before it moves on.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at whether all has been done.
+/// The interval between checks of whether all due work is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The clock may jump by as much as anybody likes.
+/// A skew limit so large that the clock may jump by any amount.
 const ANY_SKEW: Duration = Duration::from_secs(1 << 40);
 
-/// A cluster whose clock stands still, but for [`Cluster::advance`] and [`Cluster::set`].
+/// A cluster whose clock moves only through [`Cluster::advance`] and [`Cluster::set`].
 pub struct Cluster {
     nodes: Vec<Node>,
     clock: Clock,
     now: Timestamp,
-    /// Runs up to here have been told.
+    /// The last run that has been returned to the test.
     last_reported: RunId,
 }
 
-/// What a test tells a handler that it calls by itself.
+/// The context and cancellation signal for a handler that a test calls directly.
 ///
 /// ```no_run
 /// # use campanile::{HandlerContext, HandlerError, testing};
@@ -82,26 +82,26 @@ pub struct Attempt {
     cancel: watch::Sender<bool>,
 }
 
-/// The first attempt of a run of this task, scheduled at [`BEGINNING`]. Nobody but the test knows of it.
+/// Creates the first attempt of a run of this task, scheduled at [`BEGINNING`]. It belongs to no cluster.
 pub fn attempt(task: &str) -> Attempt {
     let (context, cancel) = HandlerContext::alone(task, BEGINNING);
     Attempt { context, cancel }
 }
 
 impl Attempt {
-    /// From now on the handler is to end: see [`HandlerContext::cancelled`].
+    /// Asks the handler to stop: see [`HandlerContext::cancelled`].
     pub fn cancel(&self) {
         self.cancel.send_replace(true);
     }
 }
 
-/// Starts a cluster of so many nodes, at [`BEGINNING`]. Its addresses are free ones.
+/// Starts a cluster of `nodes` nodes on free local ports, with its clock at [`BEGINNING`].
 pub async fn cluster(nodes: usize) -> Cluster {
     let clock = Clock::fixed(BEGINNING);
     let nodes = loop {
         match start(nodes, &clock).await {
             Ok(nodes) => break nodes,
-            // Somebody has taken an address since it was found free.
+            // Another process took a port after it was found free: try again.
             Err(StartError::Node(NodeError::Start(ReplicaError::Listen { .. }))) => {}
             Err(error) => panic!("a node does not start: {error}"),
         }
@@ -130,7 +130,7 @@ async fn start(nodes: usize, clock: &Clock) -> Result<Vec<Node>, StartError> {
 }
 
 fn free_addresses(nodes: usize) -> Vec<(u64, String)> {
-    // All are held until all are found, so that no two are the same.
+    // Hold every listener until all are bound, so that the ports differ.
     let listen = |_| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let listeners: Vec<_> = (0..nodes).map(listen).collect();
     let address = |listener: &std::net::TcpListener| listener.local_addr().expect("an address").to_string();
@@ -138,22 +138,22 @@ fn free_addresses(nodes: usize) -> Vec<(u64, String)> {
 }
 
 impl Cluster {
-    /// A client of the first node.
+    /// Returns a client of the first node.
     pub fn client(&self) -> Client {
         self.nodes[0].client()
     }
 
-    /// The nodes, the first one with id 1.
+    /// Returns the nodes in id order, starting with id 1.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// What its clocks show.
+    /// Returns the time on the cluster's clock.
     pub fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// Registers a function on every node: see [`crate::NodeBuilder::handler`].
+    /// Registers a handler on every node: see [`crate::NodeBuilder::handler`].
     pub fn handler<P, T, F, Fut>(&self, name: &str, function: F)
     where
         P: DeserializeOwned + 'static,
@@ -168,15 +168,15 @@ impl Cluster {
         }
     }
 
-    /// Lets so much time pass. Returns what fired, in its order: see [`Cluster::set`].
+    /// Advances the clock by `span`. Returns the runs that fired, in order: see [`Cluster::set`].
     pub async fn advance(&mut self, span: Duration) -> Vec<RunView> {
         self.set(self.now.saturating_add(Millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))).await
     }
 
-    /// Sets the clock, which can only go on. It stops whenever something is due, until that has fired and its runs have ended
-    /// (or taken 10 s of real time), so that all happens when it should.
+    /// Moves the clock forward to `to`. The clock stops at each due time until the timers have fired and their runs
+    /// have ended (or have taken 10 s of real time), so everything happens at its scheduled time.
     ///
-    /// Returns the runs that have begun, as they were when the clock went on from there.
+    /// Returns the new runs, each in the state that it had when the clock moved on.
     pub async fn set(&mut self, to: Timestamp) -> Vec<RunView> {
         assert!(to >= self.now, "the clock stands at {} already", self.now);
         let mut runs = self.settle().await;
@@ -194,7 +194,7 @@ impl Cluster {
         self.clock.shift(now.millis_from(BEGINNING));
     }
 
-    /// The state as the leader has it. Nothing, while nobody leads.
+    /// Returns the leader's view of the state, or `None` while there is no leader.
     fn view(&self) -> Option<View> {
         let is_leader = |node: &&Node| {
             let leadership = *node.node.replica().leadership().borrow();
@@ -203,7 +203,7 @@ impl Cluster {
         Some(self.nodes.iter().find(is_leader)?.node.replica().store().view())
     }
 
-    /// When something is due after now, up to `to`.
+    /// Returns the next due time after now, up to and including `to`.
     fn next_due(&self, to: Timestamp) -> Option<Timestamp> {
         let after = TimerKey::before(Partition::FIRST, self.now.saturating_add(Millis(1)));
         let view = self.view()?;
@@ -211,7 +211,7 @@ impl Cluster {
         rows.first().map(|row| row.key.wake_at)
     }
 
-    /// Waits until all that is due has been done. Returns the runs that have begun.
+    /// Waits until all due work is done, or `SETTLE_TIMEOUT` has passed. Returns the new runs.
     async fn settle(&mut self) -> Vec<RunView> {
         let deadline = seam::clock::instant() + SETTLE_TIMEOUT;
         while !self.is_settled() && seam::clock::instant() < deadline {
@@ -233,7 +233,8 @@ impl Cluster {
             && !view.live_runs(None, usize::MAX).expect("the live runs").iter().any(|run| self.is_active(run))
     }
 
-    /// Whether all nodes have said which handlers they have: what every node is to do, these do.
+    /// Returns whether every node has registered as a worker for its handlers' queues. Broadcast tasks reach only
+    /// registered nodes.
     fn nodes_are_registered(&self, view: &View) -> bool {
         let is_registered = |node: &Node, namespace: &str, queue: &String| {
             let name = node_worker(node.node.replica().node_id());
@@ -247,25 +248,25 @@ impl Cluster {
         })
     }
 
-    /// Whether a run goes on without the clock.
+    /// Returns whether a run can make progress while the clock is stopped.
     fn is_active(&self, run: &Run) -> bool {
         let queue = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
         let handler = queue.and_then(|work| work.route.queue.strip_prefix(HANDLER_QUEUE));
         let has_handler = |name| self.nodes.iter().any(|node| node.handlers.contains(name));
-        // One that is done in parts waits for them.
+        // A fan-out parent only waits for its child runs.
         let is_executing = run.state == RunState::Running && run.parts().is_none();
         is_executing || handler.is_some_and(has_handler)
     }
 
-    /// Runs that have begun since this was asked last, whatever their namespaces.
+    /// Returns the runs created since the last call, in all namespaces.
     fn take_new_runs(&mut self) -> Vec<RunView> {
-        // While nobody leads, they are left for the next time.
+        // While there is no leader, leave them for the next call.
         let Some(view) = self.view() else { return Vec::new() };
         let new = view.runs_after(self.last_reported).expect("the runs");
         self.last_reported = new.last().map_or(self.last_reported, |run| run.id);
         let views = new.iter().filter_map(|run| {
             let task = view.task(run.task).expect("the task")?;
-            // It may be gone since, with its namespace.
+            // The run may have been deleted with its namespace.
             run_view(&view, &task.namespace, run.id).ok()
         });
         views.collect()

@@ -1,10 +1,11 @@
-//! A node's configuration: flags over `CAMPANILE_*` variables over a TOML file over the defaults.
+//! A node's configuration. Flags override `CAMPANILE_*` variables, which override the TOML file, which overrides the
+//! defaults.
 //!
-//! [`Settings`] is the one table of all settings, each under one name: `--max-clock-skew` as a flag,
-//! `CAMPANILE_MAX_CLOCK_SKEW` in the environment, `max_clock_skew` in the file. `docs/reference/configuration.md` is
-//! made from it. [`ServeConfig`] is what a node runs with: complete and checked.
+//! [`Settings`] declares every setting once, under one name: `--max-clock-skew` as a flag, `CAMPANILE_MAX_CLOCK_SKEW`
+//! in the environment, `max_clock_skew` in the file. The configuration reference is generated from it. [`ServeConfig`]
+//! is the complete, validated result that a node runs with.
 //!
-//! Nothing else in this crate reads the environment or a configuration file.
+//! No other module of this crate may read a node's settings from the environment or the file.
 
 mod checks;
 #[cfg(test)]
@@ -21,210 +22,212 @@ use serde::{Deserialize, Serialize};
 pub use resolved::ServeConfig;
 pub use values::{ByteSize, Cluster, ENV_PREFIX, EXEC_PREFIX, List, LogFormat, NodeLabels};
 
-/// Every setting, each unset or set. Doc comments are the help of `campanile serve` and the rows of the reference.
+/// All settings, each optional. The doc comments are the help of `campanile serve` and the rows of the reference page.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[command(next_help_heading = "Settings")]
 pub struct Settings {
-    /// Id of this node: a positive number that no node of the cluster has had before
+    /// Id of this node: a positive number that was never used in this cluster
     #[arg(long, env = "CAMPANILE_NODE", value_name = "ID")]
     pub node: Option<u64>,
 
-    /// Directory of the node's data; made when absent
+    /// Data directory; created if it is missing
     #[arg(long, env = "CAMPANILE_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
 
-    /// Where the API listens
+    /// Address to listen on for the API
     #[arg(long, env = "CAMPANILE_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
 
-    /// Where the node listens to the other nodes
+    /// Address to listen on for other nodes
     #[arg(long, env = "CAMPANILE_PEER", value_name = "HOST:PORT")]
     pub peer: Option<String>,
 
-    /// The nodes that form the cluster, the same list on each: 1=host:port,2=host:port,3=host:port. In the file it may
-    /// be a table as well
+    /// Initial members and their peer addresses, the same on every node: 1=host:port,2=host:port,3=host:port. The file
+    /// also accepts a table
     #[arg(long, env = "CAMPANILE_CLUSTER", value_name = "ID=HOST:PORT,...")]
     pub cluster: Option<Cluster>,
 
-    /// Wait to be taken into a cluster that exists (`campanile cluster add`) instead of forming one
+    /// Wait to be added to an existing cluster (`campanile cluster add`) instead of forming a new one
     #[arg(long, env = "CAMPANILE_JOIN", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub join: Option<bool>,
 
-    /// Highest feature level that this node says it knows. The cluster's level is raised when every member knows the next;
-    /// until then each may go back to the build before
+    /// Highest feature level that this node advertises. The cluster's level rises once every member supports the next
+    /// one; until then, any node can be rolled back to the previous build
     #[arg(long, env = "CAMPANILE_MAX_LEVEL", value_name = "LEVEL")]
     pub max_level: Option<u16>,
 
-    /// API address that others are told, where it is not the one listened on
+    /// API address to advertise, if it differs from --listen
     #[arg(long, env = "CAMPANILE_ADVERTISE_API", value_name = "HOST:PORT")]
     pub advertise_api: Option<String>,
 
-    /// What is logged: error, warn, info, debug, trace, or a filter such as info,campanile_raft=debug
+    /// Log level (error, warn, info, debug, trace), or a filter such as info,campanile_raft=debug
     #[arg(long, env = "CAMPANILE_LOG", value_name = "FILTER")]
     pub log: Option<String>,
 
-    /// Form of the log
+    /// Log format
     #[arg(long, env = "CAMPANILE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
 
-    /// A leader whose clock is further than this from the other nodes' stops firing and hands over; at most 1s
+    /// A leader whose clock differs from the other nodes' by more than this stops firing and hands over leadership; at
+    /// most 1s
     #[arg(long, env = "CAMPANILE_MAX_CLOCK_SKEW", value_name = "SPAN")]
     pub max_clock_skew: Option<Millis>,
 
-    /// Overdue occurrences fired per second after an outage, beside those that are on time
+    /// Overdue occurrences to fire per second after an outage, in addition to those that are on time
     #[arg(long, env = "CAMPANILE_CATCH_UP_RATE", value_name = "PER_SECOND")]
     pub catch_up_rate: Option<u32>,
 
-    /// How much of the webhooks this node delivers, beside the others: twice the number is twice as many, and 0 none
-    /// while a node with more is there
+    /// This node's share of webhook deliveries, relative to the other nodes' weights; with 0 it delivers none while a
+    /// node with a higher weight is up
     #[arg(long, env = "CAMPANILE_DELIVERY_WEIGHT", value_name = "NUMBER")]
     pub delivery_weight: Option<u16>,
 
-    /// Webhook deliveries that this node has in flight at once
+    /// Maximum webhooks that this node has in flight
     #[arg(long, env = "CAMPANILE_HTTP_CONNECTIONS", value_name = "COUNT")]
     pub http_connections: Option<usize>,
 
-    /// Of these, the most to one host
+    /// Maximum webhooks that this node has in flight to one host
     #[arg(long, env = "CAMPANILE_HTTP_CONNECTIONS_PER_HOST", value_name = "COUNT")]
     pub http_connections_per_host: Option<usize>,
 
-    /// What this node is, for commands and handlers that are done by every node with some label: zone=eu,disk=ssd. In the
-    /// file it may be a table as well. Every node has the label node, its id, by itself
+    /// Labels of this node, by which commands and handlers select nodes: zone=eu,disk=ssd. The file also accepts a
+    /// table. Every node automatically has the label node=ID
     #[arg(long, env = "CAMPANILE_LABELS", value_name = "KEY=VALUE,...")]
     pub labels: Option<NodeLabels>,
 
-    /// Programs that tasks may have this node run, by their whole paths, with commas between them; * stands for anything but
-    /// a /. Without any it runs no commands
+    /// Programs that tasks may run on this node, as comma-separated absolute paths; * matches anything but /. If empty,
+    /// no program is allowed
     #[arg(long, env = "CAMPANILE_EXEC_ALLOW", value_name = "PATTERN,...")]
     pub exec_allow: Option<List>,
 
-    /// Users that tasks may have it run commands as, if it runs as root: the first, unless a task names another. Without any all run
-    /// as the node's own user
+    /// Users that commands may run as, if the node runs as root; the first is the default. If empty, commands run as
+    /// the node's own user
     #[arg(long, env = "CAMPANILE_EXEC_USERS", value_name = "NAME,...")]
     pub exec_users: Option<List>,
 
-    /// Let tasks have it run lines of shell, which can do whatever the user can
+    /// Allow shell commands, which can do anything that their user can
     #[arg(long, env = "CAMPANILE_EXEC_SHELL", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub exec_shell: Option<bool>,
 
-    /// Commands that it runs at one time
+    /// Maximum commands that this node runs at once
     #[arg(long, env = "CAMPANILE_EXEC_AT_ONCE", value_name = "COUNT")]
     pub exec_at_once: Option<usize>,
 
-    /// How long running attempts are waited for when the node is told to stop
+    /// How long to wait for running attempts at shutdown
     #[arg(long, env = "CAMPANILE_DRAIN_TIMEOUT", value_name = "SPAN")]
     pub drain_timeout: Option<Millis>,
 
-    /// With less free space than this for its data, the node refuses writes
+    /// Reject writes when the data directory has less free space than this
     #[arg(long, env = "CAMPANILE_MIN_FREE_DISK", value_name = "SIZE")]
     pub min_free_disk: Option<ByteSize>,
 
-    /// Standard Webhooks secret (whsec_ and base64) for tasks that have none of their own. Other users of the machine
-    /// can see flags: use the variable or the file
+    /// Standard Webhooks secret (whsec_ and base64) for tasks without their own. Prefer the variable or the file: other
+    /// users of the machine can see flags
     #[arg(long, env = "CAMPANILE_WEBHOOK_SECRET", value_name = "SECRET", hide_env_values = true)]
     pub webhook_secret: Option<String>,
 
-    /// TOML file with the first tokens, which `campanile init` makes. With it, every request needs a token; without, anyone who
-    /// reaches the API may do everything. It is read again when it changes
+    /// TOML file with the initial tokens, as created by `campanile init`. Turns on authentication: without it, anyone
+    /// who can reach the API has full access. Reloaded when it changes
     #[arg(long, env = "CAMPANILE_TOKENS", value_name = "FILE")]
     pub tokens: Option<PathBuf>,
 
-    /// TOML file with the identity providers whose tokens (JWT) are accepted, and what their groups may do. It is read again when it
-    /// changes
+    /// TOML file with the identity providers whose tokens (JWT) are accepted, and the roles of their groups. Reloaded
+    /// when it changes
     #[arg(long, env = "CAMPANILE_ISSUERS", value_name = "FILE")]
     pub issuers: Option<PathBuf>,
 
-    /// TOML file with the keys by which secrets are sealed, the same on every node; `campanile init` makes it. Or a variable with what
-    /// such a file has (env:NAME), or a program that prints that (exec:PROGRAM), which is asked again each minute. Without it, what
-    /// is secret in definitions is kept as it is, and there are no other secrets. The file is read again when it changes
+    /// TOML file with the keys that encrypt secrets, the same on every node, as created by `campanile init`; reloaded
+    /// when it changes. Use env:NAME to read its content from a variable, or exec:PROGRAM to get it from a program
+    /// every minute. Without keys, secrets in definitions are stored unencrypted, and named secrets are unavailable
     #[arg(long, env = "CAMPANILE_SECRET_KEYS", value_name = "FILE")]
     pub secret_keys: Option<PathBuf>,
 
-    /// Networks that webhooks may not go to, whatever name leads there. Those of the default are denied in any case, and so are nodes
-    /// that listen to other machines
+    /// Networks that webhooks may not reach, whatever host name resolves to them. The default networks are always
+    /// denied, and so are nodes that listen on non-loopback addresses
     #[arg(long, env = "CAMPANILE_WEBHOOK_DENY", value_name = "NETWORK,...")]
     pub webhook_deny: Option<List>,
 
-    /// Exceptions from those, and from the nodes
+    /// Networks that webhooks may reach even if they are denied or contain nodes
     #[arg(long, env = "CAMPANILE_WEBHOOK_ALLOW", value_name = "NETWORK,...")]
     pub webhook_allow: Option<List>,
 
-    /// Proxy that webhooks go through, such as http://proxy.example:3128. Without it, what HTTPS_PROXY, HTTP_PROXY and NO_PROXY say.
-    /// Those to this machine go through none
+    /// Proxy for webhooks, such as http://proxy.example:3128. If unset, HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.
+    /// Webhooks to this machine bypass the proxy
     #[arg(long, env = "CAMPANILE_WEBHOOK_PROXY", value_name = "URL", hide_env_values = true)]
     pub webhook_proxy: Option<String>,
 
-    /// TOML file with the CAs that vouch for receivers of webhooks, and the certificates that those want to see, by their names. It is
-    /// read again when it changes
+    /// TOML file with TLS settings for webhooks, by host name: the CAs to trust and the client certificates to present.
+    /// Reloaded when it changes
     #[arg(long, env = "CAMPANILE_RECEIVERS", value_name = "FILE")]
     pub receivers: Option<PathBuf>,
 
-    /// How long it is remembered who has done what, and what was refused to whom. The leader's counts
+    /// How long to keep the audit log. The leader's setting applies
     #[arg(long, env = "CAMPANILE_AUDIT_RETENTION", value_name = "SPAN")]
     pub audit_retention: Option<Millis>,
 
-    /// Requests of one caller that the node answers in a second; 0 for all that come
+    /// Maximum requests per second that this node serves for one caller; 0 for no limit
     #[arg(long, env = "CAMPANILE_REQUESTS_PER_CALLER", value_name = "COUNT")]
     pub requests_per_caller: Option<u32>,
 
-    /// Reverse proxies in front of the API, as addresses or networks. For their requests, the audit and the limits use the
-    /// client's address from X-Forwarded-For
+    /// Addresses or networks of reverse proxies in front of the API. For their requests, the audit log and the limits
+    /// use the client's address from X-Forwarded-For
     #[arg(long, env = "CAMPANILE_TRUSTED_PROXIES", value_name = "NETWORK,...")]
     pub trusted_proxies: Option<List>,
 
-    /// Certificate of the API and its key (PEM): HTTPS instead of HTTP. Both are read again when they change
+    /// Certificate of the API (PEM); turns on HTTPS. The certificate and its key are reloaded when they change
     #[arg(long, env = "CAMPANILE_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
 
-    /// The key of that certificate
+    /// Private key of --tls-cert (PEM)
     #[arg(long, env = "CAMPANILE_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 
-    /// Certificates of those who vouch for callers that show a certificate instead of a token (PEM)
+    /// CA certificates (PEM) that verify callers who present a client certificate instead of a token
     #[arg(long, env = "CAMPANILE_CLIENT_CA", value_name = "FILE")]
     pub client_ca: Option<PathBuf>,
 
-    /// Certificate by which the other nodes know this one: it is for the name node-ID.campanile
+    /// Certificate (PEM) that identifies this node to other nodes; it must be issued for the name node-ID.campanile
     #[arg(long, env = "CAMPANILE_PEER_CERT", value_name = "FILE")]
     pub peer_cert: Option<PathBuf>,
 
-    /// The key of that certificate
+    /// Private key of --peer-cert (PEM)
     #[arg(long, env = "CAMPANILE_PEER_KEY", value_name = "FILE")]
     pub peer_key: Option<PathBuf>,
 
-    /// Certificates of those who vouch for the other nodes; two, while one takes the other's place
+    /// CA certificates (PEM) that verify other nodes; include both the old and the new CA during a rotation
     #[arg(long, env = "CAMPANILE_PEER_CA", value_name = "FILE")]
     pub peer_ca: Option<PathBuf>,
 
-    /// Listen to other machines although anyone who reaches the node may do everything, or read everything
+    /// Allow listening on non-loopback addresses without authentication or TLS, so that anyone who can reach the node
+    /// can read or change everything
     #[arg(long, env = "CAMPANILE_INSECURE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub insecure: Option<bool>,
 
-    /// A snapshot is taken after this much log; half as much is kept behind it, and on the leader four times as much
-    /// while a follower needs it
+    /// Take a snapshot after this much log. Half as much log is kept afterwards, and the leader keeps up to four times
+    /// as much while a follower needs it
     #[arg(long, env = "CAMPANILE_SNAPSHOT_LOG_BYTES", value_name = "SIZE")]
     pub snapshot_log_bytes: Option<ByteSize>,
 
-    /// A snapshot is taken this long after the last one, if anything was written since
+    /// Take a snapshot this long after the last one, if anything was written since
     #[arg(long, env = "CAMPANILE_SNAPSHOT_INTERVAL", value_name = "SPAN")]
     pub snapshot_interval: Option<Millis>,
 
-    /// How often the leader is heard of
+    /// Interval between the leader's Raft heartbeats
     #[arg(long, env = "CAMPANILE_HEARTBEAT", value_name = "SPAN")]
     pub heartbeat: Option<Millis>,
 
-    /// The shortest silence after which a follower stands for election
+    /// Minimum election timeout: how long a follower waits without a leader before it starts an election
     #[arg(long, env = "CAMPANILE_ELECTION_MIN", value_name = "SPAN")]
     pub election_min: Option<Millis>,
 
-    /// The longest
+    /// Maximum election timeout
     #[arg(long, env = "CAMPANILE_ELECTION_MAX", value_name = "SPAN")]
     pub election_max: Option<Millis>,
 }
 
 impl Settings {
-    /// The defaults; what is unset here has none.
+    /// Returns the defaults. A setting that is unset here has no default.
     pub fn defaults() -> Self {
         Self {
             listen: Some("127.0.0.1:7701".into()),
@@ -265,7 +268,7 @@ impl Settings {
             .map_err(|source| ConfigError::Unreadable { path: path.into(), reason: source.to_string() })?;
         let mut settings =
             Self::from_toml(&text).map_err(|reason| ConfigError::Unreadable { path: path.into(), reason })?;
-        // What `campanile init` writes can be moved as a whole.
+        // Resolve relative paths against the file's directory, so that a directory from `campanile init` can be moved.
         let Self {
             tokens,
             issuers,
@@ -294,11 +297,11 @@ impl Settings {
         toml::from_str(text).map_err(|error| humanize(error.to_string().trim_end()))
     }
 
-    /// These settings, and where one is unset, that of `below`.
+    /// Fills each unset setting from `fallback`.
     pub fn with_fallback(self, fallback: Self) -> Self {
         macro_rules! merge {
             ($($field:ident),* $(,)?) => {
-                // Without `..`: a setting that is missing here does not compile.
+                // No `..` here, so that a forgotten setting is a compile error.
                 Self { $($field: self.$field.or(fallback.$field)),* }
             };
         }
@@ -351,10 +354,10 @@ impl Settings {
         )
     }
 
-    /// As a file that would have the same effect, except that a secret is not shown.
+    /// Returns the settings as a configuration file, with secrets masked.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         let webhook_secret = self.webhook_secret.as_ref().map(|_| "whsec_***".to_owned());
-        // There may be a password in it.
+        // A proxy URL may contain a password.
         let has_password = |proxy: &String| proxy.contains('@');
         let webhook_proxy =
             self.webhook_proxy.clone().map(|proxy| if has_password(&proxy) { "***".into() } else { proxy });
@@ -366,7 +369,7 @@ fn required<T>(key: &'static str, value: Option<T>) -> Result<T, ConfigError> {
     value.ok_or(ConfigError::Missing { key })
 }
 
-/// Why a node cannot run with what it was given. Names the setting by its key in the file.
+/// An invalid configuration. The message names the setting by its key in the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("{path}: {reason}", path = path.display())]
@@ -384,7 +387,7 @@ impl ConfigError {
     }
 }
 
-/// The environment variable of a setting.
+/// Returns the name of a setting's environment variable.
 fn variable(key: &str) -> String {
     format!("CAMPANILE_{}", key.to_ascii_uppercase())
 }
@@ -398,7 +401,7 @@ mod tests {
 
     fn flags(args: &[&str]) -> Settings {
         let command = Settings::augment_args(clap::Command::new("serve").no_binary_name(true));
-        // The developer who runs the tests may have variables of their own set.
+        // Ignore any `CAMPANILE_*` variables in the developer's environment.
         let command = command.mut_args(|arg| arg.env(None::<&str>));
         Settings::from_arg_matches(&command.try_get_matches_from(args).unwrap()).unwrap()
     }

@@ -1,4 +1,4 @@
-//! Text files as editors save them.
+//! Reads UTF-8 text files, tolerating the byte order mark that some editors write.
 
 use std::io::{self, Read};
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! The files by which a node knows its callers and its peers, and they know it: read when it starts, and again when they change.
+//! Loads a node's tokens, certificates and keys at startup, and reloads them when their files change.
 //!
-//! If a changed file is wrong, the node logs it and keeps the old content.
+//! If a changed file is invalid, the node logs the error and keeps the old content.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,11 +19,11 @@ use wait_timeout::ChildExt;
 use crate::config::{ENV_PREFIX, EXEC_PREFIX, ServeConfig};
 use crate::files::{read_text, text_from};
 
-/// Between two looks at whether a file has changed.
+/// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many of them a program is asked again.
+/// An `exec:` key program is run again after this many polls.
 const POLLS_PER_PROGRAM_RUN: u64 = 60;
-/// What it prints has to fit into a pipe.
+/// How long a key program may run. Its output is read only after it exits, so the output must fit into a pipe buffer.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ pub struct Keys {
     pub egress: Egress,
 }
 
-/// What receivers of a name want, as files: see [`ReceiverTls`].
+/// The paths of the TLS files for one webhook host: see [`ReceiverTls`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReceiverFiles {
@@ -88,7 +88,7 @@ impl Keys {
         })
     }
 
-    /// Applies changes of the files, every second and at each `hangup`, and reports the files that cannot be used. Never ends.
+    /// Reloads the files every second and on SIGHUP, and reports those that cannot be used. Never returns.
     pub async fn watch(self, mut hangup: Signal, report_unusable: impl Fn(Vec<String>)) {
         let (keys, mut last_failure, mut failed_program) = (Arc::new(self), String::new(), None);
         for round in 1_u64.. {
@@ -97,7 +97,7 @@ impl Keys {
                 tracing::info!("SIGHUP: reading tokens, keys and certificates again");
             }
             let (shared, run_program) = (keys.clone(), is_hangup || round.is_multiple_of(POLLS_PER_PROGRAM_RUN));
-            // A program may take its time.
+            // A key program can block for seconds.
             let results = tokio::task::spawn_blocking(move || shared.reload(run_program)).await;
             let results = results.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
             let errors = || results.iter().filter_map(|result| result.as_ref().err());
@@ -117,7 +117,8 @@ impl Keys {
         }
     }
 
-    /// Of each file whether it had changed, or why it cannot be used. That keeps no other from being read.
+    /// Reloads every file. Returns for each whether it changed, or why it cannot be used. One bad file does not stop
+    /// the others from loading.
     fn reload(&self, run_program: bool) -> Vec<Result<bool, KeyError>> {
         let tls = [&self.api, &self.peers].into_iter().flatten();
         let mut results: Vec<_> = tls.map(|tls| tls.reload().map_err(KeyError::from)).collect();
@@ -139,7 +140,7 @@ impl Keys {
     }
 }
 
-/// Issuers, and the keys of those that have them in files. Of each file whether it had changed.
+/// Reloads the issuers, and the key sets that are local files. Returns for each file whether it changed.
 fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
     let all: BTreeMap<String, IssuerConfig> = match read_toml(path) {
         Ok(all) => all,
@@ -160,7 +161,7 @@ fn read_issuers(path: &Path, issuers: &Issuers) -> Vec<Result<bool, KeyError>> {
     std::iter::once(Ok(changed)).chain(in_files.into_iter().map(load_keys)).collect()
 }
 
-/// What receivers want, with the files that are named there. Whether anything had changed.
+/// Reloads the TLS settings for webhooks and the files that they name. Returns whether anything changed.
 fn read_receivers(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
     let all: BTreeMap<String, ReceiverFiles> = read_toml(path)?;
     let read = |file: PathBuf| {
@@ -179,7 +180,7 @@ fn read_receivers(path: &Path, egress: &Egress) -> Result<bool, KeyError> {
     egress.replace(all).map_err(|why| unusable(path, &why))
 }
 
-/// The keys that seal secrets: from a file, from a variable (`env:NAME`), or as a program prints them (`exec:PROGRAM`).
+/// Reads the keys that encrypt secrets from a file, a variable (`env:NAME`), or a program's output (`exec:PROGRAM`).
 fn read_secret_keys(source: &Path) -> Result<VaultKeys, KeyError> {
     let text = source.to_string_lossy();
     let content = if let Some(name) = text.strip_prefix(ENV_PREFIX) {
@@ -189,12 +190,12 @@ fn read_secret_keys(source: &Path) -> Result<VaultKeys, KeyError> {
     } else {
         read_text(source).map_err(|error| unusable(source, &error))?
     };
-    // Not the error itself: it shows the line.
+    // Drop the parser's error, because it quotes the line, which may hold a key.
     toml::from_str(&content)
         .map_err(|_| unusable(source, &"there are no keys in it, as a file for --secret-keys has them"))
 }
 
-/// What a program prints. One that does not end is killed, so that other files go on being looked at.
+/// Runs a program and returns its output. Kills it after [`PROGRAM_TIMEOUT`], so that it cannot block other reloads.
 fn run_key_program(program: &str) -> io::Result<String> {
     let mut child = Command::new(program).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let Some(status) = child.wait_timeout(PROGRAM_TIMEOUT)? else {

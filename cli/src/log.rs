@@ -1,5 +1,5 @@
-//! The log of a node. What one place in the code says over and over is said a few times a minute, and counted from then on:
-//! a node that is down would otherwise fill a disk with the complaints of the others.
+//! A node's logging, rate-limited per log statement. Lines over the limit are counted instead of written. Otherwise,
+//! errors about one node that is down would fill the other nodes' disks.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -16,17 +16,17 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::config::LogFormat;
 
-/// Lines that one place may write before it is only counted, until [`WINDOW`] has passed.
+/// The most lines that one log statement may write per [`WINDOW`].
 const LINES_PER_WINDOW: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// The Raft library warns of every heartbeat and every batch that a lost node misses, several times a second. That would
-/// bury the line that names the lost node.
+/// Returns a statement's limit per window. openraft's warnings get one line: it warns about every heartbeat and batch
+/// that a lost node misses, which would bury the line that names that node.
 fn lines_allowed(callsite: &Metadata<'_>) -> u64 {
     if *callsite.level() == Level::WARN && callsite.target().starts_with("openraft") { 1 } else { LINES_PER_WINDOW }
 }
 
-/// What each place in the code has said since it was last looked at. Clones are the same.
+/// Counts the lines of each log statement in the current window. Clones share the counts.
 #[derive(Clone, Default)]
 pub struct LogLimiter {
     counts: Arc<Mutex<HashMap<Identifier, (&'static Metadata<'static>, u64)>>>,
@@ -37,7 +37,7 @@ impl LogLimiter {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a line. Whether it is to be written.
+    /// Counts a line, and returns whether to write it.
     fn admit(&self, metadata: &'static Metadata<'static>) -> bool {
         let mut counts = self.counts();
         let (_, lines) = counts.entry(metadata.callsite()).or_insert((metadata, 0));
@@ -45,7 +45,7 @@ impl LogLimiter {
         *lines <= lines_allowed(metadata)
     }
 
-    /// Places that said more than was written, and how many lines were left out. All begin anew.
+    /// Returns the statements that exceeded their limit, each with its number of suppressed lines. Starts a new window.
     fn take_suppressed(&self) -> Vec<(&'static Metadata<'static>, u64)> {
         let counts = std::mem::take(&mut *self.counts());
         let suppressed =
@@ -53,7 +53,7 @@ impl LogLimiter {
         suppressed.filter(|(_, lines)| *lines > 0).collect()
     }
 
-    /// Sums up every minute, for as long as the process runs.
+    /// Logs the number of suppressed lines after each window. Never returns.
     pub async fn report_suppressed(self) {
         loop {
             seam::clock::sleep(WINDOW).await;
@@ -71,17 +71,17 @@ impl<S> Filter<S> for LogLimiter {
     }
 
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
-        // An operator who asks for more than what is usual wants all of it.
+        // An operator who turns on debug or trace logging wants every line.
         *event.metadata().level() > Level::INFO || self.admit(event.metadata())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        // Without a hint of this one, that of the other filter would not count either.
+        // Without a hint here, the combined filter would also lose the other filter's hint.
         Some(LevelFilter::TRACE)
     }
 }
 
-/// Starts the log. It goes to standard error; standard output is for what was asked for.
+/// Starts logging to standard error. Standard output is reserved for command results.
 pub fn start(filter: EnvFilter, format: LogFormat) -> Result<LogLimiter, TryInitError> {
     let limiter = LogLimiter::default();
     let layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);

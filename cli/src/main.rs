@@ -1,4 +1,4 @@
-//! The binary `campanile`: a node as a process, and the command line for a cluster of them.
+//! The `campanile` binary: the node process and the command line client.
 
 mod allocator;
 mod commands;

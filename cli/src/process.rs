@@ -1,4 +1,4 @@
-//! `campanile serve`: a node as a process. Signals end it, and so does anything fatal.
+//! Runs a node as a process, for `campanile serve`: handles signals, resource limits and fatal errors.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,8 @@ pub enum ServeError {
     Node(#[from] NodeError),
 }
 
-/// Files that a node has a use for. The commands that it runs may have as many open, and some programs go through all that
-/// they may have.
+/// The highest open file limit that a node asks for. Commands inherit the limit, and some programs iterate over every
+/// possible descriptor.
 const MAX_OPEN_FILES: u64 = 65_536;
 
 /// Runs a node until SIGTERM or SIGINT, then drains it. A second signal ends it at once, and so does anything fatal.
@@ -53,11 +53,11 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     let start = Node::start(node_config, Arc::new(disk), Clock::system());
     let node = tokio::select! {
         node = start => node?,
-        // An empty node may wait long for the others; nothing is lost by ending it.
+        // A new node may wait long for its peers, and has nothing to drain.
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    // Without it a revoked token of the file would hold for ever.
+    // Without the watcher, a token that is removed from the file would stay valid.
     node.replica().supervisor().start("the keys", keys.watch(hangup, node.unusable_files_reporter()));
     tracing::info!(node = %node_id, api = node.api_address().map(tracing::field::display), "serving");
     tokio::select! {
@@ -73,8 +73,8 @@ pub async fn serve(config: ServeConfig) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Lets this process have as many files open as the system allows. Connections are among them, and many systems start a
-/// program with a thousand.
+/// Raises the soft limit on open files to the hard limit, up to [`MAX_OPEN_FILES`]. Connections count as files, and
+/// many systems default to 1,024.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let max = limit.maximum.map_or(MAX_OPEN_FILES, |max| max.min(MAX_OPEN_FILES));
@@ -85,7 +85,8 @@ fn raise_file_limit() {
     }
 }
 
-/// Commands may run as others, who are not to read what the node knows. A directory that is not this user's stays as it is.
+/// Removes other users' access to the data directory, because commands may run as those users. Does nothing if this
+/// user does not own the directory.
 fn restrict_data_dir(data: &Path) {
     if let Ok(mut permissions) = std::fs::metadata(data).map(|metadata| metadata.permissions()) {
         permissions.set_mode(permissions.mode() & !0o007);
@@ -93,12 +94,13 @@ fn restrict_data_dir(data: &Path) {
     }
 }
 
-/// This program, as it runs: what stands in its place by now may be another build, and speak otherwise.
+/// Returns a path to the running executable. The file on disk may have been replaced by a build with another runner
+/// protocol.
 fn running_exe() -> std::io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
-/// What the node may run. This program is its runner.
+/// Returns the configuration for running commands, or `None` if none are allowed. This executable is also the runner.
 fn commands_config(config: &ServeConfig) -> Result<Option<CommandsConfig>, ServeError> {
     if config.exec_allow.is_empty() && !config.exec_shell {
         return Ok(None);

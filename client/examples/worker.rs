@@ -1,6 +1,6 @@
-//! A worker that sends mails, or says that it does.
+//! An example worker that pretends to send emails.
 //!
-//! Start a cluster in one terminal, with `campanile dev`. In another, make a task that is due every five seconds:
+//! Start a cluster in one terminal with `campanile dev`. In another, create a task that fires every five seconds:
 //!
 //! ```sh
 //! curl -X PUT http://127.0.0.1:7701/v1/namespaces/default/tasks/newsletter -d '{
@@ -9,13 +9,14 @@
 //! }'
 //! ```
 //!
-//! and have this worker do its runs:
+//! Then start this worker to process the task's runs:
 //!
 //! ```sh
 //! cargo run -p campanile-client --example worker
 //! ```
 //!
-//! Ctrl-C or SIGTERM lets it finish what it is at. What takes too long goes back into the queue.
+//! On Ctrl-C or SIGTERM the worker drains: it finishes the runs in progress, and returns those that take too long to
+//! the queue.
 
 use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
@@ -30,9 +31,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     work(client, Duration::from_secs(20)).await
 }
 
-/// Until the process is told to end, and then so much longer at most.
+/// Processes runs until the process gets SIGINT or SIGTERM, then drains for at most `drain_timeout`.
 pub async fn work(client: Client, drain_timeout: Duration) -> Result<(), Box<dyn Error>> {
-    // No other worker may have its name. In containers all have the same process id.
+    // Worker names must be unique. The process id would not do, because it is the same in every container.
     let worker = Worker::builder(client, format!("mailer-{:016x}", RandomState::new().hash_one(())))
         .capacity(4)
         .version(env!("CARGO_PKG_VERSION"))
@@ -53,10 +54,10 @@ pub async fn work(client: Client, drain_timeout: Duration) -> Result<(), Box<dyn
     Ok(())
 }
 
-/// Answers how many mails there were, which is kept with the run.
+/// Sends the emails of one run and returns their number, which is stored as the run's output.
 async fn send_all(job: Job) -> Result<usize, JobError> {
     let addresses: Vec<String> = job.payload()?;
-    // An attempt before this one may have got some way.
+    // Resume where an earlier attempt stopped.
     let sent: usize = job.checkpoint()?.unwrap_or(0);
     for (index, address) in addresses.iter().enumerate().skip(sent) {
         tokio::time::sleep(Duration::from_millis(500)).await;

@@ -1,4 +1,4 @@
-//! Calls on tokens, roles and the audit.
+//! Client methods for tokens, roles, secrets and the audit log.
 
 use campanile_model::Timestamp;
 use campanile_model::api::{
@@ -12,49 +12,58 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::path::PathBuilder;
 
-/// Which rows of the audit; all, where nothing is said.
+/// Filters for [`Client::list_audit`]. The default matches every entry.
 #[derive(Clone, Debug, Default)]
 pub struct AuditQuery {
-    /// Who, such as `token:ci`.
+    /// Only entries of this principal, such as `token:ci`.
     pub by: Option<String>,
+    /// Only entries in this namespace.
     pub namespace: Option<String>,
-    /// The task, run, queue or token that something was done to.
+    /// Only entries about this resource: a task, run, queue or token.
     pub to: Option<String>,
+    /// The start of the time range.
     pub after: Option<Timestamp>,
+    /// The end of the time range.
     pub before: Option<Timestamp>,
+    /// Only requests that were denied.
     pub refused_only: bool,
+    /// The maximum number of entries in a page.
     pub limit: Option<usize>,
+    /// The `next_page_token` of the previous page.
     pub page_token: Option<String>,
 }
 
 impl Client {
-    /// Who the cluster takes this client for, and what it may do.
+    /// Returns the principal that this client is authenticated as, and its permissions.
     pub async fn whoami(&self) -> Result<Whoami> {
         self.send(Call::get("/v1/whoami".into())).await?.json()
     }
 
-    /// Makes a token. Its secret is in the answer, and is never told again: if the answer is lost, so is the token.
+    /// Creates a token. Only this response contains the secret: if the response is lost, the token is unusable.
     pub async fn create_token(&self, create: &CreateToken) -> Result<TokenCreated> {
         self.send(Call::new(Method::POST, "/v1/tokens".into(), Idempotency::NonIdempotent).json(create)?).await?.json()
     }
 
-    /// All tokens, by name.
+    /// Lists all tokens, sorted by name.
     pub async fn list_tokens(&self) -> Result<Vec<TokenView>> {
         let page: Page<TokenView> = self.send(Call::get("/v1/tokens".into())).await?.json()?;
         Ok(page.items)
     }
 
+    /// Returns a token, without its secret.
     pub async fn get_token(&self, name: &str) -> Result<TokenView> {
         self.send(Call::get(PathBuilder::new("/v1/tokens").segment(name).finish())).await?.json()
     }
 
+    /// Revokes a token. The call is not retried if its response is lost.
     pub async fn revoke_token(&self, name: &str) -> Result<()> {
         let target = PathBuilder::new("/v1/tokens").segment(name).finish();
-        // A second time finds it gone, and says so.
+        // A retry would fail because the token is already gone.
         self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 
-    /// Revokes the tokens that a caller made, such as `token:ci`, and the tokens that those made. Returns them.
+    /// Revokes the tokens that a principal (such as `token:ci`) created, and the tokens that those created in turn.
+    /// Returns the revoked tokens.
     pub async fn revoke_tokens_made_by(&self, creator: &str) -> Result<Vec<TokenView>> {
         let target = PathBuilder::new("/v1/tokens").query("made_by", Some(creator)).finish();
         let page: Page<TokenView> =
@@ -62,35 +71,37 @@ impl Client {
         Ok(page.items)
     }
 
-    /// Gives a token of the nodes' files a new secret, and retires the old secret on every node. The new secret is only in
-    /// the answer.
+    /// Gives a new secret to a token that is defined in the nodes' files, and retires the old secret on every node.
+    /// Only this response contains the new secret.
     pub async fn replace_file_token(&self, name: &str) -> Result<TokenCreated> {
         let target = PathBuilder::new("/v1/tokens").segment(name).literal("/replace").finish();
         self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent)).await?.json()
     }
 
-    /// All roles: those of every cluster, and those that somebody has made.
+    /// Lists all roles, built-in and custom.
     pub async fn list_roles(&self) -> Result<Vec<RoleView>> {
         let page: Page<RoleView> = self.send(Call::get("/v1/roles".into())).await?.json()?;
         Ok(page.items)
     }
 
+    /// Creates or replaces a custom role.
     pub async fn put_role(&self, name: &str, put: &PutRole) -> Result<RoleView> {
         self.put_role_with(name, &put.clone().into()).await
     }
 
-    /// Like [`Client::put_role`], with all settings of a role.
+    /// Like [`Client::put_role`], but accepts every setting of a role.
     pub async fn put_role_with(&self, name: &str, put: &RoleBody) -> Result<RoleView> {
         let target = PathBuilder::new("/v1/roles").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }
 
+    /// Deletes a custom role. The call is not retried if its response is lost.
     pub async fn delete_role(&self, name: &str) -> Result<()> {
         let target = PathBuilder::new("/v1/roles").segment(name).finish();
         self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 
-    /// Who has done what, the newest first.
+    /// Returns one page of the audit log, newest entry first.
     pub async fn list_audit(&self, query: &AuditQuery) -> Result<AuditPage> {
         let target = PathBuilder::new("/v1/audit")
             .query("by", query.by.as_ref())
@@ -104,24 +115,25 @@ impl Client {
         self.send(Call::get(target.finish())).await?.json()
     }
 
-    /// The names of the namespace's secrets.
+    /// Lists the namespace's secrets, without their values.
     pub async fn list_secrets(&self) -> Result<Vec<SecretView>> {
         let page: Page<SecretView> =
             self.send(Call::get(self.namespace_path().literal("/secrets").finish())).await?.json()?;
         Ok(page.items)
     }
 
-    /// Gives a secret a value. Tasks name it as `{{ secrets.NAME }}`.
+    /// Sets the value of a secret. Tasks refer to it as `{{ secrets.NAME }}`.
     pub async fn put_secret(&self, name: &str, put: &PutSecret) -> Result<SecretView> {
         self.put_secret_with(name, &put.clone().into()).await
     }
 
-    /// Like [`Client::put_secret`], with all settings of a secret.
+    /// Like [`Client::put_secret`], but accepts every setting of a secret.
     pub async fn put_secret_with(&self, name: &str, put: &SecretBody) -> Result<SecretView> {
         let target = self.namespace_path().literal("/secrets").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(put)?).await?.json()
     }
 
+    /// Deletes a secret. The call is not retried if its response is lost.
     pub async fn delete_secret(&self, name: &str) -> Result<()> {
         let target = self.namespace_path().literal("/secrets").segment(name).finish();
         self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)

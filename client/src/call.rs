@@ -1,5 +1,5 @@
-//! One call: a request as the API understands it, its answer, and what an answer or a broken connection proves about
-//! the request's effect. Pure; sending is [`crate::sender`]'s business.
+//! Describes one API call, and classifies its response: did the request take effect, and may it be retried? This module
+//! does no I/O; [`crate::sender`] sends the calls.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorKind, Result};
 
-/// What happens when a request is carried out twice.
+/// What happens if a request is executed twice. Decides whether a call is retried after a lost response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Idempotency {
-    /// It only reads.
+    /// The request only reads.
     ReadOnly,
-    /// The second time changes nothing.
+    /// A second execution changes nothing.
     Idempotent,
-    /// The second time does it again, or gets an answer that misleads.
+    /// A second execution repeats the effect, or returns a misleading response.
     NonIdempotent,
 }
 
-/// A request before it is given to an endpoint.
+/// A request that is not yet bound to an endpoint.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub method: Method,
@@ -32,11 +32,11 @@ pub(crate) struct Call {
     pub idempotency: Idempotency,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// The cluster may need this long to answer; the client's own limits are raised to it.
+    /// How long the cluster may need to respond. Shorter client timeouts are raised to this.
     pub min_timeout: Duration,
-    /// A node waits this long for something new to say; the call may take as much longer.
+    /// How long the node holds a long poll open. It is added to the client's timeouts.
     pub long_poll: Duration,
-    /// Its answer is of no use later than this; the client's own limits are lowered to it.
+    /// How long the response stays useful. Longer client timeouts are lowered to this.
     pub max_timeout: Duration,
 }
 
@@ -84,7 +84,7 @@ impl Call {
         Self { max_timeout, ..self }
     }
 
-    /// With a key, repeating the call is safe; without, it stays as it is.
+    /// Adds the idempotency key, if there is one, which makes the call safe to retry.
     pub fn idempotency_key(self, key: Option<&str>) -> Result<Self> {
         match key {
             None => Ok(self),
@@ -96,7 +96,7 @@ impl Call {
     }
 }
 
-/// A successful answer.
+/// The body of a successful response.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub body: Bytes,
@@ -116,12 +116,12 @@ impl Reply {
     }
 }
 
-/// A try that brought no answer to hand on.
+/// A failed attempt to send a call to one endpoint.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub error: Error,
     pub kind: FailureKind,
-    /// The node asked for this pause.
+    /// The delay that the node requested with `Retry-After`.
     pub retry_after: Option<Duration>,
 }
 
@@ -131,20 +131,20 @@ impl Failure {
     }
 }
 
-/// What a failed try proves.
+/// What a failed attempt says about the request's effect, and whether a retry can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
-    /// Trying again is useless.
+    /// A retry would fail in the same way.
     Permanent,
-    /// Nothing was done, and another node may be able to.
+    /// The request had no effect, and another node may be able to serve it.
     NodeUnavailable,
-    /// Nothing was done, and all of the cluster is busy for now.
+    /// The request had no effect, and the whole cluster is busy for now.
     ClusterBusy,
-    /// It may have been done.
+    /// The request may have taken effect.
     Indeterminate,
 }
 
-/// Reads an answer.
+/// Classifies an HTTP response as a success or a failure.
 pub(crate) fn classify_response(
     status: StatusCode,
     headers: &HeaderMap,
@@ -160,13 +160,15 @@ pub(crate) fn classify_response(
         .and_then(|text| text.trim().parse().ok())
         .map(Duration::from_secs);
     let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
-        // Not ours: a proxy, or another program on that port. A server error of either proves nothing.
+        // The response came from a proxy or from another program on that port. After a 5xx from either, the request may
+        // have taken effect.
         let kind = if status.is_server_error() { FailureKind::Indeterminate } else { FailureKind::Permanent };
         let error = Error::new(ErrorKind::InvalidAnswer, format!("{endpoint} answered {status} without a problem"));
         return Err(Failure { error, kind, retry_after });
     };
     let kind = match problem.code.as_str() {
-        // A node that was restarted remembers fewer events than others, and each counts by itself who asks too fast.
+        // `events_gone` and `rate_limited` are local to a node too: a restarted node has fewer events, and each node
+        // limits request rates on its own.
         "no_leader" | "not_ready" | "clock_skew" | "shutting_down" | "events_gone" | "rate_limited" | "disk_full" => {
             FailureKind::NodeUnavailable
         }

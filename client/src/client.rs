@@ -1,4 +1,4 @@
-//! The client itself; the calls are grouped by what they concern, in `tasks`, `runs` and `cluster`.
+//! The [`Client`] type and its constructors. The API methods are in one module for each resource.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,28 +15,29 @@ use crate::path::PathBuilder;
 use crate::sender::Sender;
 use crate::transport::Transport;
 
-/// A client of a cluster. Cheap to clone; clones share their connections.
+/// A client for a Campanile cluster. It is cheap to clone, and clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     sender: Arc<Sender>,
     namespace: Arc<str>,
-    /// Goes with every request.
+    /// The `traceparent` header to send with every request.
     trace: Option<HeaderValue>,
 }
 
 impl Client {
-    /// A client with default options of a cluster whose nodes listen at `endpoints` (`http://host:port`, or
-    /// `host:port`). Fails on an endpoint that is not one. Opens no connection.
+    /// Creates a client with default options for the nodes at `endpoints` (`host:port`, `http://host:port` or
+    /// `https://host:port`). Opens no connection yet. Fails if the list is empty or an endpoint is malformed.
     pub fn new(endpoints: Vec<String>) -> Result<Self> {
         ClientBuilder::new(endpoints).build()
     }
 
-    /// A client with other options.
+    /// Returns a builder for a client with custom options, such as a token or timeouts.
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
         ClientBuilder::new(endpoints.into_iter().map(Into::into).collect())
     }
 
-    /// A client of what answers requests in this process: the router of a node that is embedded in it. It opens no connection.
+    /// Creates a client that calls a service in this process, usually the router of an embedded node. It opens no
+    /// connection.
     pub fn in_process<S, B>(service: S) -> Self
     where
         S: tower::Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
@@ -49,13 +50,13 @@ impl Client {
         Self { sender: Arc::new(sender), namespace: Options::default().namespace.into(), trace: None }
     }
 
-    /// The same client, for another namespace.
+    /// Returns a clone of this client that works in another namespace.
     pub fn with_namespace(&self, namespace: &str) -> Self {
         Self { namespace: namespace.into(), ..self.clone() }
     }
 
-    /// The same client, whose requests belong to this trace (`traceparent`, W3C Trace Context). Runs of the tasks that it makes
-    /// or triggers give it on to their receivers and workers.
+    /// Returns a clone of this client that sends this `traceparent` (W3C Trace Context) with every request. Runs of the
+    /// tasks that it creates or triggers pass the trace on to their webhook receivers and workers.
     pub fn with_trace(&self, traceparent: &str) -> Result<Self> {
         let trace = HeaderValue::from_str(traceparent).map_err(|error| {
             Error::new(ErrorKind::InvalidRequest, format!("{traceparent:?} is no traceparent")).with_source(error)
@@ -63,6 +64,7 @@ impl Client {
         Ok(Self { trace: Some(trace), ..self.clone() })
     }
 
+    /// Returns the namespace that this client works in.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -74,14 +76,15 @@ impl Client {
         self.sender.send(&call).await
     }
 
-    /// `/v1/namespaces/{namespace}`
+    /// Starts a path with `/v1/namespaces/{namespace}`.
     pub(crate) fn namespace_path(&self) -> PathBuilder {
         PathBuilder::new("/v1/namespaces").segment(&self.namespace)
     }
 }
 
 impl ClientBuilder {
-    /// Fails on an endpoint that is not `http://host:port` or `https://host:port`. Opens no connection.
+    /// Builds the client. Opens no connection yet. Fails if there is no endpoint, if an endpoint is not `host:port`,
+    /// `http://host:port` or `https://host:port`, or if the CA certificates are invalid.
     pub fn build(self) -> Result<Client> {
         let namespace = self.options.namespace.as_str().into();
         Ok(Client { sender: Arc::new(Sender::new(&self.endpoints, self.options)?), namespace, trace: None })

@@ -1,4 +1,4 @@
-//! Calls on the cluster and on whichever node answers.
+//! Client methods for cluster membership, and for the status of the node that serves the call.
 
 use std::time::Duration;
 
@@ -11,23 +11,25 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::path::PathBuilder;
 
-/// Members change through the log, snapshots included; a node says after a minute that it takes longer.
+/// A membership change may include a snapshot transfer. After a minute the node responds that the change is still in
+/// progress, so the client waits a little longer than that.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(70);
 
 impl Client {
+    /// Returns the cluster's members and leader, as the responding node sees them.
     pub async fn cluster(&self) -> Result<ClusterView> {
         self.send(Call::get("/v1/cluster".into())).await?.json()
     }
 
-    /// Takes in a node that was started with `--join`. Not repeated when its answer is lost: ask
-    /// [`cluster`](Self::cluster) whether it is in.
+    /// Adds a node that was started with `--join`. The call is not retried if its response is lost: use
+    /// [`cluster`](Self::cluster) to check whether the node was added.
     pub async fn add_node(&self, node: &AddNode) -> Result<ClusterView> {
         let call = Call::new(Method::POST, "/v1/cluster/nodes".into(), Idempotency::NonIdempotent)
             .min_timeout(MEMBERSHIP_TIMEOUT);
         self.send(call.json(node)?).await?.json()
     }
 
-    /// Removes a node for good: its id is never used again.
+    /// Removes a node permanently. Its id can never be used again.
     pub async fn remove_node(&self, id: NodeId) -> Result<ClusterView> {
         let target = PathBuilder::new("/v1/cluster/nodes").segment(&id.to_string()).finish();
         self.send(Call::new(Method::DELETE, target, Idempotency::Idempotent).min_timeout(MEMBERSHIP_TIMEOUT))
@@ -35,23 +37,25 @@ impl Client {
             .json()
     }
 
+    /// Transfers leadership to the node `to`.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<ClusterView> {
         let call = Call::new(Method::POST, "/v1/cluster/leader".into(), Idempotency::Idempotent)
             .min_timeout(MEMBERSHIP_TIMEOUT);
         self.send(call.json(&TransferLeader { to })?).await?.json()
     }
 
-    /// A node's replicated state as one hash: equal at equal indexes, or a replica has gone astray.
+    /// Returns a hash of the responding node's replicated state. Nodes at the same log index have the same hash, unless
+    /// a replica has diverged.
     pub async fn digest(&self) -> Result<DigestView> {
         self.send(Call::get("/v1/cluster/digest".into())).await?.json()
     }
 
-    /// Succeeds once the node can serve: it knows a leader and has caught up.
+    /// Succeeds if the responding node is ready to serve: it knows a leader and has caught up.
     pub async fn ready(&self) -> Result<()> {
         self.send(Call::get("/readyz".into())).await.map(drop)
     }
 
-    /// The node's metrics in Prometheus' text form.
+    /// Returns the responding node's metrics in the Prometheus text format.
     pub async fn metrics(&self) -> Result<String> {
         self.send(Call::get("/metrics".into())).await?.text()
     }

@@ -1,31 +1,31 @@
-//! What can go wrong with a call, as one type. The kind says what is known of the effect, which is what a caller has to
-//! decide by.
+//! The SDK's error type. Its kind says whether the failed call may have taken effect, so that a caller can decide what
+//! to do next.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use campanile_model::api::Problem;
 
-/// Result of a call.
+/// The result of a client call.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What is known after a failure.
+/// The category of an [`Error`]. It says whether the request may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The request, or an endpoint, cannot be put into HTTP; nothing was sent.
+    /// The request, an endpoint or an option is invalid. Nothing was sent.
     InvalidRequest,
-    /// No endpoint took the request, or a read got no answer in time; nothing was done.
+    /// No endpoint accepted the request, or a read timed out. The request had no effect.
     Unreachable,
-    /// The cluster refused it, and [`Error::problem`] says why; nothing was done.
+    /// The cluster rejected the request, and [`Error::problem`] says why. The request had no effect.
     Refused,
-    /// The request may or may not have taken effect: its answer was lost, or the cluster itself does not know.
+    /// The request may or may not have taken effect: its response was lost, or the cluster itself does not know.
     OutcomeUnknown,
-    /// Something answered that does not speak this API.
+    /// The response could not be parsed, for example because it came from a proxy or another program.
     InvalidAnswer,
 }
 
-/// A failed call. Opaque: look at [`kind`](Self::kind), [`code`](Self::code) and [`problem`](Self::problem).
+/// A failed call. Inspect it with [`kind`](Self::kind), [`code`](Self::code) and [`problem`](Self::problem).
 ///
 /// ```no_run
 /// # async fn example(client: campanile_client::Client) -> Result<(), campanile_client::Error> {
@@ -63,50 +63,51 @@ impl Error {
         self
     }
 
-    /// The same failure, of a write that may have taken effect.
+    /// Marks the error as that of a write that may have taken effect.
     pub(crate) fn into_unknown(mut self) -> Self {
         self.kind = ErrorKind::OutcomeUnknown;
         self
     }
 
-    /// The same failure, where nothing can have taken effect.
+    /// Marks the error as that of a call that cannot have taken effect.
     pub(crate) fn into_unreachable(mut self) -> Self {
         self.kind = ErrorKind::Unreachable;
         self
     }
 
-    /// The same failure, where every endpoint was asked.
+    /// Adds to the message that every endpoint was tried.
     pub(crate) fn all_endpoints_failed(mut self, endpoints: usize) -> Self {
         self.message = format!("none of {endpoints} endpoints answers; the last: {}", self.message);
         self
     }
 
-    /// Whether too much was said at once: nobody takes that, however often it is said.
+    /// Returns whether the request body was too large (413). Resending the same body cannot succeed.
     pub(crate) fn is_too_large(&self) -> bool {
         self.problem().is_some_and(|problem| problem.status == 413)
     }
 
+    /// Returns the category of the error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// What happened, without the kind in front of it.
+    /// Returns the message, without the kind that `Display` puts before it.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// The problem document of the answer, if the cluster sent one.
+    /// Returns the problem document (RFC 9457) of the response, if the cluster sent one.
     pub fn problem(&self) -> Option<&Problem> {
         self.problem.as_deref()
     }
 
-    /// The stable code of the problem, such as `version_mismatch`; see `docs/errors/`.
+    /// Returns the problem's stable error code, such as `version_mismatch`. Each code has a page in `docs/errors/`.
     pub fn code(&self) -> Option<&str> {
         self.problem().map(|problem| problem.code.as_str())
     }
 
-    /// Whether the same call can succeed later. For [`ErrorKind::OutcomeUnknown`] it can, but may then have been done
-    /// twice unless it carries an idempotency key.
+    /// Returns whether the same call may succeed later. This is true for [`ErrorKind::OutcomeUnknown`], but a retry may
+    /// then apply the write twice unless it carries an idempotency key.
     pub fn is_retryable(&self) -> bool {
         match self.kind {
             ErrorKind::Unreachable | ErrorKind::OutcomeUnknown => true,

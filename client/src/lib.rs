@@ -1,4 +1,4 @@
-//! The Rust SDK of Campanile: a typed client of the HTTP API.
+//! The Rust SDK for Campanile: a typed [`Client`] for the HTTP API, and a [`Worker`] that processes runs from queues.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), campanile_client::Error> {
@@ -15,18 +15,26 @@
 //! # }
 //! ```
 //!
-//! A client is given several endpoints and asks the one that answered last. When that one cannot be reached, or says
-//! that it did nothing (no leader yet, shutting down), the next is asked; when all are busy it pauses as long as they
-//! ask, within bounds. What it never does is send a write again whose answer was lost, unless a second time changes
-//! nothing: a `PUT` or `DELETE` without condition, a pause or resume, or a write with an idempotency key. All other
-//! such writes end as [`ErrorKind::OutcomeUnknown`].
+//! # Failover and retries
 //!
-//! A [`Worker`] does the runs that wait in queues.
+//! A client takes several endpoints, and starts each call at the one that last responded. If that node is unreachable,
+//! or reports that it did nothing (it has no leader, or is shutting down), the client tries the next. When every
+//! endpoint has failed, or the cluster is busy, the client backs off and tries again, within the limits set on
+//! [`ClientBuilder`].
+//!
+//! If the response to a write is lost, the client resends the write only if it is idempotent: for example an
+//! unconditional put, delete, pause or resume of a task, or a write with an idempotency key. Any other write fails with
+//! [`ErrorKind::OutcomeUnknown`].
+//!
+//! # Compatibility
 //!
 //! Later releases add fields to structs and variants to enums. Build values with their constructors or
 //! `..Default::default()`, and end each `match` with a `_` arm.
 //!
-//! It runs on tokio and under the simulator alike, and must never start threads or read the system clock itself.
+//! # Runtime
+//!
+//! The crate runs on tokio. It also runs in Campanile's deterministic simulator, so it must never start threads or read
+//! the system clock itself.
 
 mod access;
 mod call;
@@ -44,9 +52,9 @@ mod tls;
 mod transport;
 mod worker;
 
-/// The vocabulary: tasks, schedules, ids, and the JSON of the API.
+/// The API's data types: tasks, schedules, ids, and request and response bodies.
 pub use campanile_model as model;
-/// What [`Client::digest`] returns.
+/// The hash of a node's replicated state, returned by [`Client::digest`].
 pub use campanile_model::api::DigestView as Digest;
 
 pub use access::AuditQuery;

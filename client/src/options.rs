@@ -1,4 +1,4 @@
-//! How a client behaves, with defaults that survive a change of leader.
+//! Client options and their builder. The default timeouts and retries outlast a leader election.
 
 use std::fmt;
 use std::pin::Pin;
@@ -20,9 +20,9 @@ pub(crate) struct Options {
     pub back_off_initial: Duration,
     pub back_off_max: Duration,
     pub idle_connections: usize,
-    /// What goes with every request: the token, and why it is sent.
+    /// Headers sent with every request: the token, the audit reason and the request id.
     pub headers: HeaderMap,
-    /// Certificates in PEM form, instead of those that the web trusts.
+    /// CA certificates in PEM format, trusted instead of the public web roots.
     pub ca: Option<String>,
     pub token_source: Option<TokenSource>,
 }
@@ -47,7 +47,7 @@ impl fmt::Debug for TokenSource {
 }
 
 fn bearer(token: &str) -> Result<HeaderValue> {
-    // The error does not repeat the token: it may be a secret with a typo.
+    // The error must not quote the token, which may be a real secret with a typo.
     let invalid = |_| Error::new(ErrorKind::InvalidRequest, "the token has characters that no token has");
     let mut value = HeaderValue::from_str(&format!("Bearer {}", without_bom(token).trim())).map_err(invalid)?;
     value.set_sensitive(true);
@@ -72,7 +72,7 @@ impl Default for Options {
     }
 }
 
-/// Makes a [`Client`](crate::Client) with other options than the default ones.
+/// Builds a [`Client`](crate::Client) with custom options.
 ///
 /// ```
 /// # fn main() -> Result<(), campanile_client::Error> {
@@ -99,59 +99,64 @@ impl ClientBuilder {
         Self { endpoints, options: Options::default() }
     }
 
-    /// The namespace that tasks and runs are looked for in (`default`).
+    /// Sets the namespace that the client works in. Default: `default`.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.options.namespace = namespace.into();
         self
     }
 
-    /// The longest a call takes, all tries and pauses included (30 s). A change of the cluster's members is given at
-    /// least 70 s, and who follows runs or logs as much more as a node is to wait for something new.
+    /// Sets the time limit for a whole call, including retries and back-off. Default: 30 s.
+    ///
+    /// Membership changes get at least 70 s, and a claim gets at least its wait time plus 10 s. Long polls for run
+    /// events or logs get their wait time on top of the limit.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.options.deadline = deadline;
         self
     }
 
-    /// How long one endpoint is waited for before the call is tried elsewhere (10 s). A write that must not be
-    /// repeated ends here with an unknown outcome.
+    /// Sets how long to wait for one endpoint before trying the next. Default: 10 s.
+    ///
+    /// A write that is not safe to resend fails at this timeout with [`ErrorKind::OutcomeUnknown`].
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.options.attempt_timeout = timeout;
         self
     }
 
-    /// How long a connection may take to open (2 s).
+    /// Sets how long opening a connection may take. Default: 2 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.options.connect_timeout = timeout;
         self
     }
 
-    /// How often the round of all endpoints is repeated after a pause (4).
+    /// Sets how many times the client backs off and starts another round over the endpoints. Default: 4.
     pub fn retries(mut self, retries: u32) -> Self {
         self.options.retries = retries;
         self
     }
 
-    /// The first pause, doubled each time, and the longest one (100 ms, 5 s). A node's `Retry-After` makes a pause
-    /// longer, but never longer than `max`.
+    /// Sets the first back-off delay, which doubles with each retry, and the maximum delay. Defaults: 100 ms and 5 s.
+    ///
+    /// A node's `Retry-After` header can lengthen a delay, but never beyond `max`.
     pub fn back_off(mut self, initial: Duration, max: Duration) -> Self {
         self.options.back_off_initial = initial;
         self.options.back_off_max = max;
         self
     }
 
-    /// Idle connections kept open to each endpoint (256).
+    /// Sets how many idle connections are kept open to each endpoint. Default: 256.
     pub fn idle_connections(mut self, connections: usize) -> Self {
         self.options.idle_connections = connections;
         self
     }
 
-    /// The token by which the cluster knows who asks: `cmp_…`.
+    /// Sets the bearer token (`cmp_…`) that authenticates the client. Fails if it is not a valid header value.
     pub fn token(self, token: &str) -> Result<Self> {
         Ok(self.header(AUTHORIZATION, bearer(token)?))
     }
 
-    /// Asks `source` for the token before every request, so that a token that expires can be refreshed. The source should
-    /// cache a token that is expensive to get. If it fails, the request is not sent, and is retried like any other.
+    /// Calls `source` for a token before every request, so that an expiring token can be refreshed. The source should
+    /// cache a token that is expensive to get. If the source fails, the request is not sent, and the usual retries
+    /// apply.
     ///
     /// ```
     /// # fn main() -> Result<(), campanile_client::Error> {
@@ -173,12 +178,13 @@ impl ClientBuilder {
         self
     }
 
-    /// Why it asks, for the cluster's audit.
+    /// Sets the reason that the audit log records for this client's requests. Fails if it is not a valid header value.
     pub fn reason(self, reason: &str) -> Result<Self> {
         self.text_header("campanile-reason", reason)
     }
 
-    /// By what the cluster's audit knows the requests of this client.
+    /// Sets the request id that the audit log records for this client's requests. Fails if it is not a valid header
+    /// value.
     pub fn request_id(self, id: &str) -> Result<Self> {
         self.text_header("x-request-id", id)
     }
@@ -195,7 +201,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Believes nodes for which these vouch (PEM), and not those that the web trusts.
+    /// Verifies the nodes' TLS certificates against these CA certificates (PEM) instead of the public web roots.
     pub fn ca(mut self, pem: impl Into<String>) -> Self {
         self.options.ca = Some(pem.into());
         self

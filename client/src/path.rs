@@ -1,27 +1,28 @@
-//! Paths and queries, percent-encoded. Names may hold `:` and `/`, which must not be taken for verbs or segments.
+//! Builds percent-encoded paths and queries. Names may contain `:` and `/`, which must not be read as a verb or a path
+//! separator.
 
 use std::fmt::{Display, Write};
 
-/// A path that grows into a request target.
+/// Builds the path and query of a request.
 pub(crate) struct PathBuilder {
     text: String,
     has_query: bool,
 }
 
 impl PathBuilder {
-    /// `base` is written as it is.
+    /// Starts with `base`, which is not encoded.
     pub fn new(base: &str) -> Self {
         Self { text: base.into(), has_query: false }
     }
 
-    /// Adds `/segment`, encoded.
+    /// Appends `/` and the encoded segment.
     pub fn segment(mut self, segment: &str) -> Self {
         self.text.push('/');
         encode(segment, &mut self.text);
         self
     }
 
-    /// Adds text that is already a path.
+    /// Appends a path without encoding it.
     pub fn literal(mut self, path: &str) -> Self {
         self.text.push_str(path);
         self
@@ -43,7 +44,7 @@ impl PathBuilder {
     }
 }
 
-/// Encodes all but RFC 3986's unreserved characters.
+/// Percent-encodes everything except the unreserved characters of RFC 3986.
 fn encode(text: &str, out: &mut String) {
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

@@ -1,4 +1,4 @@
-//! Calls of workers, and on queues.
+//! Client methods for queues, workers, claims and dead letters.
 
 use std::time::Duration;
 
@@ -13,11 +13,15 @@ use crate::call::{Call, Idempotency};
 use crate::client::Client;
 use crate::error::Result;
 
-/// What an answer may take beside the time that a claim waits.
+/// How long a claim's response may take beyond the claim's wait time.
 const CLAIM_RESPONSE_MARGIN: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Asks for runs, and waits for them as long as the request says. With a `claim_id` a lost answer is asked for again.
+    /// Claims runs from queues, waiting for them as long as the request allows. With a `claim_id`, the call is retried
+    /// if its response is lost.
+    ///
+    /// Most programs should use a [`Worker`](crate::Worker), which claims, sends heartbeats and completes runs for
+    /// them.
     pub async fn claim(&self, request: &ClaimRequest) -> Result<Claimed> {
         let idempotency = if request.claim_id.is_some() { Idempotency::Idempotent } else { Idempotency::NonIdempotent };
         let call =
@@ -25,55 +29,56 @@ impl Client {
         self.send(call.min_timeout(request.wait.to_std() + CLAIM_RESPONSE_MARGIN)).await?.json()
     }
 
-    /// Says that the worker lives, and has these runs.
+    /// Sends a heartbeat, which renews the worker's leases on the listed runs.
     pub async fn beat(&self, request: &BeatRequest) -> Result<Beaten> {
         self.heartbeat_within(request, Duration::MAX).await
     }
 
-    /// A beat that is given up after this time, so that the next one can go to another node.
+    /// Sends a heartbeat that times out after `limit`, so that the next one can go to another node.
     pub(crate) async fn heartbeat_within(&self, request: &BeatRequest, limit: Duration) -> Result<Beaten> {
         let target = self.namespace_path().literal("/beats").finish();
         let call = Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?;
         self.send(call.max_timeout(limit)).await?.json()
     }
 
-    /// Says how runs ended. Said again, it is answered again.
+    /// Reports the results of runs. Safe to repeat: a duplicate gets the same response.
     pub async fn complete(&self, request: &CompleteRequest) -> Result<Completed> {
         let target = self.namespace_path().literal("/completions").finish();
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
     }
 
-    /// All queues, by name.
+    /// Lists all queues of the namespace, sorted by name.
     pub async fn list_queues(&self) -> Result<Vec<QueueView>> {
         let page: Page<QueueView> =
             self.send(Call::get(self.namespace_path().literal("/queues").finish())).await?.json()?;
         Ok(page.items)
     }
 
+    /// Returns a queue.
     pub async fn get_queue(&self, name: &str) -> Result<QueueView> {
         self.send(Call::get(self.namespace_path().literal("/queues").segment(name).finish())).await?.json()
     }
 
-    /// Creates a queue, or gives it these settings.
+    /// Creates a queue, or replaces its settings.
     pub async fn put_queue(&self, name: &str, settings: &QueueSettings) -> Result<QueueView> {
         let target = self.namespace_path().literal("/queues").segment(name).finish();
         self.send(Call::new(Method::PUT, target, Idempotency::Idempotent).json(settings)?).await?.json()
     }
 
-    /// Deletes a queue in which nothing waits, and of which no worker has a run.
+    /// Deletes a queue that has no waiting or leased runs.
     pub async fn delete_queue(&self, name: &str) -> Result<()> {
         let target = self.namespace_path().literal("/queues").segment(name).finish();
-        // A second time finds it gone, and says so.
+        // A retry would fail because the queue is already gone.
         self.send(Call::new(Method::DELETE, target, Idempotency::NonIdempotent)).await.map(drop)
     }
 
-    /// Workers by name, a page at a time.
+    /// Returns one page of workers, sorted by name.
     pub async fn list_workers(&self, page_token: Option<&str>) -> Result<Page<WorkerView>> {
         let target = self.namespace_path().literal("/workers").query("page_token", page_token).finish();
         self.send(Call::get(target)).await?.json()
     }
 
-    /// Pauses a worker, has it end, or lets it work again.
+    /// Sets a worker's mode: pauses, drains or resumes it.
     pub async fn order_worker(&self, name: &str, order: WorkerOrder) -> Result<WorkerView> {
         let verb = match order {
             WorkerOrder::Work => "/resume",
@@ -84,34 +89,34 @@ impl Client {
         self.send(Call::new(Method::POST, target, Idempotency::Idempotent)).await?.json()
     }
 
-    /// Runs of a queue that have not ended, the oldest first, a page at a time: those that wait, and those that workers
-    /// have.
+    /// Returns one page of a queue's unfinished runs, both waiting and leased, oldest first.
     pub async fn list_queued(&self, queue: &str, page_token: Option<&str>) -> Result<Page<RunView>> {
         let target =
             self.namespace_path().literal("/queues").segment(queue).literal("/runs").query("page_token", page_token);
         self.send(Call::get(target.finish())).await?.json()
     }
 
-    /// Runs of a queue that failed for good, the oldest first, a page at a time; of one task, if that is asked for.
+    /// Returns one page of a queue's dead letters (runs that failed permanently), oldest first. With `task`, only those
+    /// of that task.
     pub async fn list_dead(&self, queue: &str, task: Option<&str>, page_token: Option<&str>) -> Result<Page<RunView>> {
         let target = self.namespace_path().literal("/queues").segment(queue).literal("/dead");
         let target = target.query("task", task).query("page_token", page_token);
         self.send(Call::get(target.finish())).await?.json()
     }
 
-    /// Starts runs again that failed for good.
+    /// Runs the selected dead letters of a queue again.
     pub async fn replay_dead(&self, queue: &str, request: &DeadRequest) -> Result<DeadAnswer> {
         let target = self.namespace_path().literal("/queues").segment(queue).literal("/dead/replay").finish();
         self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent).json(request)?).await?.json()
     }
 
-    /// Takes runs from the dead letters.
+    /// Removes the selected runs from a queue's dead letters.
     pub async fn purge_dead(&self, queue: &str, request: &DeadRequest) -> Result<DeadAnswer> {
         let target = self.namespace_path().literal("/queues").segment(queue).literal("/dead/purge").finish();
         self.send(Call::new(Method::POST, target, Idempotency::NonIdempotent).json(request)?).await?.json()
     }
 
-    /// Starts a finished run again, as a new one; with another payload, if one is given.
+    /// Repeats a finished run as a new run, with another payload if the request has one.
     pub async fn retry_run(
         &self,
         run: RunId,
@@ -123,7 +128,7 @@ impl Client {
         self.send(call.json(request)?).await?.json()
     }
 
-    /// What a run is waiting for.
+    /// Explains what a run is waiting for.
     pub async fn why(&self, run: RunId) -> Result<WhyView> {
         self.send(Call::get(self.namespace_path().literal("/runs").segment(&run.to_string()).literal("/why").finish()))
             .await?

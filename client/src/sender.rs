@@ -1,7 +1,7 @@
-//! Sends a call until an endpoint answers it: the next endpoint when one cannot be reached or proves that it did
-//! nothing, a pause when all are busy, and an end at the deadline.
+//! Sends a call with failover and retries. The sender moves to the next endpoint when one is unreachable or reports
+//! that it did nothing, backs off when all have failed or the cluster is busy, and gives up at the deadline.
 //!
-//! It must never send a write again whose outcome is unknown, unless the call says that a second time changes nothing.
+//! It must never resend a write whose outcome is unknown, unless the call is idempotent.
 
 use std::error::Error as _;
 use std::pin::Pin;
@@ -20,16 +20,17 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::options::Options;
 use crate::transport::Transport;
 
-/// The largest answer read: a full page of tasks with the largest payloads.
+/// The largest response that is read: a full page of tasks with the largest payloads.
 const MAX_RESPONSE_BYTES: usize = 512 << 20;
-/// A node that had time to wait for something new says within this that there is nothing, or it has fallen silent.
+/// How long after the end of a long poll's wait time a node must have responded.
 const LONG_POLL_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Sender {
     transport: Transport,
     endpoints: Vec<Endpoint>,
-    /// The endpoint that answered last, or the one after it if it has fallen silent; the next call starts there.
+    /// The index of the endpoint that the next call tries first: the last one that responded, or its successor if it
+    /// has stopped responding.
     preferred: AtomicUsize,
     options: Options,
 }
@@ -44,13 +45,14 @@ impl Sender {
         Ok(Self { transport, endpoints, preferred: AtomicUsize::new(0), options })
     }
 
-    /// Sends to this process.
+    /// Creates a sender for a node in this process.
     pub fn in_process(transport: Transport) -> Self {
         let endpoints = vec![Endpoint { authority: Authority::from_static("in-process"), scheme: Scheme::HTTP }];
         Self { transport, endpoints, preferred: AtomicUsize::new(0), options: Options::default() }
     }
 
-    /// Boxed: each crate that awaits an `async fn` compiles it again, and this one with all of hyper's client.
+    /// Sends the call. The future is boxed because otherwise every crate that awaits it would compile it again,
+    /// together with hyper's whole client.
     pub fn send<'s>(&'s self, call: &'s Call) -> Pin<Box<dyn Future<Output = Result<Reply>> + Send + 's>> {
         Box::pin(self.send_with_retries(call))
     }
@@ -70,7 +72,8 @@ impl Sender {
             };
             let next = (index + 1) % self.endpoints.len();
             if failure.kind == FailureKind::Indeterminate {
-                // This call may have no time left to ask another. The next one does not begin with a silent node.
+                // This call may have no time left for another endpoint. Keep the next call from starting at the
+                // unresponsive one.
                 let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
             }
             let pause = retry_state.on_failure(call.idempotency, failure)?;
@@ -85,7 +88,7 @@ impl Sender {
         }
     }
 
-    /// Asks one endpoint once.
+    /// Sends the call once to one endpoint.
     async fn attempt(&self, index: usize, call: &Call, deadline: Instant) -> std::result::Result<Reply, Failure> {
         let mut request = build_request(&self.endpoints[index], &self.options.headers, call).map_err(|error| {
             Failure::new(FailureKind::Permanent, Error::new(ErrorKind::InvalidRequest, error.to_string()))
@@ -134,16 +137,16 @@ impl Sender {
     }
 }
 
-/// What a call has met so far, and from that what it does next.
+/// Tracks the failures of one call, and decides whether and when to retry.
 struct RetryState<'a> {
     endpoints: usize,
     options: &'a Options,
-    /// Failures in a row since the last pause.
+    /// Failures since the last back-off.
     failures: usize,
     back_offs: u32,
-    /// A write may have taken effect at one of the endpoints that failed.
+    /// Whether a write may have taken effect at one of the endpoints that failed.
     maybe_applied: bool,
-    /// The longest pause a node has asked for since the last one.
+    /// The longest `Retry-After` received since the last back-off.
     retry_after: Duration,
     last_error: Option<Error>,
 }
@@ -161,7 +164,7 @@ impl<'a> RetryState<'a> {
         }
     }
 
-    /// Takes a failure in: the pause before the next endpoint is tried, or the error that ends the call.
+    /// Records a failure. Returns the delay before the next endpoint is tried, or the error that ends the call.
     fn on_failure(&mut self, idempotency: Idempotency, failure: Failure) -> Result<Duration> {
         match (failure.kind, idempotency) {
             (FailureKind::Permanent, _) => return Err(failure.error),
@@ -170,7 +173,7 @@ impl<'a> RetryState<'a> {
             _ => {}
         }
         self.retry_after = self.retry_after.max(failure.retry_after.unwrap_or_default());
-        // What a node has said tells more than that others are silent.
+        // Prefer an error from a node to a connection error: it says more.
         if failure.error.problem().is_some() || self.last_error.as_ref().is_none_or(|last| last.problem().is_none()) {
             self.last_error = Some(failure.error);
         }
@@ -192,12 +195,12 @@ impl<'a> RetryState<'a> {
     fn give_up(&mut self) -> Error {
         let error =
             self.last_error.take().unwrap_or_else(|| Error::new(ErrorKind::Unreachable, "no endpoint was tried"));
-        // A pause is made when all have failed.
+        // A back-off normally follows a round in which every endpoint failed.
         let have_all_failed = self.endpoints > 1 && self.back_offs > 0 && error.kind() == ErrorKind::Unreachable;
         let error = if have_all_failed { error.all_endpoints_failed(self.endpoints) } else { error };
         match (self.maybe_applied, error.kind()) {
             (true, _) => error.into_unknown(),
-            // A read whose every answer was lost or unreadable.
+            // Every response to a read was lost or unreadable.
             (false, ErrorKind::InvalidAnswer) => error.into_unreachable(),
             (false, _) => error,
         }
@@ -217,20 +220,20 @@ fn build_request(endpoint: &Endpoint, headers: &HeaderMap, call: &Call) -> http:
     request.headers_mut().extend(call.headers.clone());
     request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
     if matches!(call.method, Method::POST | Method::PUT) {
-        // hyper leaves it out for an empty body, and many proxies then answer 411.
+        // hyper omits the header for an empty body, and many proxies then respond with 411.
         request.headers_mut().insert(CONTENT_LENGTH, call.body.len().into());
     }
     Ok(request)
 }
 
-/// Where a node answers, and how it is spoken to.
+/// The scheme and address of a node.
 #[derive(Clone, Debug)]
 struct Endpoint {
     scheme: Scheme,
     authority: Authority,
 }
 
-/// `host:port`, `http://host:port` or `https://host:port`.
+/// Parses `host:port`, `http://host:port` or `https://host:port`.
 fn parse_endpoint(text: &str) -> Result<Endpoint> {
     let invalid = |reason: &str| Error::new(ErrorKind::InvalidRequest, format!("endpoint {text:?} {reason}"));
     let (scheme, rest) = match text.split_once("://") {
@@ -251,7 +254,7 @@ fn parse_endpoint(text: &str) -> Result<Endpoint> {
     Ok(Endpoint { scheme, authority })
 }
 
-/// The innermost error is the one that names the fact ("connection refused"); the outer ones only say where.
+/// Returns the innermost error, which names the cause ("connection refused"). The outer errors only add context.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {

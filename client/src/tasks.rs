@@ -1,4 +1,4 @@
-//! Calls on tasks.
+//! Client methods for tasks.
 
 use bytes::Bytes;
 use campanile_model::api::{BatchLine, Page, Preview, TaskView, TaskWritten, TriggerRequest, Triggered};
@@ -12,26 +12,27 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::path::PathBuilder;
 
-/// What must hold for a write to take place.
+/// A precondition for writing a task. If it does not hold, the write is rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
+    /// No precondition.
     #[default]
     None,
-    /// The task does not exist yet.
+    /// The task must not exist.
     Absent,
-    /// The task exists, in this version.
+    /// The task must exist and be at this version.
     Version(u32),
-    /// The task exists, in whatever version.
+    /// The task must exist, at any version.
     Present,
 }
 
 impl Condition {
     fn apply(self, call: Call) -> Result<Call> {
-        // A repeated conditional write would meet its own first effect and call it somebody else's.
+        // A resent conditional write would conflict with its own first execution, so it is not idempotent.
         match self {
             Self::None => Ok(call),
             Self::Absent => Ok(Call { idempotency: Idempotency::NonIdempotent, ..call.header(IF_NONE_MATCH, "*")? }),
-            // What was updated is there a second time, too.
+            // An updated task still exists, so this condition is safe to resend.
             Self::Present => call.header(IF_MATCH, "*"),
             Self::Version(version) => Ok(Call {
                 idempotency: Idempotency::NonIdempotent,
@@ -41,36 +42,42 @@ impl Condition {
     }
 }
 
-/// A definition beside the name it is created under; without one the cluster gives an id only.
+/// A task definition with an optional name, for [`Client::create_task`] and [`Client::create_batch`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct NamedTask {
+    /// The task's name. Without one, the task is known only by the id that the cluster assigns.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The state it begins in: for one that is restored. Without it, active.
+    /// The initial state, for restoring a task. Default: active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<TaskStatus>,
-    /// Instants up to this one were decided, of one that is restored: they do not fire again.
+    /// The schedule's watermark, for restoring a task: occurrences up to this time were already processed, and do not
+    /// fire again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided_until: Option<Timestamp>,
+    /// The task's definition.
     #[serde(flatten)]
     pub spec: TaskSpec,
 }
 
-/// Which tasks to list; the default is all, a page at a time.
+/// Filters for [`Client::list_tasks`]. The default matches every task.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskQuery {
+    /// Only tasks whose name starts with this prefix.
     pub prefix: Option<String>,
+    /// Only tasks in this state. Deleted tasks cannot be listed.
     pub state: Option<TaskStatus>,
-    /// Inclusive.
+    /// Only tasks that are next due at or after this time.
     pub due_after: Option<Timestamp>,
-    /// Exclusive.
+    /// Only tasks that are next due before this time.
     pub due_before: Option<Timestamp>,
-    /// Key and value.
+    /// Only tasks with this label, given as key and value.
     pub label: Option<(String, String)>,
+    /// The maximum number of tasks in a page.
     pub limit: Option<usize>,
-    /// Of the page before.
+    /// The `next_page_token` of the previous page.
     pub page_token: Option<String>,
-    /// Answer from what the node has, which may be a little old.
+    /// Read from the responding node's local state, which may be slightly out of date.
     pub stale: bool,
 }
 
@@ -98,19 +105,22 @@ fn state_text(state: TaskStatus) -> Result<&'static str> {
     }
 }
 
-/// How to delete a task.
+/// Options for [`Client::delete_task`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeleteTask {
+    /// What happens to the task's unfinished runs.
     pub runs: RunsOnDelete,
-    /// Only this version.
+    /// Delete the task only if it is at this version.
     pub version: Option<u32>,
 }
 
-/// What becomes of the live runs of a deleted task.
+/// What happens to the unfinished runs of a deleted task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RunsOnDelete {
+    /// The runs continue.
     #[default]
     Keep,
+    /// The runs are cancelled.
     Cancel,
 }
 
@@ -119,13 +129,13 @@ impl Client {
         self.namespace_path().literal("/tasks").segment(name)
     }
 
-    /// Creates or updates a task. A definition equal to the current one changes nothing.
+    /// Creates or updates a task. Writing a definition that equals the current one changes nothing.
     pub async fn put_task(&self, name: &str, spec: &TaskSpec, condition: Condition) -> Result<TaskWritten> {
         let call = Call::new(Method::PUT, self.task_path(name).finish(), Idempotency::Idempotent).json(spec)?;
         self.send(condition.apply(call)?).await?.json()
     }
 
-    /// Creates a task, named or not. With an idempotency key a lost answer is safe to ask for again.
+    /// Creates a task, with or without a name. With an idempotency key, the call is retried if its response is lost.
     pub async fn create_task(&self, task: &NamedTask, idempotency_key: Option<&str>) -> Result<TaskWritten> {
         let target = self.namespace_path().literal("/tasks").finish();
         let call =
@@ -133,9 +143,11 @@ impl Client {
         self.send(call).await?.json()
     }
 
-    /// Creates many tasks, up to [`campanile_model::limits::BATCH_TASKS`] at once. The answer has a line for each, in
-    /// order; some may be refused while others are written. With an idempotency key the same batch can be sent again: when an
-    /// answer was lost, or for lines that were refused for now. What was created stays as it is, and is answered again.
+    /// Creates up to [`campanile_model::limits::BATCH_TASKS`] tasks in one request. Returns one result for each task,
+    /// in order; some tasks may be rejected while others are created.
+    ///
+    /// With an idempotency key, the same batch can be sent again after a lost response, or to retry tasks that were
+    /// rejected temporarily. Tasks that were already created stay unchanged, and their results are returned again.
     pub async fn create_batch(&self, tasks: &[NamedTask], idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
         let mut body = Vec::new();
         for task in tasks {
@@ -147,7 +159,8 @@ impl Client {
         self.create_batch_raw(body.into(), idempotency_key).await
     }
 
-    /// [`create_batch`](Self::create_batch) of lines that are JSON already, each ended by a newline.
+    /// Like [`create_batch`](Self::create_batch), for tasks that are already serialized: one JSON object on each line,
+    /// each ending in a newline.
     pub async fn create_batch_raw(&self, lines: Bytes, idempotency_key: Option<&str>) -> Result<Vec<BatchLine>> {
         let target = self.namespace_path().literal("/tasks:batch").finish();
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).raw("application/x-ndjson", lines);
@@ -160,17 +173,19 @@ impl Client {
         )
     }
 
+    /// Returns a task, by name or id.
     pub async fn get_task(&self, name: &str) -> Result<TaskView> {
         self.send(Call::get(self.task_path(name).finish())).await?.json()
     }
 
+    /// Returns one page of the tasks that match the query.
     pub async fn list_tasks(&self, query: &TaskQuery) -> Result<Page<TaskView>> {
         let target = query.append(self.namespace_path().literal("/tasks"))?.finish();
         self.send(Call::get(target)).await?.json()
     }
 
-    /// Deletes a task. When an answer was lost and the call repeated, a task that is gone by then is reported as
-    /// `task_not_found`.
+    /// Deletes a task. If a response is lost and the call is retried, it may fail with `task_not_found` because the
+    /// first try succeeded.
     pub async fn delete_task(&self, name: &str, options: DeleteTask) -> Result<TaskWritten> {
         let runs = (options.runs == RunsOnDelete::Cancel).then_some("cancel");
         let target = self.task_path(name).query("runs", runs).finish();
@@ -178,34 +193,37 @@ impl Client {
         self.send(options.version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
-    /// Pauses a task; with a version, only that one.
+    /// Pauses a task. With `version`, only if the task is at that version.
     pub async fn pause_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
         let call = Call::new(Method::POST, self.task_path(name).literal("/pause").finish(), Idempotency::Idempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
-    /// Resumes a task; with a version, only that one.
+    /// Resumes a paused task. With `version`, only if the task is at that version.
     pub async fn resume_task(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
         let call = Call::new(Method::POST, self.task_path(name).literal("/resume").finish(), Idempotency::Idempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
-    /// Resumes a task. A one-shot that came due during the pause is recorded as paused instead of firing.
+    /// Like [`resume_task`](Self::resume_task), but a one-time task that came due during the pause is recorded as
+    /// paused instead of firing.
     pub async fn resume_task_skipping(&self, name: &str, version: Option<u32>) -> Result<TaskWritten> {
         let target = self.task_path(name).literal("/resume").query("skip", Some(true)).finish();
-        // The task may have finished with the first call, and a second call would be refused for that.
+        // The first call may finish the task, and a retry would then be rejected.
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent);
         self.send(version.map_or(Condition::None, Condition::Version).apply(call)?).await?.json()
     }
 
-    /// Fires a task now, beside its schedules. With an idempotency key a lost answer is safe to ask for again.
+    /// Fires a task now, in addition to its schedules. With an idempotency key, the call is retried if its response is
+    /// lost.
     pub async fn trigger_task(&self, name: &str, idempotency_key: Option<&str>) -> Result<Triggered> {
         let target = self.task_path(name).literal("/trigger").finish();
         let call = Call::new(Method::POST, target, Idempotency::NonIdempotent).idempotency_key(idempotency_key)?;
         self.send(call).await?.json()
     }
 
-    /// The same with a payload in the place of the task's.
+    /// Like [`trigger_task`](Self::trigger_task), with overrides for this run, such as a payload that replaces the
+    /// task's.
     pub async fn trigger_task_with(
         &self,
         name: &str,
@@ -217,20 +235,20 @@ impl Client {
         self.send(call.json(request)?).await?.json()
     }
 
-    /// The occurrences to come of a task, after an instant or from now on.
+    /// Returns a task's next `count` occurrences after the time `after`, or from now.
     pub async fn preview_task(&self, name: &str, count: usize, after: Option<Timestamp>) -> Result<Preview> {
         let target =
             self.task_path(name).literal("/preview").query("count", Some(count)).query("after", after).finish();
         self.send(Call::get(target)).await?.json()
     }
 
-    /// The occurrences that a definition would have. Writes nothing.
+    /// Returns the occurrences that a definition would have, without creating a task.
     pub async fn preview(&self, spec: &TaskSpec, count: usize, after: Option<Timestamp>) -> Result<Preview> {
         let task = NamedTask { name: None, state: None, decided_until: None, spec: spec.clone() };
         self.preview_named(&task, count, after).await
     }
 
-    /// The same under a name, which chooses the times that `~` and `jitter` leave open.
+    /// Like [`preview`](Self::preview), for a named task. The name determines the times that `~` and `jitter` choose.
     pub async fn preview_named(&self, task: &NamedTask, count: usize, after: Option<Timestamp>) -> Result<Preview> {
         let target =
             self.namespace_path().literal("/preview").query("count", Some(count)).query("after", after).finish();

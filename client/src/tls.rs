@@ -1,4 +1,4 @@
-//! TLS to nodes that speak it. The simulated build has none.
+//! TLS for connections to `https` endpoints. The simulated build has no TLS.
 
 use std::io;
 
@@ -6,14 +6,14 @@ use tokio::net::TcpStream;
 
 use crate::error::Result;
 
-/// What requests travel over.
+/// A plain or TLS connection to a node.
 pub(crate) enum Socket {
     Plain(TcpStream),
     #[cfg(not(madsim))]
     Secure(Box<tokio_rustls::client::TlsStream<TcpStream>>),
 }
 
-/// Whom a client believes.
+/// The client's TLS configuration: which certificates it trusts.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     #[cfg(not(madsim))]
@@ -33,7 +33,7 @@ impl Tls {
 
 #[cfg(not(madsim))]
 impl Tls {
-    /// Those whom the web trusts, or those whose certificates are in this PEM text.
+    /// Trusts the certificates in the PEM text `ca`, or the public web roots if there is none.
     pub fn new(ca: Option<&str>) -> Result<Self> {
         use campanile_seam::tls::{server_verifier, without_boms};
         use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -69,7 +69,7 @@ impl Tls {
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Socket> {
         use tokio_rustls::rustls::pki_types::ServerName;
         use tokio_rustls::rustls::{Error, InvalidMessage};
-        // An IPv6 address stands in brackets.
+        // Strip the brackets of an IPv6 address.
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = tokio_rustls::TlsConnector::from(self.config.clone());

@@ -1,7 +1,7 @@
-//! How requests travel: over sockets, or to a node in this process. Under hyper lie a connector, the stream it makes and the
-//! executor its connections run on; they are our own because hyper-util's do not run in the simulator.
+//! Carries requests over sockets, or to a node in this process. The connector, stream and executor that hyper needs are
+//! implemented here, because those of hyper-util do not run in the simulator.
 //!
-//! This module must never know what is asked, and never retries.
+//! This module must never interpret a request or retry it.
 
 use std::convert::Infallible;
 use std::io;
@@ -28,7 +28,7 @@ use crate::tls::{Socket, Tls};
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Takes requests where they are answered.
+/// Delivers a request and returns its response.
 #[derive(Debug)]
 pub(crate) enum Transport {
     Sockets(Box<Client<Connector, Full<Bytes>>>),
@@ -36,9 +36,10 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
-    /// A pooled HTTP/1.1 client. Idle connections are dropped before a node would drop them (30 s), because a request that
-    /// meets a connection just closed by the other side has an unknown outcome.
-    /// `ca` are the certificates that are believed instead of the web's. Fails if there are none in it.
+    /// Creates a pooled HTTP/1.1 client. It closes idle connections before a node would (30 s), because a request sent
+    /// on a connection that the node has just closed has an unknown outcome.
+    ///
+    /// The certificates in `ca` are trusted instead of the public web roots. Fails if `ca` contains no certificate.
     pub fn sockets(
         connect_timeout: Duration,
         connections_per_endpoint: usize,
@@ -52,7 +53,7 @@ impl Transport {
         Ok(Self::Sockets(Box::new(client)))
     }
 
-    /// Calls what answers requests.
+    /// Creates a transport that calls a service in this process.
     pub fn in_process<S, B>(service: S) -> Self
     where
         S: tower::Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
@@ -117,12 +118,12 @@ impl tower::Service<Uri> for Connector {
         let (limit, tls) = (self.connect_timeout, self.tls.clone());
         Box::pin(async move {
             let authority = uri.authority().ok_or_else(|| io::Error::other("the endpoint names no host"))?;
-            // An IPv6 address stands in brackets, which is what the resolver expects of `host:port`.
+            // An IPv6 host keeps its brackets, which the resolver expects in `host:port`.
             let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
             let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
             let connecting = async {
                 let socket = TcpStream::connect(format!("{}:{port}", authority.host())).await?;
-                // Small requests must not wait for the acknowledgement of the one before.
+                // Disable Nagle's algorithm, which would delay small requests.
                 socket.set_nodelay(true)?;
                 if is_secure { tls.connect(authority.host(), socket).await } else { Ok(Socket::Plain(socket)) }
             };
@@ -134,7 +135,7 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// The same call on whatever lies under a stream.
+/// Evaluates the same expression for either kind of socket.
 macro_rules! on_socket {
     ($from:expr, $socket:ident => $call:expr) => {
         match $from {
@@ -145,7 +146,7 @@ macro_rules! on_socket {
     };
 }
 
-/// A socket that passes a flush on only when something was written: the simulator sends a message for every flush.
+/// A socket that forwards a flush only after a write, because the simulator sends a message for every flush.
 pub(crate) struct Stream {
     socket: Socket,
     unflushed: bool,

@@ -1,4 +1,4 @@
-//! The codec: log entries as bytes and back, per command or line.
+//! Benchmarks encoding and decoding of log entries, per command or item.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -17,7 +17,7 @@ fn next(n: u64) -> Next {
     Next { scheduled_at: at, due_at: at }
 }
 
-/// Fires of recurring tasks.
+/// Builds an entry that fires recurring tasks.
 fn fires() -> Entry {
     let item = |n| FireItem {
         task: TaskId(1 << 40 | n),
@@ -29,7 +29,7 @@ fn fires() -> Entry {
     Entry { time: START, commands: vec![Command::Fire { lines: (0..ITEMS).map(item).collect() }] }
 }
 
-/// The benchmark's task, submitted so many times.
+/// Builds an entry that creates one-time webhook tasks.
 fn puts() -> Entry {
     let target = Target::Http(HttpTarget {
         url: "http://127.0.0.1:9000/hook".into(),

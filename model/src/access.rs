@@ -1,7 +1,7 @@
-//! Who may do what: rights, the roles that bundle them, tokens with what they are granted, and who is behind a command.
+//! Authorization: permissions, roles, tokens and their grants, secrets, audit rows, and the actor behind a command.
 //!
-//! The node that is asked and the leader come to the same answer here, from rows of the replicated state. Nothing in it knows a secret:
-//! of a token there is a hash.
+//! The node that receives a request and the leader both check permissions with this code, from replicated rows, and so
+//! reach the same result. This module never sees a token's secret, only its hash.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use strum::VariantArray;
 use crate::codec::{Extended, Versioned, decode_extended, encode_extended};
 use crate::{Code, Command, RunSource, Target, Timestamp};
 
-/// Something that one may be allowed to do. Every route asks for one.
+/// A permission. Every route requires one.
 #[derive(
     Clone,
     Copy,
@@ -37,29 +37,29 @@ use crate::{Code, Command, RunSource, Target, Timestamp};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Right {
-    /// See tasks, runs, queues, workers, events and logs.
+    /// Read tasks, runs, queues, workers, events and logs.
     Read,
     /// Create, change, pause and delete tasks.
     Write,
     /// Trigger, retry, cancel and prioritize runs.
     Run,
-    /// Have tasks run commands on nodes.
+    /// Create tasks that run commands on nodes.
     Exec,
-    /// Claim runs from queues, and say how they went.
+    /// Claim runs from queues and report their results.
     Work,
-    /// Set and pause queues, order workers about, clear away dead letters, set secrets.
+    /// Configure and pause queues, pause and drain workers, purge dead letters, and set secrets.
     Operate,
-    /// See how the cluster is, and its metrics.
+    /// Read the cluster's status and metrics.
     Observe,
     /// Create and delete namespaces.
     Namespaces,
-    /// Change who is a member of the cluster, and who leads it.
+    /// Change the cluster's membership and transfer leadership.
     Cluster,
     /// Create and revoke tokens, and change roles.
     Access,
-    /// See who has done what, and what was refused to whom.
+    /// Read the audit log, including denied requests.
     Audit,
-    /// Have webhooks go into networks that are denied to others.
+    /// Create tasks whose webhooks may reach networks that are otherwise denied.
     Reach,
 }
 
@@ -70,7 +70,7 @@ impl Right {
         self.into()
     }
 
-    /// Whether it is about the whole cluster. Who has a role for one namespace does not have it.
+    /// Returns whether the permission applies to the whole cluster. A grant for a single namespace never confers it.
     pub fn is_cluster_wide(self) -> bool {
         matches!(self, Self::Observe | Self::Namespaces | Self::Cluster | Self::Access | Self::Audit)
     }
@@ -82,7 +82,7 @@ impl fmt::Display for Right {
     }
 }
 
-/// Roles that there always are, and what each may do.
+/// The built-in roles and their permissions.
 pub const ROLES: [(&str, &[Right]); 5] = [
     ("viewer", &[Right::Read, Right::Observe]),
     ("submitter", &[Right::Read, Right::Write, Right::Run]),
@@ -91,16 +91,16 @@ pub const ROLES: [(&str, &[Right]); 5] = [
     ("admin", Right::ALL),
 ];
 
-/// The rights of a role that there always is.
+/// Returns the permissions of a built-in role.
 pub fn built_in_role(name: &str) -> Option<&'static [Right]> {
     ROLES.iter().find(|(role, _)| *role == name).map(|(_, rights)| *rights)
 }
 
-/// A role that somebody has made.
+/// A user-defined role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     pub rights: Vec<Right>,
-    /// A token made by a caller with this role must expire no later than the caller. From [`crate::Level::V16`] on.
+    /// A token created by a caller with this role must expire no later than the caller. From [`crate::Level::V16`] on.
     pub tokens_expire_with_maker: bool,
 }
 
@@ -123,21 +123,21 @@ impl Versioned for Role {
     const NAME: &'static str = "role";
 }
 
-/// A role, and where it holds.
+/// A role and the scope in which it applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
     pub role: String,
-    /// In this namespace only. Without one, in all of them and for the cluster itself.
+    /// Limits the grant to this namespace. If absent, the grant applies to all namespaces and to the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Runs may be claimed from these queues only. Without any, from all.
+    /// Limits claims to these queues. If absent, all queues are allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "non_empty_queues")]
     pub queues: Vec<String>,
 }
 
-/// Who makes a list of queues and finds none does not mean all of them.
+/// Rejects an explicitly empty list, so that a generated list that comes out empty does not grant all queues.
 fn non_empty_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let queues = Vec::<String>::deserialize(deserializer)?;
     if queues.is_empty() {
@@ -146,21 +146,22 @@ fn non_empty_queues<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<St
     Ok(queues)
 }
 
-/// What a token's secret comes to (SHA-256).
+/// The SHA-256 hash of a token's secret.
 pub type SecretHash = [u8; 32];
 
-/// A token, by its name.
+/// A token's row, keyed by the token's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessToken {
     pub hash: SecretHash,
     pub grants: Vec<Grant>,
     pub created_at: Timestamp,
-    /// See [`Actor::name`]. If he was let in by a token that somebody had made with another one, that is who made the first.
+    /// The creator's [`Actor::name`]. For a chain of tokens that created each other, this is the first caller in the
+    /// chain that is not configured in the nodes' files.
     pub created_by: String,
     pub expires_at: Option<Timestamp>,
-    /// To within some minutes.
+    /// When the token was last used, accurate to a few minutes.
     pub used_at: Option<Timestamp>,
-    /// If a token made this token: the callers in the chain that led to it, the direct maker last. At most
+    /// If another token created this one: the chain of creators, the direct creator last. At most
     /// [`crate::limits::TOKEN_MAKERS`], from [`crate::Level::V16`] on.
     pub makers: Vec<String>,
 }
@@ -198,27 +199,27 @@ impl Versioned for AccessToken {
 }
 
 impl AccessToken {
-    /// Whether a caller made it, directly or through other tokens.
+    /// Returns whether `maker` created this token, directly or through other tokens.
     pub fn descends_from(&self, maker: &str) -> bool {
         self.created_by == maker || self.makers.iter().any(|name| name == maker)
     }
 
-    /// Who answers for what is done with it. Nobody does for tokens of those who are trusted with the whole cluster, because they
-    /// stand in the nodes' own files.
+    /// Returns the caller who is accountable for this token's use. Returns `None` if the creator is configured in the
+    /// nodes' files, and so is trusted with the whole cluster.
     pub fn maker(&self) -> Option<&str> {
         let is_accountable = ["token:", "jwt:"].iter().any(|kind| self.created_by.starts_with(kind));
         is_accountable.then_some(&self.created_by)
     }
 }
 
-/// What somebody may do, with the rights of every role filled in.
+/// A caller's effective permissions, with every role resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rights {
     All,
     Granted(Vec<ResolvedGrant>),
 }
 
-/// See [`Grant`].
+/// A [`Grant`] whose role is resolved to its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedGrant {
     pub rights: Vec<Right>,
@@ -233,11 +234,12 @@ impl ResolvedGrant {
 }
 
 impl Rights {
-    /// Of these grants. A role that is gone has no rights.
+    /// Resolves grants, looking up user-defined roles with `role`. A deleted role has no permissions.
     pub fn of<E>(grants: &[Grant], role: impl Fn(&str) -> Result<Option<Role>, E>) -> Result<Self, E> {
         let resolve = |grant: &Grant| {
             let rights = match built_in_role(&grant.role) {
-                // Which networks are closed to webhooks the cluster says: for one namespace it takes a role that names this right.
+                // Denied networks are cluster policy, so a built-in role confers `reach` only in a cluster-wide grant.
+                // A namespace grant needs a user-defined role that lists it.
                 Some(rights) => {
                     let applies = |right: &Right| *right != Right::Reach || grant.namespace.is_none();
                     rights.iter().copied().filter(applies).collect()
@@ -249,26 +251,27 @@ impl Rights {
         Ok(Self::Granted(grants.iter().map(resolve).collect::<Result<_, E>>()?))
     }
 
-    /// These, in all namespaces and for the cluster, from all queues.
+    /// Grants `rights` for the cluster and for all namespaces and queues.
     pub fn everywhere(rights: Vec<Right>) -> Self {
         Self::Granted(vec![ResolvedGrant { rights, namespace: None, queues: Vec::new() }])
     }
 
-    /// Whether they include this one in a namespace; without one, for the cluster.
+    /// Returns whether the caller has `right` in a namespace, or for the cluster if `namespace` is `None`.
     pub fn may(&self, right: Right, namespace: Option<&str>) -> bool {
         let Self::Granted(grants) = self else { return true };
         let namespace = namespace.filter(|_| !right.is_cluster_wide());
         grants.iter().any(|grant| grant.rights.contains(&right) && grant.applies_in(namespace))
     }
 
-    /// Whether a namespace is any business of theirs. Of others they are not told that there are any.
+    /// Returns whether the caller has any permission in a namespace. The existence of other namespaces is hidden from
+    /// the caller.
     pub fn can_see(&self, namespace: &str) -> bool {
         let Self::Granted(grants) = self else { return true };
         let is_namespaced = |right: &Right| !right.is_cluster_wide();
         grants.iter().any(|grant| grant.applies_in(Some(namespace)) && grant.rights.iter().any(is_namespaced))
     }
 
-    /// Whether runs may be claimed from a queue.
+    /// Returns whether the caller may claim runs from a queue.
     pub fn may_work(&self, namespace: &str, queue: &str) -> bool {
         let Self::Granted(grants) = self else { return true };
         grants.iter().any(|grant| {
@@ -277,7 +280,8 @@ impl Rights {
         })
     }
 
-    /// Whether they include all of others': nobody gives what he does not have.
+    /// Returns whether these permissions include all of `others`. A caller may grant only permissions that the caller
+    /// has.
     pub fn cover(&self, others: &Self) -> bool {
         let Self::Granted(own_grants) = self else { return true };
         let Self::Granted(others) = others else { return false };
@@ -292,42 +296,44 @@ impl Rights {
             other.rights.iter().all(|right| match right {
                 Right::Work if other.queues.is_empty() => may_work(None),
                 Right::Work => other.queues.iter().all(|queue| may_work(Some(queue))),
-                // A right of the cluster is none in a namespace.
+                // A cluster-wide permission has no effect in a namespace grant.
                 right => (right.is_cluster_wide() && namespace.is_some()) || self.may(*right, namespace),
             })
         })
     }
 }
 
-/// Who is behind a command.
+/// The caller behind a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Actor {
-    /// `token:ci`, `file:admin` for a token that is in the nodes' files, `jwt:corp:anna` for one of an issuer, `cluster` for the nodes
-    /// themselves.
+    /// For example `token:ci`; `file:admin` for a token in the nodes' files; `jwt:corp:anna` for a token from an
+    /// issuer; `cluster` for the nodes themselves.
     pub name: String,
     /// The address that the request came from.
     pub from: Option<String>,
-    /// Why, if he says so.
+    /// The reason that the caller gave, if any.
     pub reason: Option<String>,
-    /// What he calls the request.
+    /// The request id that the caller gave, if any.
     pub request: Option<String>,
-    /// What an issuer of tokens says that he belongs to, of that what decides on his rights. Of a token of the cluster's own: which one it
-    /// was, as there may be others of its name later; and in the audit its [maker](AccessToken::maker).
+    /// For a token from an issuer: the caller's groups that affect permissions. For a cluster token: a value that
+    /// distinguishes it from later tokens of the same name and, in audit rows, its [creator](AccessToken::maker).
     pub groups: Vec<String>,
 }
 
-/// So many share the room of the audit, at most, of all whom one issuer vouches for, or whose tokens one caller has made.
+/// The number of audit buckets shared by all callers of one issuer, or by all tokens of one creator.
 const BUCKETS_PER_SOURCE: u64 = 64;
 
 impl Actor {
-    /// Whose room in the audit his rows take. Everybody has his own; but an issuer may give anybody as many names as he likes, and so
-    /// may who makes tokens, so that all of them together have few.
+    /// Returns the audit quota bucket that this actor's rows count against.
+    ///
+    /// Each actor normally has its own. An issuer or a token creator can produce any number of names, so all of those
+    /// share a few buckets.
     pub fn audit_bucket(&self) -> u64 {
-        // It may never change: every node has to find the same.
+        // This hash must never change: every node has to compute the same bucket.
         let hash = |text: &str| xxhash_rust::xxh3::xxh3_64(text.as_bytes());
         let source = match self.name.strip_prefix("jwt:").and_then(|name| name.split_once(':')) {
             Some((issuer, _)) => Some(issuer),
-            // What tells tokens of one name apart has no colon.
+            // Only the creator's name has a colon; the value that distinguishes tokens of the same name has none.
             None => self.groups.iter().map(String::as_str).find(|group| group.contains(':')),
         };
         match source {
@@ -339,25 +345,26 @@ impl Actor {
     }
 }
 
-/// A command, and who is behind it: the leader looks again whether he may.
+/// A command with its actor, so that the leader can check the actor's permissions again.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Authenticated {
     pub by: Actor,
     pub command: Command,
 }
 
-/// What a client's command is: what it takes to be allowed to, and what is written down of it.
+/// Describes a client's command: the permission that it requires and what the audit log records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditAction<'c> {
+    /// The action's name, such as `put_task`.
     pub did: &'static str,
     pub right: Right,
     pub namespace: Option<&'c str>,
-    /// The task, run, queue or whatever else it was done to.
+    /// The task, run, queue or other resource that the command acts on.
     pub to: String,
 }
 
 impl Command {
-    /// Nothing, of what only the cluster itself does.
+    /// Describes the command for authorization and audit. Returns `None` for commands that only the cluster issues.
     pub fn audit_action(&self) -> Option<AuditAction<'_>> {
         use Right::{Access, Namespaces, Operate, Run, Work, Write};
         let (did, right, namespace, to) = match self {
@@ -408,7 +415,7 @@ impl Command {
         Some(AuditAction { did, right, namespace: Some(namespace), to })
     }
 
-    /// What the task that it writes takes beside the right to write it.
+    /// Returns the permissions that a `PutTask` needs in addition to `write`.
     pub fn extra_rights(&self) -> Vec<Right> {
         let Self::PutTask(put) = self else { return Vec::new() };
         let is_exec = matches!(put.spec.target, Target::Exec(_));
@@ -416,7 +423,7 @@ impl Command {
         candidates.into_iter().filter_map(|(is_needed, right)| is_needed.then_some(right)).collect()
     }
 
-    /// The command itself, no matter who is behind it.
+    /// Returns the command without its [`Authenticated`] wrapper.
     pub fn inner(&self) -> &Self {
         if let Self::By(authenticated) = self { &authenticated.command } else { self }
     }
@@ -428,19 +435,19 @@ impl AuditAction<'_> {
     }
 }
 
-/// A secret of a namespace, sealed. Tasks name it; nobody reads it.
+/// A sealed secret of a namespace. Tasks refer to it by name, and the API never returns its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secret {
     pub value: String,
-    /// What it was before, and until when webhooks are signed with that, too.
+    /// The previous value, and until when webhooks are also signed with it.
     pub before: Option<(String, Timestamp)>,
     pub changed_at: Timestamp,
-    /// The only hosts that it may go to; see [`Secret::may_go_to`]. From [`crate::Level::V16`] on.
+    /// The only hosts that the secret may be sent to; see [`Secret::may_go_to`]. From [`crate::Level::V16`] on.
     pub hosts: Vec<String>,
 }
 
 impl Secret {
-    /// Whether the secret may be sent to a host, given in lower case, and port. Without a host it is for a command, which
+    /// Returns whether the secret may be sent to a host (in lower case) and port. `None` stands for a command, which
     /// could send it anywhere.
     pub fn may_go_to(&self, destination: Option<(&str, u16)>) -> bool {
         let allows = |allowed: &String| {
@@ -472,18 +479,20 @@ impl Versioned for Secret {
     const NAME: &'static str = "secret";
 }
 
-/// What is written down of something that was done, or refused.
+/// An audit record of an action that was performed or denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct AuditRow {
     pub by: Actor,
+    /// The action's name, such as `put_task`.
     pub did: String,
     pub namespace: Option<String>,
+    /// The resource that was acted on.
     pub to: String,
-    /// The task's version that came of it.
+    /// The task version that the action produced.
     pub version: Option<u32>,
-    /// Why it was not done.
+    /// The error code, if the action was denied.
     pub refused: Option<Code>,
-    /// How often, one soon after the other.
+    /// How many times the action occurred in quick succession.
     pub count: u32,
 }
 
@@ -508,7 +517,7 @@ mod tests {
         (rights, namespace, queues).prop_map(|(rights, namespace, queues)| ResolvedGrant { rights, namespace, queues })
     }
 
-    /// Everything that can be asked, one by one: a right in a namespace and, of work, from a queue.
+    /// Expands grants into every allowed combination of permission, namespace and (for `work`) queue.
     fn expand(grants: &[ResolvedGrant]) -> Vec<(Right, Option<&'static str>, Option<&'static str>)> {
         let mut all = Vec::new();
         for grant in grants {
@@ -555,7 +564,7 @@ mod tests {
                     prop_assert_eq!(rights.may_work(namespace, queue), expected);
                 }
             }
-            // One who covers others may all that they may.
+            // A caller who covers other grants has every permission in them.
             if rights.cover(&Rights::Granted(others.clone())) {
                 for (right, namespace, queue) in expand(&others) {
                     let is_mine = expanded.contains(&(right, namespace, queue));

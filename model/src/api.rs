@@ -1,5 +1,5 @@
-//! The JSON that travels between clients and nodes, other than a task's definition ([`crate::TaskSpec`]). One type for both
-//! ends, so that server, SDK and command line cannot disagree.
+//! The JSON bodies that clients and nodes exchange, other than a task's definition ([`crate::TaskSpec`]). The server,
+//! the SDK and the CLI share these types, so they cannot disagree.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub use runs::*;
 pub use tasks::*;
 pub use work::*;
 
-/// A page of a list. An absent `next_page_token` means that this is the last.
+/// One page of a list. The last page has no `next_page_token`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Page<T> {
@@ -38,7 +38,7 @@ pub struct Page<T> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// Page that explains the code, served by every node.
+    /// The page that explains the code. Every node serves it.
     #[serde(rename = "type")]
     pub kind: String,
     pub title: String,
@@ -48,10 +48,10 @@ pub struct Problem {
     pub detail: String,
     /// Whether the same request can succeed later.
     pub retryable: bool,
-    /// Path of the field at fault.
+    /// The path of the invalid field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// Any other member a code's page documents.
+    /// Further members, documented on the code's page.
     #[serde(flatten)]
     pub extra: BTreeMap<String, serde_json::Value>,
 }

@@ -1,9 +1,10 @@
-//! The one place that knows how rows, log entries and peer messages become bytes.
+//! The binary encoding of rows, log entries and peer messages. No other module knows the format.
 //!
-//! bincode 2 with fixed configuration behind a version byte: the format is not self-describing, so the byte says which
-//! form of the type follows. When a struct changes, its old form stays beside it as `V1`. The feature level says which of
-//! the two is written, so that builds that know both write the same bytes, and one that knows only the old one reads them.
-//! A reader takes the current form and the one before, and refuses every other by name.
+//! A value is a version byte followed by bincode 2 with a fixed configuration. The format is not self-describing, so
+//! the byte says which version of the type follows. When a struct changes, its previous version stays supported. The
+//! feature level decides which of the two is written, so that builds that know both write the same bytes, and a build
+//! that knows only the old one can read them. A reader accepts the current and the previous version, and rejects any
+//! other with an error that names the type.
 
 use bincode::de::read::Reader;
 use bincode::de::{BorrowDecoder, Decoder};
@@ -14,7 +15,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 use crate::Level;
 
-/// No value is larger than this; a length that claims more is refused before anything is allocated for it.
+/// The maximum size of a value. A larger length prefix is rejected before anything is allocated.
 pub const MAX_ENCODED_BYTES: usize = 64 << 20;
 
 type Config = bincode::config::Configuration<
@@ -26,19 +27,19 @@ const CONFIG: Config = bincode::config::standard().with_big_endian().with_limit:
 
 /// A type with a version byte in front of its encoding.
 pub trait Versioned: Encode + Decode<()> {
-    /// What the type is called in error messages.
+    /// The type's name in error messages and format fixtures.
     const NAME: &'static str;
     /// The newest version that this build writes.
     const VERSION: u8 = 1;
-    /// The feature level from which it is written. Below, the version before it is.
+    /// The feature level from which `VERSION` is written. Lower levels write the previous version.
     const SINCE: Level = Level::FIRST;
 
-    /// Appends the form before the current one. A type with a first version only is never asked.
+    /// Appends the previous version's encoding. Never called for a type with only one version.
     fn encode_previous(&self, _out: &mut Vec<u8>) {
         unreachable!("{} has had one form", Self::NAME)
     }
 
-    /// Reads the form before the current one.
+    /// Decodes the previous version.
     fn decode_previous(_body: &[u8]) -> Result<Self, CodecError> {
         Err(CodecError::Version { name: Self::NAME, found: Self::VERSION - 1, known: Self::VERSION })
     }
@@ -56,7 +57,7 @@ pub enum CodecError {
     Trailing { name: &'static str, excess: usize },
 }
 
-/// The version of a type that is written at a feature level.
+/// Returns the version of a type that is written at a feature level.
 pub fn version_at<T: Versioned>(level: Level) -> u8 {
     T::VERSION - u8::from(level < T::SINCE)
 }
@@ -71,13 +72,14 @@ pub fn encode_into<T: Versioned>(value: &T, level: Level, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a body without version byte, as [`Versioned::encode_previous`] does for an old form.
+/// Appends a body without a version byte, as [`Versioned::encode_previous`] needs.
 pub fn encode_body<T: Encode>(value: &T, out: &mut Vec<u8>) {
     // Encoding into memory fails only for types that refuse to be encoded; none of ours do.
     bincode::encode_into_std_write(value, out, CONFIG).expect("encoding into memory cannot fail");
 }
 
-/// For a type whose last field is new, or whose last ones are (a tuple): the form before, which ends in front of them.
+/// Appends `value` without its trailing field or tuple of fields, `last`. This gives the previous version of a type
+/// that has only gained fields at its end.
 pub fn encode_without<T: Encode, L: Encode>(value: &T, last: &L, out: &mut Vec<u8>) {
     let mut tail = Vec::new();
     encode_body(last, &mut tail);
@@ -85,15 +87,17 @@ pub fn encode_without<T: Encode, L: Encode>(value: &T, last: &L, out: &mut Vec<u
     out.truncate(out.len() - tail.len());
 }
 
-/// Reads such a form: in all of them the field is this.
+/// Decodes what [`encode_without`] wrote, using `last` as the value of the missing fields.
 pub fn decode_with<T: Decode<()>, L: Encode>(name: &'static str, body: &[u8], last: &L) -> Result<T, CodecError> {
     let mut padded = body.to_vec();
     encode_body(last, &mut padded);
     decode_body(name, &padded)
 }
 
-/// The last field of a row that once ended before it. While it holds nothing, nothing is written, and a build that does not
-/// know it reads the row; so it may hold something only from the feature level on that brought it.
+/// An optional field appended to the end of an existing row.
+///
+/// `None` writes no bytes, so a build that does not know the field can still read the row. The field may therefore be
+/// `Some` only from the feature level that introduced it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trailing<T>(pub Option<Box<T>>);
 
@@ -136,11 +140,13 @@ impl<'de, Context, T: Decode<Context>> BorrowDecode<'de, Context> for Trailing<T
     }
 }
 
-/// In front of a value with fields that its first form did not have. Neither a number nor a yes or no begins with this byte,
-/// and each of these types begins with one of them, or with a list's length.
+/// Marks a value that has extension fields. No encoded number, boolean or list length starts with this byte, and every
+/// extended type starts with one of those.
 const EXTENDED_MARKER: u8 = 255;
 
-/// The same for a type that lies within others: while there is no more than its first form had, just that is written.
+/// Encodes a value with optional extension fields. Unlike [`Trailing`], this also works for a value nested in another.
+///
+/// Without `extra`, the bytes are exactly those of `base`, so older builds can read them.
 pub(crate) fn encode_extended<E: Encoder>(
     encoder: &mut E,
     base: &impl Encode,
@@ -152,6 +158,7 @@ pub(crate) fn encode_extended<E: Encoder>(
     extra.encode(encoder)
 }
 
+/// Decodes what [`encode_extended`] wrote.
 pub(crate) fn decode_extended<D: Decoder, A: Decode<D::Context>, B: Decode<D::Context>>(
     decoder: &mut D,
 ) -> Result<(A, Option<B>), DecodeError> {
@@ -163,7 +170,8 @@ pub(crate) fn decode_extended<D: Decoder, A: Decode<D::Context>, B: Decode<D::Co
     Ok((base, if has_extra { Some(B::decode(decoder)?) } else { None }))
 }
 
-/// The same for a value that is written where no type of its own is.
+/// A base value and its optional extension, encoded as by [`encode_extended`]. Used for fields that have no type of
+/// their own.
 #[derive(Default)]
 pub(crate) struct Extended<A, B>(pub A, pub Option<B>);
 
@@ -186,10 +194,10 @@ pub fn encode<T: Versioned>(value: &T, level: Level) -> Vec<u8> {
     out
 }
 
-/// How many bytes values take inside of an encoding, each after the other.
+/// Returns the encoded size of a slice of values, in bytes.
 pub fn encoded_len<T: Encode>(values: &[T]) -> usize {
     let mut size = SizeWriter::default();
-    // It fails as rarely as encoding into memory does.
+    // Like encoding into memory, this cannot fail for our types.
     bincode::encode_into_writer(values, &mut size, CONFIG).expect("encoding into memory cannot fail");
     size.bytes_written
 }
@@ -201,7 +209,7 @@ pub fn decode<T: Versioned>(bytes: &[u8]) -> Result<T, CodecError> {
     if version == T::VERSION { decode_body(T::NAME, body) } else { T::decode_previous(body) }
 }
 
-/// Whether [`decode`] knows the version in front of these bytes, without decoding them.
+/// Checks that [`decode`] supports the version byte, without decoding the rest.
 pub fn check_version<T: Versioned>(bytes: &[u8]) -> Result<(), CodecError> {
     let &found = bytes.first().ok_or(CodecError::Empty { name: T::NAME })?;
     // The current version and the one before it, if there was one.
@@ -211,7 +219,7 @@ pub fn check_version<T: Versioned>(bytes: &[u8]) -> Result<(), CodecError> {
     Err(CodecError::Version { name: T::NAME, found, known: T::VERSION })
 }
 
-/// Reads a body without version byte, as [`Versioned::decode_previous`] does for an old form.
+/// Decodes a body without a version byte, as [`Versioned::decode_previous`] needs.
 pub fn decode_body<T: Decode<()>>(name: &'static str, body: &[u8]) -> Result<T, CodecError> {
     let (value, used) =
         bincode::decode_from_slice(body, CONFIG).map_err(|source| CodecError::Malformed { name, source })?;

@@ -1,10 +1,10 @@
-//! What is written to the log, and what `apply` answers.
+//! The commands that are written to the Raft log, and the replies of `apply`.
 //!
-//! A command is made in two steps. The node that takes the request fills in what the client asked for. The leader then
-//! *prepares* it at the entry's time: it adds everything that needs a clock, a schedule or a random draw (the fields
-//! called `prepared`), because `apply` may use none of these. Each prepared field is guarded: `apply` compares what it
-//! was computed from with the state it finds and answers [`Code::Conflict`] when they differ, upon which the leader
-//! prepares again.
+//! A command is built in two steps. The node that receives the request fills in what the client asked for. The leader
+//! then *prepares* the command at the entry's time: it adds everything that needs a clock, a schedule or a random
+//! number (the fields called `prepared`), because `apply` may use none of these. Each prepared field is conditional:
+//! `apply` compares the state that it was computed from with the current state and replies [`Code::Conflict`] if they
+//! differ. The leader then prepares the command again.
 //!
 //! [`Code::Conflict`]: crate::Code::Conflict
 
@@ -26,10 +26,10 @@ pub use reply::*;
 pub use task::*;
 pub use work::*;
 
-/// A log entry: commands that share one place in the log, one time and one fsync.
+/// A log entry: commands that share one log index, one timestamp and one fsync.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Entry {
-    /// The leader's clock, never before the time of the entry before it.
+    /// The leader's clock, never earlier than the previous entry's time.
     pub time: Timestamp,
     pub commands: Vec<Command>,
 }
@@ -40,7 +40,7 @@ impl Versioned for Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, strum::IntoStaticStr, strum::VariantNames)]
 pub enum Command {
-    /// Create or update a task.
+    /// Creates or updates a task.
     PutTask(Box<PutTask>),
     PauseTask(PauseTask),
     ResumeTask(ResumeTask),
@@ -50,138 +50,142 @@ pub enum Command {
         namespace: String,
         run: RunId,
     },
-    /// Occurrences decided: fired, or entered in the ledger as not fired.
+    /// Decides occurrences: each one fires, or is recorded in the ledger as not fired.
     Fire {
         lines: Vec<FireItem>,
     },
-    /// Attempts that ended.
+    /// Records the outcomes of attempts.
     Outcomes {
         lines: Vec<OutcomeItem>,
     },
-    /// Attempts to be made: retries that are due, and repeats of attempts whose owner was lost.
+    /// Advances runs without a client's request: starts due retries, repeats attempts whose owner was lost, and so on.
+    /// See [`AttemptAction`].
     Attempts {
         lines: Vec<AttemptItem>,
     },
-    /// A node is there and ready to deliver; `shards` are moved as listed. Here and below, what would be left with a node
-    /// that is not up moves on to one that is.
+    /// Marks a node as ready to deliver, and moves `shards` as listed. In every command that moves shards, a shard that
+    /// would end up on a node that is not up goes to one that is.
     NodeUp {
         node: NodeId,
         incarnation: u64,
         shards: Vec<(ShardId, NodeId)>,
     },
-    /// A node's lease has ended: its attempts are void; `shards` are moved as listed.
+    /// Marks a node as lost because its lease has ended: fences its attempts, and moves `shards` as listed.
     NodeLost {
         node: NodeId,
         shards: Vec<(ShardId, NodeId)>,
     },
-    /// Every timer before `before` has been decided; its rows in the time index go.
+    /// Deletes the time index rows before `before`. All of those timers have been processed.
     TrimTimers {
         before: Timestamp,
     },
-    /// Folds the task's ledger lines scheduled before `before` into its counters and drops their runs,
-    /// at most `max_lines` of them, and none that belongs to a live run.
+    /// Compacts the task's ledger entries scheduled before `before` into its counters and deletes their runs. Handles
+    /// at most `max_lines` entries, and none that belongs to a live run.
     TrimLedger {
         task: TaskId,
         before: Timestamp,
         max_lines: u32,
     },
-    /// Removes what is left of a finished or deleted task that has no live run, at most `max_lines` ledger lines at a
-    /// time, the task itself last.
+    /// Deletes the remains of a finished or deleted task that has no live run: at most `max_lines` ledger entries at a
+    /// time, and the task itself last.
     ExpireTask {
         task: TaskId,
         max_lines: u32,
     },
-    /// A member is about to be removed for good: its id is remembered, so that it is never used again.
+    /// Records that a member is about to be removed permanently, so that its id is never reused.
     NodeRemoved {
         node: NodeId,
     },
-    /// Forgets idempotency keys that expired before `before`, at most `max_keys` of them.
+    /// Deletes at most `max_keys` idempotency keys that expired before `before`.
     ExpireKeys {
         before: Timestamp,
         max_keys: u32,
     },
-    /// Shards are moved as listed, and nobody is fenced: a node that drains gives its own up. What it has been given
-    /// to deliver stays its own.
+    /// Moves shards as listed without fencing any node, as when a draining node gives up its shards. A node keeps the
+    /// attempts that were already assigned to it.
     MoveShards {
         shards: Vec<(ShardId, NodeId)>,
     },
-    /// Every member knows this level, the next one: from here on it counts.
+    /// Raises the feature level by one. Every member supports the new level.
     RaiseLevel {
         to: Level,
     },
-    /// Creates a namespace, if it is not there.
+    /// Creates a namespace if it does not exist.
     CreateNamespace {
         namespace: String,
     },
-    /// Removes an empty namespace, with at most `max_keys` of its idempotency keys at a time. With `force`, one that is not
-    /// empty is closed: it takes no new tasks, and goes when the node that closed it has removed the others.
+    /// Deletes an empty namespace, removing at most `max_keys` of its idempotency keys at a time.
+    ///
+    /// With `force`, a namespace that is not empty is closed instead: it accepts no new tasks, and is deleted once the
+    /// node that closed it has removed the existing ones.
     DeleteNamespace {
         namespace: String,
         force: bool,
         max_keys: u32,
     },
-    /// The task's occurrence that is due cannot be decided by this build: its timer rings again at `wake_at`. Nothing, if
-    /// the task has another version by now.
+    /// Postpones a task's timer to `wake_at`, because this build cannot decide the due occurrence. A no-op if the
+    /// task's version has changed.
     PostponeTimer {
         task: TaskId,
         version: u32,
         wake_at: Timestamp,
     },
-    /// Goes on with a namespace that is being deleted, as [`Command::DeleteNamespace`] does. Nothing, if there is none, or
-    /// one that was created since.
+    /// Continues deleting a closed namespace, as [`Command::DeleteNamespace`] does. A no-op if the namespace is gone or
+    /// has been recreated.
     FinishNamespace {
         namespace: String,
         max_keys: u32,
     },
-    /// Creates a queue, or gives it these settings.
+    /// Creates a queue or replaces its settings.
     PutQueue {
         namespace: String,
         queue: String,
         settings: QueueSettings,
     },
-    /// Removes a queue in which nothing waits, and of which no worker has a run.
+    /// Deletes a queue that has no waiting or leased runs.
     DeleteQueue {
         namespace: String,
         queue: String,
     },
     Claim(Box<Claim>),
+    /// A worker's heartbeat.
     Beat(Box<Beat>),
     Complete(Box<Complete>),
     RetryRun(Box<RetryRun>),
-    /// These runs are no dead letters any more. They stay as long as their tasks keep them.
+    /// Purges dead letters. The runs themselves stay for their tasks' retention.
     ForgetDead {
         namespace: String,
         runs: Vec<RunId>,
     },
-    /// These workers were heard, without anything else to be written.
+    /// Records these workers as seen, when there is nothing else to write for them.
     HearWorkers {
         workers: Vec<(WorkerName, AboutWorker)>,
     },
-    /// Forgets those of these workers that have not been heard for a day.
+    /// Deletes those of the listed workers that have not been seen for a day.
     ForgetWorkers {
         workers: Vec<WorkerName>,
     },
-    /// An operator pauses a worker, has it end, or lets it work again.
+    /// Sets a worker's mode: pause, drain or work.
     OrderWorker {
         worker: WorkerName,
         order: WorkerOrder,
     },
     StartRun(Box<StartRun>),
-    /// Cancels a run. A worker that has it, or a part of it, may end that by itself within this time.
+    /// Cancels a run with a grace period. A worker that holds the run, or a part of it, has `within` to end it.
     StopRun {
         namespace: String,
         run: RunId,
         within: Millis,
     },
-    /// Changes who goes before a run that has not ended, and whom it goes before.
+    /// Sets the priority of an unfinished run.
     PrioritizeRun {
         namespace: String,
         run: RunId,
         priority: i8,
     },
-    /// What somebody wants who has said who he is.
+    /// A command from an authenticated caller.
     By(Box<Authenticated>),
-    /// Refused if there is one of this name.
+    /// Creates a token. Rejected if the name is taken.
     CreateToken {
         name: String,
         token: Box<AccessToken>,
@@ -189,7 +193,7 @@ pub enum Command {
     RevokeToken {
         name: String,
     },
-    /// These were used since they were named here last.
+    /// Updates the last-use time of these tokens.
     UseTokens {
         names: Vec<String>,
     },
@@ -197,7 +201,7 @@ pub enum Command {
         namespace: String,
         name: String,
         secret: Box<Secret>,
-        /// The value as it is sealed now. Nothing is done, if it is another one.
+        /// The expected sealed value. If the stored value differs, the command does nothing.
         instead_of: Option<String>,
     },
     DeleteSecret {
@@ -212,16 +216,16 @@ pub enum Command {
         name: String,
         role: Role,
     },
-    /// Refused while a token has it.
+    /// Deletes a role. Rejected while a token is granted the role.
     DeleteRole {
         name: String,
     },
-    /// Writes down what was done beside the log, or refused before it.
+    /// Records audit rows for actions that did not go through the log, or were denied before reaching it.
     Audit {
         rows: Vec<AuditRow>,
     },
-    /// Removes rows of the audit, at most so many: those from before this instant and, where there are more than `kept`, the oldest of
-    /// the caller who has the most.
+    /// Deletes at most `max_rows` audit rows: those older than `before` and, while there are more than `kept`, the
+    /// oldest rows of the caller who has the most.
     TrimAudit {
         before: Timestamp,
         kept: u64,
@@ -231,14 +235,14 @@ pub enum Command {
         namespace: String,
         networks: NetworkRules,
     },
-    /// Puts secrets that stand in a version of a task, sealed by another key, in the places of those that are there.
+    /// Replaces the sealed secrets in a task version with the same secrets sealed by another key.
     SealTask {
         task: TaskId,
         version: u32,
-        /// What is there, and what comes in its place.
+        /// Pairs of the stored value and its replacement.
         sealed: Vec<(String, String)>,
     },
-    /// Begins the next attempt of a run that waits for it after a failed one.
+    /// Starts the next attempt of a retrying run without waiting for its backoff.
     RetryNow {
         namespace: String,
         run: RunId,
@@ -254,14 +258,15 @@ pub enum Command {
 }
 
 impl Command {
-    /// What there are, each under the name that it converts into.
+    /// Returns the names of all variants, as the conversion into `&str` gives them.
     pub fn names() -> &'static [&'static str] {
         <Self as strum::VariantNames>::VARIANTS
     }
 
-    /// The feature level from which it may be written to the log.
+    /// Returns the lowest feature level at which the command may be written to the log.
     pub fn since(&self) -> Level {
-        // Not by recursion: of `since().max(..)` rustc 1.95 makes a function that always answers the maximum, when it optimizes.
+        // Avoids recursion: with optimizations on, rustc 1.95 miscompiles `since().max(..)` to always return the
+        // maximum.
         let level = self.inner().inner_since();
         if matches!(self, Self::By(_)) { level.max(Level::ACCESS) } else { level }
     }
@@ -315,8 +320,11 @@ impl Command {
         }
     }
 
-    /// How much an entry is filled by it, in ids that applying it may give out and runs that it may end, at most: each line
-    /// one, and one more for a run that it promotes. A delete gives out none, but may look for runs to cancel in a whole ledger.
+    /// Returns how much of an entry's capacity the command uses: an upper bound on the ids that it allocates and the
+    /// runs that it ends.
+    ///
+    /// Each item counts once, and once more for a run that it promotes. A delete allocates no ids, but may scan a whole
+    /// ledger for runs to cancel.
     pub fn weight(&self) -> usize {
         match self {
             Self::Fire { lines } => 2 * lines.len(),
@@ -327,14 +335,14 @@ impl Command {
             Self::ExpireKeys { max_keys, .. }
             | Self::DeleteNamespace { max_keys, .. }
             | Self::FinishNamespace { max_keys, .. } => 2 + *max_keys as usize,
-            // A token for each, and a timer.
+            // A token and a timer for each run.
             Self::Claim(claim) => 2 + 2 * claim.max as usize,
             Self::Beat(beat) => 2 + beat.lines.len(),
             Self::Complete(complete) => 2 + 2 * complete.lines.len(),
             Self::ForgetDead { runs, .. } => 2 + runs.len(),
             Self::HearWorkers { workers } => 2 + workers.len(),
             Self::ForgetWorkers { workers } => 2 + workers.len(),
-            // A row of the audit.
+            // One more for the audit row.
             Self::By(authenticated) => 1 + authenticated.command.weight(),
             Self::UseTokens { names } => 2 + names.len(),
             Self::Audit { rows } => 2 + rows.len(),

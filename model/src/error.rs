@@ -1,5 +1,5 @@
-//! Why a request is refused, as a stable code. The HTTP face turns a code into its status and its page in
-//! `docs/errors/`; the state machine only ever returns codes, never text that differs between builds.
+//! Stable error codes for rejected requests. The HTTP layer maps each code to a status and to a page in `docs/errors/`.
+//! Replicated behaviour may depend on codes, but never on message text, which differs between builds.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ pub enum Code {
     InvalidSchedule,
     UnknownTimeZone,
     NeverOccurs,
-    // Named things.
+    // Missing resources.
     NamespaceNotFound,
     TaskNotFound,
     RunNotFound,
@@ -73,7 +73,7 @@ pub enum Code {
     SecretsUnavailable,
     // Tenancy.
     RateLimited,
-    // What failed for good.
+    // Dead letters and deduplication.
     NoDeadLetter,
     Deduplicated,
 }
@@ -81,12 +81,12 @@ pub enum Code {
 impl Code {
     pub const ALL: &[Self] = <Self as VariantArray>::VARIANTS;
 
-    /// The code as clients see it.
+    /// Returns the code as clients see it.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Whether the same request can succeed later without being changed.
+    /// Returns whether the same request can succeed later.
     pub fn is_retryable(self) -> bool {
         matches!(
             self,
@@ -114,13 +114,14 @@ impl fmt::Display for Code {
     }
 }
 
-/// A refusal: the code, and a message that names the thing and the limit. Lower-case fragment, no full stop.
+/// A rejected request: a code, and a message that names the resource and the limit. Messages start in lower case and
+/// have no final period.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct Rejection {
     pub code: Code,
     pub message: String,
-    /// The field of the request at fault, as a path (`schedules[0].cron`).
+    /// The path of the invalid field, such as `schedules[0].cron`.
     pub field: Option<String>,
 }
 
@@ -135,7 +136,7 @@ impl Rejection {
     }
 }
 
-/// What an error says, and what its causes say that it does not say itself.
+/// Formats an error with its chain of causes, skipping causes whose text is already included.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut message = error.to_string();
     let mut cause = error.source();

@@ -1,8 +1,8 @@
-//! What was ever written, so that every later build reads it: `tests/formats/`, a file for each crate that writes. For
-//! tests.
+//! Test support that checks that this build can read what earlier builds wrote. `tests/formats/` has one fixture file
+//! for each crate that encodes data.
 //!
-//! A line is a type's name, the feature level it was written at, and the bytes. A build adds what it writes
-//! (`UPDATE_GOLDEN=1`), and takes nothing away but calls between nodes that nobody makes any more.
+//! Each line holds a type's name, a feature level and the bytes written at that level. `UPDATE_GOLDEN=1` adds what this
+//! build writes. Never delete a line, except for peer calls that no build makes any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use crate::Level;
 use crate::codec::{self, CodecError, Versioned};
 
-/// Decodes, and encodes again at a level.
+/// Decodes a value and encodes it again at a feature level.
 type Recode = fn(&[u8], Level) -> Result<Vec<u8>, CodecError>;
 
-/// Fixtures of a crate. Dropping them unchecked proves nothing.
+/// The fixtures of one crate. Nothing is verified until [`Fixtures::check`] is called.
 #[must_use]
 pub struct Fixtures {
     path: PathBuf,
@@ -23,13 +23,13 @@ pub struct Fixtures {
 }
 
 impl Fixtures {
-    /// `root` is the workspace's folder, as the crate sees it.
+    /// `root` is the path of the workspace, as seen from the crate.
     pub fn new(root: &str, file: &str) -> Self {
         let path = PathBuf::from(root).join("tests/formats").join(file);
         Self { path, types: BTreeMap::new(), written: BTreeSet::new() }
     }
 
-    /// A value that this build writes: in all forms that it has.
+    /// Adds an example value, encoded at every feature level.
     pub fn add<T: Versioned>(&mut self, value: &T) {
         self.types.insert(T::NAME, |bytes, level| Ok(codec::encode(&codec::decode::<T>(bytes)?, level)));
         for level in Level::FIRST.0..=Level::NEWEST.0 {
@@ -43,12 +43,12 @@ impl Fixtures {
         }
     }
 
-    /// Whether all that was ever written reads, and is written the same at its level; and whether `types`, which are all
-    /// there are, have been added.
+    /// Checks that every stored fixture of a supported version decodes and re-encodes to the same bytes, and that each
+    /// type in `types` has an example.
     ///
     /// # Panics
     ///
-    /// If not.
+    /// If any check fails.
     pub fn check(self, types: &BTreeSet<String>) {
         let added: BTreeSet<String> = self.types.keys().map(|name| (*name).to_owned()).collect();
         assert_eq!(&added, types, "every type that is written has an example");
@@ -79,7 +79,7 @@ impl Fixtures {
     }
 }
 
-/// The names of all types with a version in the sources of these folders.
+/// Returns the names of all [`Versioned`] types in the sources under these directories.
 pub fn types_in(folders: &[&str]) -> BTreeSet<String> {
     let (mut pending, mut types) = (folders.iter().map(PathBuf::from).collect::<Vec<_>>(), BTreeSet::new());
     while let Some(path) = pending.pop() {

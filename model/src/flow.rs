@@ -1,4 +1,4 @@
-//! Flow: how many runs of one key go at one time, how fast, and which not at all; and what follows the end of a run.
+//! Flow control: concurrency limits, rate limits and deduplication by key, and the state of a run's successors.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{Extended, Trailing, Versioned, decode_extended, encode_extended};
 use crate::{FanOut, HttpTarget, Millis, Parts, Rate, RunId, TaskId, TaskSpec, Timestamp};
 
-/// Runs of one key are under way at one time, at most so many, whatever tasks they are of.
+/// Limits how many runs with the same key are in progress at once, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -19,7 +19,7 @@ pub struct Concurrency {
     pub limit: u32,
 }
 
-/// Attempts of one key begin so fast, at most, whatever tasks they are of.
+/// Limits how fast attempts with the same key start, across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -29,43 +29,44 @@ pub struct RateLimit {
     pub rate: Rate,
 }
 
-/// An occurrence does not fire if another one of its key has fired not long ago, whatever task that was of.
+/// Suppresses an occurrence if another with the same key has fired recently, in any task.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dedup {
     /// A template: `invoice-{{ payload.invoice }}`.
     pub key: String,
-    /// How long the key is taken.
+    /// How long the key stays reserved.
     pub ttl: Millis,
     #[serde(default)]
     pub mode: DedupMode,
 }
 
-/// What becomes of an occurrence whose key is taken.
+/// What happens to an occurrence whose key is reserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum DedupMode {
-    /// It does not fire.
+    /// The occurrence does not fire.
     #[default]
     Reject,
-    /// It takes the place of the earlier run, if that has not begun. Otherwise it does not fire.
+    /// The occurrence replaces the earlier run if that has not started, and otherwise does not fire.
     Replace,
-    /// It does not fire, and the key is taken for as long again.
+    /// The occurrence does not fire, and the key's `ttl` restarts.
     Extend,
 }
 
-/// What goes with a definition, or with a run that is started by hand, and is not shown: the leader fills it in.
+/// The resolved keys and trace context of a definition or a manual run. The leader fills them in, and the API does not
+/// show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunContext {
-    /// What the templates come to: see [`Concurrency::key`], [`RateLimit::key`], [`Dedup::key`] and
-    /// [`crate::QueueTarget::fair_key`].
+    /// This and the next three fields hold the rendered templates of [`Concurrency::key`], [`RateLimit::key`],
+    /// [`Dedup::key`] and [`crate::QueueTarget::fair_key`].
     pub concurrency: Option<String>,
     pub rate: Option<String>,
     pub dedup: Option<String>,
     pub fair: Option<String>,
-    /// The `traceparent` that its client sent (W3C Trace Context). From [`crate::Level::V16`] on, a space and the
+    /// The `traceparent` that the client sent (W3C Trace Context). From [`crate::Level::V16`] on, a space and the
     /// `tracestate` may follow.
     pub trace: Option<String>,
     pub inherited: Option<Box<Inherited>>,
@@ -87,15 +88,16 @@ impl<Context> Decode<Context> for RunContext {
 
 bincode::impl_borrow_decode!(RunContext);
 
-/// What a part or a replay takes over from the run that it works for. Its target sees these values instead of its own.
+/// The values that a part or a replay inherits from its original run. The target sees these instead of the run's own.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Inherited {
-    /// The name of that run's task.
+    /// The name of the original run's task.
     pub task: String,
     pub scheduled_at: Timestamp,
 }
 
-/// What `apply` needs of a definition to start and to end its runs. Keys are what their templates came to.
+/// The policies that `apply` needs to start and end a task's runs, copied from the definition. Keys are already
+/// rendered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunPolicy {
     pub concurrency: Option<Concurrency>,
@@ -103,10 +105,10 @@ pub struct RunPolicy {
     pub dedup: Option<Dedup>,
     /// See [`TaskSpec::start_by`].
     pub start_by: Option<Millis>,
-    /// See [`TaskSpec::deadline`]. Only beside something that may hold a run back.
+    /// See [`TaskSpec::deadline`]. A deadline alone does not create a `RunPolicy`.
     pub deadline: Option<Millis>,
     pub priority: i8,
-    /// Something follows the end of a run.
+    /// Whether a run's end triggers a successor or a callback, or is reported to a parent run.
     pub is_followed: bool,
     pub trace: Option<String>,
     pub fan: Option<FanOut>,
@@ -133,7 +135,7 @@ impl<Context> Decode<Context> for RunPolicy {
 bincode::impl_borrow_decode!(RunPolicy);
 
 impl RunPolicy {
-    /// Of a definition that says anything of it.
+    /// Extracts the policy from a definition. Returns `None` if the definition uses none of these features.
     pub fn of(spec: &TaskSpec) -> Option<Box<Self>> {
         let context = spec.carried.as_deref().cloned().unwrap_or_default();
         let is_followed = [&spec.on_success, &spec.on_failure, &spec.on_end].into_iter().any(Option::is_some)
@@ -156,7 +158,7 @@ impl RunPolicy {
         Some(Box::new(flow))
     }
 
-    /// The keys and the trace, for a run that takes the place of another one.
+    /// Returns the keys and trace context, for a run that replaces this one.
     pub fn context(&self) -> RunContext {
         RunContext {
             concurrency: self.concurrency.as_ref().map(|policy| policy.key.clone()),
@@ -168,7 +170,7 @@ impl RunPolicy {
         }
     }
 
-    /// Takes over the keys of a run that has a payload of its own, and its trace.
+    /// Overrides the keys, trace context and inherited values with those that are set in `context`.
     pub fn apply_context(&mut self, context: &RunContext) {
         let RunContext { concurrency, rate, dedup, trace, inherited, .. } = context.clone();
         let keys = [
@@ -186,82 +188,87 @@ impl RunPolicy {
     }
 }
 
-/// What a run has beside the others if its task, or the caller who started it, says anything of its flow.
+/// A run's policy and the state that goes with it. A run has this only if its task, or the caller who started it, uses
+/// a [`RunPolicy`] feature.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RunPolicyState {
-    /// As the version that fired it had it.
+    /// The policy of the task version that fired the run.
     pub flow: RunPolicy,
-    /// Its task's.
+    /// The task's namespace.
     pub namespace: String,
     pub gate: Admission,
-    /// Its next attempt has its time under the rate.
+    /// Whether the next attempt already has its rate slot.
     pub is_paced: bool,
-    /// It was cancelled, and its worker may end it by itself until then.
+    /// Set if the run was cancelled: its worker has until then to end it.
     pub cancelled_by: Option<Timestamp>,
-    /// The run after whose end it was started.
+    /// The run whose end triggered this one.
     pub caused_by: Option<RunId>,
     pub followed: OnEndState,
-    /// Of one that is done in parts.
+    /// The progress of the run's parts, if it fans out.
     pub parts: Trailing<Parts>,
 }
 
-/// Where a run stands before the limit of its key.
+/// A run's admission state under its concurrency and rate limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Admission {
+    /// Neither waiting for a limit nor holding a permit.
     #[default]
     Outside,
-    /// In line, since then.
+    /// Waiting for a concurrency permit.
     InLine { since: Timestamp },
-    /// It is under way, and counts.
+    /// Holding a concurrency permit.
     Through,
-    /// In line for its time under the rate, since then. If its key has a limit, it is under way there: so it was before
-    /// [`crate::Level::ACCOUNTS`].
+    /// Waiting for a rate slot. If the run also has a concurrency limit, it holds a permit meanwhile, which happens
+    /// only to runs queued below [`crate::Level::ACCOUNTS`].
     Slowed { since: Timestamp },
-    /// It has to have a place and a time, and waits since then. Meanwhile it holds neither.
+    /// Waiting for both a concurrency permit and a rate slot. The run holds no permit meanwhile.
     Both { since: Timestamp, lacks: BlockedOn },
-    /// It has ended: this run of the same `dedup` key took its place.
+    /// Ended: the run `by`, which has the same `dedup` key, replaced this one.
     Replaced { by: RunId },
 }
 
-/// What keeps a run from going that has to have a place and a time.
+/// What blocks a run that needs both a concurrency permit and a rate slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BlockedOn {
-    /// It stands behind a run with the same two keys, which waits for all of them.
+    /// Queued behind another run with the same two keys. Only the first such run waits for the limits themselves.
     Turn,
+    /// Waiting for a rate slot.
     Time,
-    /// The same, and there was a place for it already. When its time comes, it keeps that until there is one again.
+    /// Waiting for a rate slot, after having to pass up a free permit. The run will keep its slot until a permit is
+    /// free again.
     TimeToKeep,
+    /// Waiting for a concurrency permit.
     Place,
 }
 
-/// What followed the end of a run.
+/// The state of the successors and the callback that a run's end triggers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum OnEndState {
     #[default]
     No,
-    /// It has ended, and something is to follow.
+    /// The run has ended, and they have yet to be started.
     Due,
     Done {
-        /// Of the tasks that were to be triggered, as far as they are there.
+        /// The successor runs, for those successor tasks that exist.
         runs: Vec<RunId>,
-        /// The task that calls back.
+        /// The task that delivers the callback.
         callback: Option<TaskId>,
     },
 }
 
-/// The runs of one key: how many are under way, and who is next. Those that wait for a rate have a line of their own, and
-/// so have those that share two keys.
+/// The wait queue of one key: how many runs hold permits, how many wait, and which is next. Concurrency keys, rate keys
+/// and pairs of both have separate queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct WaitQueue {
     pub under_way: u64,
     pub waiting: u64,
-    /// The first in line: its priority, and itself.
+    /// The priority and id of the first waiting run.
     pub first: Option<(i8, RunId)>,
-    /// Of those that wait for a rate: what wakes them when the next time comes.
+    /// For a rate key: the timer that wakes the queue at the next rate slot.
     pub bell: Trailing<WakeTimer>,
 }
 
-/// The timer of a line, which is one of these runs' retry timers.
+/// The wake-up timer of a [`WaitQueue`]. It is stored as the retry timer of one of the waiting runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WakeTimer {
     pub run: RunId,
@@ -272,7 +279,7 @@ impl Versioned for WaitQueue {
     const NAME: &'static str = "line";
 }
 
-/// What [`TaskSpec`] has had since [`crate::Level::FLOW`], in the order in which it is written.
+/// The fields that [`TaskSpec`] gained at [`crate::Level::FLOW`], in encoding order.
 pub(crate) type SpecFlowFields = (
     (Option<Concurrency>, Option<RateLimit>, Option<Dedup>, Option<Millis>),
     (Option<String>, Option<String>, Option<String>, Option<HttpTarget>),

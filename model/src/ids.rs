@@ -1,5 +1,5 @@
-//! Identifiers. Every id that `apply` gives out is a place in the Raft log, so ids are ordered by time, never reused,
-//! and the same on every replica without anybody drawing a random number.
+//! Identifiers. Every id that `apply` allocates is a position in the Raft log, so ids are ordered by time, never
+//! reused, and the same on every replica without any randomness.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Timestamp;
 
-/// A node of the cluster. Never reused: an empty disk comes back under a new id.
+/// A node's id. Never reused: a node that comes back with an empty disk needs a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
@@ -20,8 +20,10 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A Raft group with a log, a conductor and tables of its own. How many there are is fixed when the cluster is formed; today
-/// there is one, the first. Whatever belongs to a task lies in the task's partition, whose number is in every id.
+/// A Raft group with its own log, scheduler and tables.
+///
+/// The number of partitions is fixed when the cluster is formed, and is currently always one. All of a task's data is
+/// in the task's partition, whose number is part of every id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Partition(pub u8);
@@ -36,15 +38,15 @@ impl fmt::Display for Partition {
     }
 }
 
-/// A place in a Raft log: its partition, the entry's index and the position inside that entry, packed as
-/// `partition << 56 | index << 16 | position` so that it is one integer, ordered within a partition as the log is.
+/// A position in a Raft log: the partition, the entry's index and the position inside that entry. Packed as `partition
+/// << 56 | index << 16 | position`, so the integers of one partition sort in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct LogPosition(pub u64);
 
 impl LogPosition {
-    /// Ids one log entry can give out. The builder of entries keeps below it.
+    /// The number of ids that one log entry can allocate. The code that builds entries stays below it.
     pub const POSITIONS_PER_ENTRY: u32 = 1 << 16;
-    /// What tells places of one log apart.
+    /// Masks out the partition.
     const LOCAL_MASK: u64 = (1 << 56) - 1;
 
     pub fn new(partition: Partition, index: u64, position: u32) -> Self {
@@ -78,7 +80,7 @@ macro_rules! log_place_id {
                 Self(place.0)
             }
 
-            /// The log entry that gave this id out.
+            /// Returns the log position at which this id was allocated.
             pub fn place(self) -> LogPosition {
                 LogPosition(self.0)
             }
@@ -118,15 +120,15 @@ macro_rules! log_place_id {
 }
 
 log_place_id!(
-    /// A task, whatever its version. The place of the entry that created it.
+    /// A task's id, the same for all its versions: the log position at which the task was created.
     TaskId, "t"
 );
 log_place_id!(
-    /// A run: the place of the fire that made it, and the key of its row.
+    /// A run's id and the key of its row: the log position of the fire that created it.
     RunId, "r"
 );
 
-/// Decimal digits, no sign, no leading zero: one text for one id.
+/// Accepts decimal digits with no sign and no leading zero, so that each id has exactly one text form.
 fn is_canonical_number(digits: &str) -> bool {
     !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'))
 }
@@ -137,9 +139,10 @@ pub struct ParseIdError {
     expected: &'static str,
 }
 
-/// Fencing token of an attempt: a receiver that has seen a token refuses every smaller one *of the same run*.
-/// A plain number in headers and JSON, so that any language can compare it: the place in the log without its partition,
-/// exact as a double up to log index 2^37.
+/// The fencing token of an attempt: a receiver that has seen a token rejects every smaller one *of the same run*.
+///
+/// It is the log position without its partition. Headers and JSON carry it as a plain number, so that any language can
+/// compare it; a double represents it exactly up to log index 2^37.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Token(pub u64);
@@ -149,7 +152,7 @@ impl Token {
         Self(position.0 & LogPosition::LOCAL_MASK)
     }
 
-    /// Of the log entry that gave it out.
+    /// Returns the index of the log entry that issued the token.
     pub fn index(self) -> u64 {
         LogPosition(self.0).index()
     }
@@ -170,8 +173,8 @@ impl ShardId {
     /// Number of shards of a cluster.
     pub const COUNT: u16 = 256;
 
-    /// The shard of a task: a multiplicative (Fibonacci) hash, because ids are sequential and would otherwise follow
-    /// the batch they were created in.
+    /// Returns a task's shard. Uses a multiplicative (Fibonacci) hash, because ids are sequential and would otherwise
+    /// cluster by the batch that created them.
     pub fn of(task: TaskId) -> Self {
         Self((task.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56) as u16)
     }

@@ -1,7 +1,7 @@
-//! A JSON document carried as text: the state machine stores it and never looks inside.
+//! A JSON document carried as text, which the state machine stores without interpreting it.
 //!
-//! What a value is to its receiver, only its text says: a number that no double holds is still somebody's id. So nothing on the
-//! way from one client to another reads a document as values.
+//! Parsing loses information: a number too precise for a double may be an id to its receiver. So nothing between the
+//! sending and the receiving client may convert a document to parsed values and back.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,12 +22,12 @@ use number::decimal;
 pub(crate) use number::map_numbers;
 pub use text::{Fields, Text, object};
 
-/// Any JSON value, as its text: numbers, strings and the order of fields stay as somebody wrote them. Only white space between
-/// them goes, so that a document stands on one line. Equality is of the text.
+/// Any JSON value, stored as its text. Numbers, strings and field order stay as written. Only whitespace between tokens
+/// is removed, so that a document fits on one line. Equality compares the text.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Json(String);
 
-/// serde_json gives and takes a value's text under this name.
+/// The private name under which serde_json passes a value's raw text.
 const RAW: &str = "$serde_json::private::RawValue";
 
 impl Json {
@@ -35,19 +35,19 @@ impl Json {
         Self(value.to_string())
     }
 
-    /// Whatever has a form in JSON.
+    /// Serializes any value to JSON.
     pub fn of(value: &impl Serialize) -> serde_json::Result<Self> {
         let text = serde_json::to_string(value)?;
-        // Of a field that is written twice, the last one counts.
+        // If a field is serialized twice, the last one wins.
         Self::from_str(&text).or_else(|_| Ok(Self::from_value(&serde_json::to_value(value)?)))
     }
 
-    /// The names as a list.
+    /// Builds a JSON array of strings.
     pub fn from_names(names: &[String]) -> Self {
         Self::from_value(&names.into())
     }
 
-    /// The names in it, if it is such a list.
+    /// Returns the strings of a JSON array of strings, or an empty list for any other document.
     pub fn names(&self) -> Vec<String> {
         serde_json::from_str(&self.0).unwrap_or_default()
     }
@@ -64,12 +64,13 @@ impl Json {
         self.0.is_empty()
     }
 
-    /// Whether both say the same, in whatever order their fields come and however their numbers and strings are written.
+    /// Returns whether two documents are equal, ignoring field order and the notation of numbers and strings.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self == other || self.canonical_value().is_some_and(|own| other.canonical_value() == Some(own))
     }
 
-    /// As no double holds every number, each is a string here, which begins as nobody's strings do.
+    /// Parses the document for comparison. A double cannot hold every number, so each number becomes a canonical string
+    /// with a NUL prefix that sets it apart from ordinary strings.
     fn canonical_value(&self) -> Option<Value> {
         let quoted = map_numbers(&self.0, |number| {
             let (is_negative, digits, power) = decimal(number);
@@ -79,7 +80,7 @@ impl Json {
     }
 }
 
-/// A text without the white space that means nothing.
+/// Removes whitespace outside strings.
 fn compact(text: &str) -> String {
     let (mut in_string, mut is_escaped) = (false, false);
     let keep = |c: &char| {
@@ -94,7 +95,7 @@ fn compact(text: &str) -> String {
 impl FromStr for Json {
     type Err = InvalidJson;
 
-    /// Takes whatever all readers take for the same.
+    /// Accepts only JSON that all parsers interpret the same way; see [`check()`].
     fn from_str(text: &str) -> Result<Self, InvalidJson> {
         check(text.as_bytes(), MAX_DEPTH).map(|text| Self(compact(text.as_str())))
     }
@@ -128,7 +129,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
         f.write_str("a JSON value")
     }
 
-    /// From serde_json: the text.
+    /// Receives the raw text from serde_json.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Json, A::Error> {
         match map.next_entry::<String, String>()? {
             Some((name, text)) if name == RAW => Ok(Json(compact(&text))),
@@ -136,7 +137,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
         }
     }
 
-    /// From a caller that knows no texts, or has read this one already.
+    /// Receives a value from a deserializer that has no raw text, or has already parsed it.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Json, D::Error> {
         Value::deserialize(deserializer).map(|value| Json::from_value(&value))
     }
@@ -153,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// Texts that a reader of values would write in another way.
+    /// Texts that change when they are parsed and serialized again.
     const TEXTS: [&str; 6] = [
         "1E+2",
         "-0",

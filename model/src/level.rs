@@ -1,8 +1,8 @@
-//! Feature levels: what the members of a cluster can read and write.
+//! Feature levels, which decide what the members of a cluster may write.
 //!
-//! A build knows all levels up to its newest. The cluster's level is replicated, and raised to the highest that every member
-//! knows. Until then commands of the next level are refused, and whatever has a newer form is written in the old
-//! one, so that each member reads it, and a member may be put back to the build before.
+//! A build supports all levels up to its newest. The cluster's level is replicated, and is raised to the highest that
+//! every member supports. Until then, commands of the next level are rejected and data is written in the old format, so
+//! that every member can read it and a member can be rolled back to the previous build.
 
 use std::fmt;
 

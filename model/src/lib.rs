@@ -1,7 +1,7 @@
-//! The vocabulary of Campanile as types: ids, tasks, runs, commands and their replies, limits, error codes.
+//! Campanile's shared data types: ids, tasks, runs, commands and their replies, limits and error codes.
 //!
-//! Everything here is data. Nothing in this crate reads a clock, draws a random number, or does I/O, and no type here
-//! knows how it is stored or sent beyond its encoding ([`codec`]).
+//! Apart from test fixtures, nothing in this crate reads a clock, generates a random number or does I/O. Types know
+//! their encoding ([`codec`]), but not how they are stored or sent.
 
 mod access;
 pub mod api;

@@ -1,5 +1,5 @@
-//! Every bound that a client can meet, in one table. `docs/reference/limits.md` lists them for users, and a test holds
-//! the two together.
+//! Every limit that a client can hit. `docs/reference/limits.md` lists them for users, and a test keeps the two in
+//! sync.
 
 use crate::Millis;
 
@@ -29,7 +29,7 @@ pub const HEADER_BYTES: usize = 4096;
 pub const IDEMPOTENCY_KEY_BYTES: usize = 128;
 /// Idempotency keys remembered in one namespace.
 pub const IDEMPOTENCY_KEYS: u64 = 1_000_000;
-/// Keys of `dedup` that are taken in one namespace, and as many of `rate_limit`.
+/// Active `dedup` keys in one namespace, and separately `rate_limit` keys.
 pub const RUN_KEYS: u64 = 1_000_000;
 /// How long an idempotency key is remembered.
 pub const IDEMPOTENCY_TTL: Millis = Millis::from_mins(10);
@@ -41,34 +41,34 @@ pub const BODY_BYTES: usize = 1 << 20;
 pub const BATCH_BODY_BYTES: usize = 32 << 20;
 /// Bytes of one line of a batch.
 pub const BATCH_LINE_BYTES: usize = BODY_BYTES;
-/// Batches that a node works on at one time.
+/// Concurrent batch requests on one node.
 pub const BATCHES: usize = 32;
-/// Of these, those for one namespace, so that another always finds a place.
+/// Concurrent batch requests of one namespace on one node, which leaves capacity for other namespaces.
 pub const BATCHES_PER_NAMESPACE: usize = 24;
-/// Bytes of them, together; a body that does not say its size counts as the largest.
+/// Total bytes of concurrent batch bodies. A body without `Content-Length` counts as the largest allowed.
 pub const BATCHES_BYTES: usize = 64 << 20;
-/// Bytes of the larger bodies of other requests that a node takes in at one time; one that does not say its size counts
-/// as the largest.
+/// Total bytes of the other large request bodies that a node reads at once. A body without `Content-Length` counts as
+/// the largest allowed.
 pub const BODIES_BYTES: usize = 64 << 20;
-/// Bytes of answers that a node keeps for clients who have not taken them yet, all together.
+/// Total bytes of responses that a node buffers for clients that have not read them yet.
 pub const ANSWERS_BYTES: usize = 64 << 20;
 /// Bytes of a request's head: its first line and its headers.
 pub const HEAD_BYTES: usize = 16 << 10;
-/// Bytes of the definitions that a node has at hand: of those that it plans by, of those that it sends, and of those that wait
-/// with their attempts.
+/// Bytes of definitions that a node keeps in memory, counted separately for scheduling, delivery and waiting attempts.
 pub const DEFINITIONS_BYTES: usize = 32 << 20;
 /// How long a client may take to send a request's head, and again its body.
 pub const REQUEST_READ: Millis = Millis::from_secs(30);
-/// Requests a second that a node answers at least, whatever the quotas say: of heartbeats and completions, and as many
-/// of the requests that pause, cancel, delete or change settings.
+/// Requests per second that a node serves regardless of quotas: this many heartbeats and completions, and this many
+/// requests that pause, cancel, delete or change settings.
 pub const RESERVED_REQUESTS: u32 = 100;
 /// Items on one page of a list.
 pub const PAGE_ITEMS: usize = 1000;
-/// Definitions on one page of tasks, and outputs on one of the parts of a run; it ends with the one that reaches it.
+/// Bytes of definitions on a page of tasks, or of outputs on a page of parts. The page ends with the item that reaches
+/// the limit.
 pub const PAGE_BYTES: usize = 4 << 20;
-/// Items on one page when the client does not say.
+/// Items on one page if the client gives no limit.
 pub const PAGE_ITEMS_DEFAULT: usize = 100;
-/// Rows a filtered list looks at before it returns what it has with a page token.
+/// Rows that a filtered list scans before it returns a partial page with a page token.
 pub const SCAN_ROWS: usize = 10_000;
 /// Occurrences a preview computes.
 pub const PREVIEW_COUNT: usize = 1000;
@@ -78,26 +78,26 @@ pub const CATCH_UP_PER_ENTRY: usize = 10_000;
 pub const MAX_ATTEMPTS: u32 = 100;
 /// Longest timeout of an attempt.
 pub const TIMEOUT_MAX: Millis = Millis::from_hours(1);
-/// Shortest `catch_up.grace`: what is overdue by less fires under every policy.
+/// Shortest `catch_up.grace`. An occurrence that is overdue by less fires under every policy.
 pub const GRACE_MIN: Millis = Millis::from_secs(1);
 /// Shortest period of `every`.
 pub const EVERY_MIN: Millis = Millis(100);
 /// Runs that `overlap: buffer_all` holds back.
 pub const BUFFERED_RUNS: usize = 1000;
-/// Live runs that a task lists, for its policies to look at: those beside each other under `allow` and `skip`, and those
-/// that are found when an update gives it a policy that looks at them.
+/// Live runs that a task tracks for its policies. Bounds the concurrent runs tracked under `allow` and `skip`, and the
+/// runs picked up when an update adds a policy that needs tracking.
 pub const TRACKED_RUNS: usize = 1000;
 /// Attempts kept in a run's history; older ones are dropped from the row, their count is not.
 pub const ATTEMPT_HISTORY: usize = 10;
 /// Bytes of an attempt's error message. A longer message keeps its head and its tail.
 pub const ERROR_BYTES: usize = 4096;
-/// Bytes of a refusal's message, which may quote the refused value. A longer message keeps its head and its tail.
+/// Bytes of a rejection's message, which may quote the rejected value. A longer message keeps its head and its tail.
 pub const DETAIL_BYTES: usize = 2048;
 /// Exit codes in `success`, and in `retry`, of a command.
 pub const EXIT_CODES: usize = 256;
 /// Hosts that a secret may be restricted to.
 pub const SECRET_HOSTS: usize = 32;
-/// Callers that a token remembers of the chain of tokens that made it: the latest.
+/// Creators that a token remembers from the chain of tokens that led to it. The latest are kept.
 pub const TOKEN_MAKERS: usize = 16;
 /// Retired secrets of a token in the nodes' files.
 pub const RETIRED_SECRETS: usize = 1000;
@@ -105,91 +105,96 @@ pub const RETIRED_SECRETS: usize = 1000;
 pub const TRACESTATE_BYTES: usize = 512;
 /// Ledger lines kept of one task, whatever its retention says.
 pub const LEDGER_LINES: u32 = 10_000;
-/// Clients that follow events on one node, or wait for some; three quarters of them, where one caller has them all.
+/// Event streams and long polls on one node. One caller may use three quarters of them.
 pub const EVENT_STREAMS: usize = 1000;
-/// Tasks that follow one after another (`on_success`, `on_failure`, `on_end`).
+/// Direct and indirect successors of a task (`on_success`, `on_failure`, `on_end`).
 pub const FOLLOWING_TASKS: usize = 100;
-/// Parts that the runs of a task are done in (`shards`).
+/// Parts that one run may fan out into (`shards`).
 pub const SHARDS: u32 = 1000;
-/// Bytes of the name of a token, and of a role.
+/// Bytes of a token's or a role's name.
 pub const ACCESS_NAME_BYTES: usize = 64;
-/// Tokens of a cluster, and roles that somebody has made.
+/// Tokens of a cluster.
 pub const TOKENS: u64 = 10_000;
+/// User-defined roles of a cluster.
 pub const ROLES: usize = 100;
-/// Secrets of one namespace, and bytes of one.
+/// Secrets of one namespace.
 pub const SECRETS: usize = 1000;
+/// Bytes of a secret's value.
 pub const SECRET_BYTES: usize = 4096;
 /// Grants of one token.
 pub const GRANTS: usize = 32;
-/// Bytes of the reason that goes with a request, and of what the caller calls it.
+/// Bytes of `Campanile-Reason`, and of `X-Request-Id`.
 pub const REASON_BYTES: usize = 256;
-/// Networks that a namespace allows, and as many that it denies.
+/// Networks in a namespace's allow list, and in its deny list.
 pub const NETWORKS: usize = 64;
-/// How long the audit is kept, and how many rows of it.
+/// How long audit rows are kept.
 pub const AUDIT_KEPT: Millis = Millis::from_days(90);
+/// Audit rows kept.
 pub const AUDIT_ROWS: u64 = 1_000_000;
-/// Workers that a namespace may remember for a run to be done by each of them (`broadcast`).
+/// Known workers in a namespace that uses `broadcast`.
 pub const BROADCAST_WORKERS: u64 = 10_000;
-/// A worker that does not begin its part of a broadcast within this time has failed, where neither `deadline` nor `start_by`
-/// says anything.
+/// Time for a worker to start its part of a broadcast before the part fails, unless `deadline` or `start_by` is set.
 pub const BROADCAST_DEADLINE: Millis = Millis::from_mins(10);
-/// Bytes of a key of `concurrency`, `rate_limit`, `dedup` and `fair_key`: of its template, and of what that comes to.
+/// Bytes of a `concurrency`, `rate_limit`, `dedup` or `fair_key` key, both as a template and once rendered.
 pub const KEY_BYTES: usize = 200;
-/// Longest time that a worker is given to end a run which somebody has cancelled.
+/// Longest grace period for a worker to end a cancelled run.
 pub const CANCEL_GRACE_MAX: Millis = Millis::from_hours(1);
 /// Longest `dedup.ttl`.
 pub const DEDUP_TTL_MAX: Millis = Millis::from_days(7);
 /// Queues of one namespace.
 pub const QUEUES: usize = 1000;
-/// Bytes of a queue's name, which has the characters of a task's.
+/// Bytes of a queue's name, which allows the same characters as a task's name.
 pub const QUEUE_BYTES: usize = 100;
-/// Sets of labels that the tasks of one queue want of its workers.
+/// Distinct label selectors among the tasks of one queue.
 pub const QUEUE_LABELS: usize = 64;
 /// Bytes of a worker's name, and of a `claim_id`.
 pub const WORKER_BYTES: usize = 100;
-/// Workers remembered in one namespace; those that were not heard for a day are forgotten.
+/// Workers remembered in one namespace. A worker not seen for a day is forgotten.
 pub const WORKERS: u64 = 100_000;
-/// Queues that one claim looks into.
+/// Queues in one claim.
 pub const CLAIM_QUEUES: usize = 16;
 /// Runs of one claim, and of one completion.
 pub const CLAIM_RUNS: u32 = 1000;
-/// Runs of one beat.
+/// Runs of one heartbeat.
 pub const BEAT_RUNS: usize = 10_000;
-/// Claims of a worker that are answered again with the same runs.
+/// Recent claims of a worker that can be repeated to get the same runs.
 pub const CLAIMS_REMEMBERED: usize = 8;
-/// Claims that wait on one node; five sixths of them, where they are all of one namespace.
+/// Waiting claims on one node. One namespace may use five sixths of them.
 pub const CLAIMS_WAITING: usize = 12_288;
 /// Longest `wait` of a claim.
 pub const CLAIM_WAIT: Millis = Millis::from_secs(30);
-/// Shortest and longest lease of a worker.
+/// Shortest lease of a worker.
 pub const LEASE_MIN: Millis = Millis::from_secs(1);
+/// Longest lease of a worker.
 pub const LEASE_MAX: Millis = Millis::from_hours(1);
-/// How long a claimed run waits for its first beat before it goes back.
+/// How long a claimed run waits for its first heartbeat before it returns to its queue.
 pub const CONFIRM_WITHIN: Millis = Millis::from_secs(5);
 /// Longest delay before a run that keeps going back without a heartbeat can be claimed again.
 pub const RETURN_DELAY_MAX: Millis = Millis::from_mins(5);
-/// A worker that was not heard for so long has lost its leases, however long they are, unless its queue says otherwise.
+/// How long a worker may be silent before it loses its leases, however long they are. A queue can override this.
 pub const WORKER_LOST_AFTER: Millis = Millis::from_mins(1);
-/// A worker that was not heard for so long is forgotten.
+/// How long a worker may be silent before it is forgotten.
 pub const WORKER_FORGOTTEN_AFTER: Millis = Millis::from_days(1);
 /// Longest timeout of an attempt that a worker makes.
 pub const WORK_TIMEOUT_MAX: Millis = Millis::from_days(7);
-/// Shortest and longest time for which a queue keeps its dead letters.
+/// Shortest `retention` of a queue's dead letters.
 pub const DEAD_KEPT_MIN: Millis = Millis::from_secs(1);
+/// Longest `retention` of a queue's dead letters.
 pub const DEAD_KEPT_MAX: Millis = Millis::from_days(366);
-/// Dead letters of one task that stay only because their queues keep them. `apply` reads past all of them whenever it
-/// removes other lines of the task, and all writes wait for `apply`.
+/// Dead letters of one task that are kept only by their queue's retention. `apply` scans past all of them whenever it
+/// trims the task's ledger, and all writes wait for `apply`.
 pub const DEAD_KEPT: u32 = 100;
-/// How long a command or a handler may take to end when it was asked to.
+/// How long a command or a handler may take to end after it is asked to stop.
 pub const STOP_WITHIN: Millis = Millis::from_secs(10);
 /// How long the processes that a command leaves running when it exits may take to end, before they are killed.
 pub const BACKGROUND_GRACE: Millis = Millis::from_secs(2);
-/// Arguments and variables of a command, in bytes, all together.
+/// Total bytes of a command's arguments and environment variables.
 pub const EXEC_BYTES: usize = 64 << 10;
-/// What is kept of what a command prints: the first bytes, and the last.
+/// Bytes kept from the start of a command's output.
 pub const LOG_HEAD_BYTES: usize = 16 << 10;
+/// Bytes kept from the end of a command's output.
 pub const LOG_BYTES: usize = 256 << 10;
-/// Of all commands, on one node. Each takes 4 KiB at least, as on a disk.
+/// Bytes of output kept for all commands on one node. Each command counts as at least 4 KiB, like a file on disk.
 pub const LOGS_BYTES: u64 = 256 << 20;
 /// Bytes of a checkpoint, and of an output, as compact JSON.
 pub const OUTPUT_BYTES: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! A namespace, the unit of tenancy: what it has, how much it may have, and where its webhooks may go.
+//! Namespaces, the unit of tenancy, with their usage counts, quotas and network rules.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Json, Level, LogPosition, TaskState, Timestamp};
 
-/// The namespace that is always there.
+/// The namespace that always exists.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
-/// `default` is there from the beginning.
+/// A namespace's row. The `default` namespace exists from the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     pub created_at: Timestamp,
-    /// Where in the log that was, since [`Level::ROOM`].
+    /// The log position at which the namespace was created. Set from [`Level::ROOM`] on.
     pub place: Option<LogPosition>,
-    /// It is being deleted, and takes no new tasks.
+    /// The namespace is being deleted, and accepts no new tasks.
     pub closing: bool,
     pub counts: Counts,
-    /// Holds something wherever `networks` does, because that is read behind it.
+    /// Must be set whenever `networks` is, because trailing fields are decoded in order.
     pub quota: Trailing<Quota>,
     pub networks: Trailing<NetworkRules>,
 }
@@ -45,8 +45,11 @@ impl Namespace {
         self.set_quota(quota);
     }
 
-    /// Whether a task that says that it is of this namespace is, and was not left by one that had the name before. Both may have been
-    /// there at the same instant: the log's time stands still while a clock does.
+    /// Returns whether a task with this namespace's name belongs to this namespace, and not to a deleted one of the
+    /// same name.
+    ///
+    /// Compares log positions where possible: both namespaces may have the same timestamp, because the log's time can
+    /// stand still.
     pub fn owns(&self, task: &TaskState) -> bool {
         match self.place {
             Some(position) => task.id.place() > position,
@@ -85,7 +88,7 @@ impl<Context> Decode<Context> for Namespace {
 
 bincode::impl_borrow_decode!(Namespace);
 
-/// Rows counted as they come and go.
+/// Usage counts, updated as rows are added and removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Counts {
     /// Tasks that clients can see.
@@ -94,34 +97,38 @@ pub struct Counts {
     pub idempotency_keys: u64,
 }
 
-/// How much a namespace may have. What is not said has no bound of its own.
+/// A namespace's quotas. An absent field sets no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Quota {
-    /// Tasks. Beyond that, none is created.
+    /// The maximum number of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tasks: Option<u64>,
-    /// Runs that have not ended. Beyond that, none is started by hand; what is due fires all the same.
+    /// The maximum number of unfinished runs. At the limit, manual runs are rejected, but scheduled occurrences still
+    /// fire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live_runs: Option<u64>,
-    /// Bytes of a payload. One that is longer is refused.
+    /// The maximum size of a payload, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_bytes: Option<u32>,
-    /// Requests for what is in it that are answered in a second. The nodes that are up share them evenly, and each may
-    /// always answer one.
+    /// The maximum number of requests per second for the namespace. It is split evenly among the nodes that are up,
+    /// with at least one per node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u32>,
-    /// Webhooks that are under way at one time. The nodes share them as they share the webhooks, and each may always have one.
+    /// The maximum number of webhooks in flight. It is split among the nodes in proportion to their shards, with at
+    /// least one per node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhooks_in_flight: Option<u32>,
 }
 
-/// What it has had since [`Level::TENANCY`].
+/// The fields that [`Quota`] gained at [`Level::TENANCY`].
 type QuotaExtension = (Option<u32>, Option<u32>, Option<u32>);
 
 impl Quota {
-    /// What there is too much of, if there is no room for so many more.
+    /// Returns an error message if adding `added` to `counts` would exceed the quota of the namespace `name`.
+    ///
+    /// `apply` may store the message in an attempt's record, so its text must be the same in every build.
     pub fn exceeded(self, name: &str, counts: Counts, added: Counts) -> Option<String> {
         let tasks = ("tasks", counts.tasks, added.tasks, self.tasks);
         let runs = ("live runs", counts.live_runs, added.live_runs, self.live_runs);
@@ -132,7 +139,7 @@ impl Quota {
         })
     }
 
-    /// Why a payload is too long, if it is.
+    /// Returns an error message if the payload exceeds the quota of the namespace `name`.
     pub fn payload_error(self, name: &str, payload: Option<&Json>) -> Option<String> {
         let (length, allowed) = (payload?.len(), self.payload_bytes?);
         let is_too_long = length > allowed as usize;
@@ -143,7 +150,7 @@ impl Quota {
         (self.payload_bytes, self.requests_per_second, self.webhooks_in_flight)
     }
 
-    /// The feature level from which it may be written to the log.
+    /// Returns the lowest feature level at which the quota may be written to the log.
     pub fn since(&self) -> Level {
         if self.extension() == QuotaExtension::default() { Level::ACCESS } else { Level::TENANCY }
     }
@@ -170,17 +177,19 @@ impl<Context> Decode<Context> for Quota {
 
 bincode::impl_borrow_decode!(Quota);
 
-/// Where the webhooks of a namespace may go, beside what the nodes' configuration says of all. Networks are in CIDR form.
+/// The networks that a namespace's webhooks may reach, applied on top of the nodes' configuration. Networks are in CIDR
+/// notation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct NetworkRules {
-    /// Exceptions from what is denied here or to all; but not from the nodes themselves, nor from addresses of the link.
+    /// Exceptions to this namespace's and the nodes' deny lists. They never allow the nodes' own addresses or
+    /// link-local addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<String>,
-    /// The proxy that they go through, such as `http://proxy.example:3128`, in the place of that of the nodes.
+    /// The proxy for the namespace's webhooks, such as `http://proxy.example:3128`. Overrides the nodes' proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
 }

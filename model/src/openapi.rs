@@ -1,4 +1,4 @@
-//! OpenAPI schemas of the types whose JSON form is not the one their fields suggest.
+//! Hand-written OpenAPI schemas for types whose JSON form differs from their Rust fields.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::api::{EventId, RetryAsked};
 use crate::{Json, Millis, NodeId, OccurrenceId, Rate, Ratio, RunId, Schedule, TaskId, Timestamp, Token};
 
-/// A schema of one primitive type with a description and an example.
+/// Implements the schema of a primitive type, with a description and an example.
 macro_rules! primitive {
     ($ty:ty, $kind:expr, $format:expr, $description:literal, $example:expr) => {
         impl PartialSchema for $ty {
@@ -71,7 +71,7 @@ impl PartialSchema for Schedule {
             RefOr::T(ObjectBuilder::new().schema_type(Type::String).examples([serde_json::json!(example)]).into())
         };
         let reference = |name: &str| RefOr::Ref(Ref::from_schema_name(name));
-        // Null is as good as nothing.
+        // Null is equivalent to an absent field.
         let or_null = |schema| OneOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::Null)).item(schema);
         OneOfBuilder::new()
             .item(variant("at", reference("Timestamp")))

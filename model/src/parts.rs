@@ -1,23 +1,25 @@
-//! Fan-out: a run that is done in parts, and what becomes of it by what becomes of them.
+//! Fan-out: a run that is split into parts (child runs), and whose result depends on how many of them succeed.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{Labels, Ratio, RunId, TaskId, TaskSpec};
 
-/// What a definition has to do with parts.
+/// A task's role in a fan-out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum FanOut {
-    /// Its runs are done in so many parts, and so many of them have to succeed.
+    /// Each run is split into `parts` parts, of which `needed` must succeed.
     Whole { parts: u32, needed: u32 },
-    /// Its run is one of them.
+    /// The task's run is a part of another run.
     Part(Part),
-    /// Its runs are done by each worker, of which so many have to succeed. How many there are is known when a run begins.
+    /// A broadcast: each run has one part per worker, and this ratio of them must succeed. The workers are counted when
+    /// the run starts.
     Each(Ratio),
 }
 
-/// Each run is done once by every worker that looks into the target's queue and has these labels, as it is when the run begins. A command
-/// or a handler by every node that can and has them: those of its configuration, and `node`, its id.
+/// Executes each run once on every worker that claims from the target's queue and has these labels when the run starts.
+/// A command or handler runs on every node that can run it and has these labels. A node's labels are its configured
+/// ones, plus `node` with its id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -26,24 +28,25 @@ pub struct Broadcast {
     pub labels: Labels,
 }
 
-/// Which part of which run it is.
+/// Identifies one part of a run that fans out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Part {
+    /// The parent run.
     pub of: RunId,
-    /// From 0.
+    /// The part's index, from 0.
     pub index: u32,
-    /// How many there are.
+    /// The number of parts.
     pub total: u32,
 }
 
-/// How far the parts of a run are.
+/// The progress of a run's parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Parts {
-    /// The tasks that are its parts, as they were made: the first of some neighbours, and how many. None, once all have ended
-    /// or been taken back.
+    /// The parts' tasks in creation order, as ranges of consecutive ids: the first id and a count. Empty once all parts
+    /// have ended or been withdrawn.
     pub tasks: Vec<(TaskId, u32)>,
-    /// How many have been made; or, once the run is cancelled and its parts have time to end, how many know of that.
+    /// How many parts have been created or, during a cancellation's grace period, how many have been notified of it.
     pub made: u32,
     pub succeeded: u32,
     pub failed: u32,
@@ -51,7 +54,7 @@ pub struct Parts {
     pub fair: Option<String>,
 }
 
-/// Parts that are made, or taken back, by one line of an entry.
+/// The number of parts that one item of a log entry creates or withdraws.
 pub const PARTS_AT_ONCE: u32 = 32;
 
 impl FanOut {
@@ -61,13 +64,13 @@ impl FanOut {
         spec.part.map(Self::Part).or(spec.shards.map(|parts| Self::whole(parts, ratio))).or(broadcast)
     }
 
-    /// So many parts, of which this share has to succeed.
+    /// Returns a fan-out into `parts` parts, of which `ratio` must succeed.
     pub fn whole(parts: u32, ratio: Ratio) -> Self {
         Self::Whole { parts, needed: needed(parts, ratio) }
     }
 }
 
-/// How many of the parts come to this share of them, at least.
+/// Returns `ratio` of `parts`, rounded up.
 fn needed(parts: u32, ratio: Ratio) -> u32 {
     let thousandths = u64::from(parts) * u64::from(ratio.0);
     u32::try_from(thousandths.div_ceil(u64::from(Ratio::ONE.0))).unwrap_or(u32::MAX)

@@ -1,4 +1,4 @@
-//! Factors and shares.
+//! A fixed-point number for factors and fractions.
 
 use bincode::{Decode, Encode};
 use serde::de::Error as _;
@@ -11,7 +11,8 @@ pub struct Ratio(pub u32);
 impl Ratio {
     pub const ONE: Self = Self(1000);
 
-    /// The nearest one there is. What is measured may be finer, and nobody set it so.
+    /// Deserializes a number, rounding it to thousandths. Use this for measured values, which may be more precise than
+    /// settings.
     pub fn nearest<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
         Option::<f64>::deserialize(deserializer)?.map(|number| nearest(number).map_err(D::Error::custom)).transpose()
     }
@@ -45,10 +46,11 @@ impl Serialize for Ratio {
 impl TryFrom<f64> for Ratio {
     type Error = String;
 
-    /// What somebody sets is kept as it was written, or refused.
+    /// Converts a setting exactly, or rejects it.
     fn try_from(number: f64) -> Result<Self, String> {
         let ratio = nearest(number)?;
-        // A thousandth is the double nearest to it, however it came to be.
+        // The comparison is exact: parsing a number with three decimals and dividing by 1000 both give the nearest
+        // double.
         if (f64::from(ratio) - number).abs() > 0.0 {
             return Err(format!("{number} cannot be kept exactly: it has more than three decimal places"));
         }

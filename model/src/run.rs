@@ -1,4 +1,4 @@
-//! A run: one execution owed to an occurrence, and its attempts.
+//! Runs and their attempts. A run is the one execution owed to an occurrence.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -14,39 +14,39 @@ use crate::{
 pub struct Run {
     pub id: RunId,
     pub task: TaskId,
-    /// The version of the task that fired it and under which it finishes.
+    /// The task version that fired the run. The run keeps this version until it finishes.
     pub version: u32,
     pub scheduled_at: Timestamp,
     pub origin: Origin,
     /// `scheduled_at` plus jitter.
     pub due_at: Timestamp,
-    /// When its fire was stamped by the leader.
+    /// The leader's time when the run fired.
     pub fired_at: Timestamp,
     pub state: RunState,
     /// The current attempt, from 1; 0 before the first.
     pub attempt: u32,
     /// Fencing token of the current attempt.
     pub token: Token,
-    /// The node that delivers the current attempt, and the epoch of the shard when it was handed out.
+    /// The node that delivers the current attempt. `epoch` is the shard's epoch when the attempt was assigned.
     pub owner: NodeId,
     pub epoch: u64,
-    /// When the next attempt is due: while `Retrying`, and while `Pending` if a rate holds it back or it
+    /// When the next attempt is due. Set while `Retrying`, and while `Pending` if a rate limit holds the run back or it
     /// was returned too often (see [`QueuedRun::return_delay`]).
     pub retry_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
     /// The latest finished attempts, oldest first, at most [`crate::limits::ATTEMPT_HISTORY`].
     pub attempts: Vec<AttemptRecord>,
-    /// Of a run for workers; one that nodes deliver has none.
+    /// The queue state of a run that is claimed from a queue. `None` for a webhook.
     pub work: Option<Box<QueuedRun>>,
-    /// The finished run that somebody wanted again, and got this one for.
+    /// The finished run that this run retries.
     pub retry_of: Option<RunId>,
-    /// It has a payload of its own, in the place of its task's.
+    /// Whether the run has its own payload, which overrides its task's.
     pub own_payload: bool,
-    /// What holds it back, and what follows it.
+    /// The state of the run's limits, successors and fan-out.
     pub flow: Trailing<RunPolicyState>,
 }
 
-/// The last fields, from [`Run::work`] on, as they are of a run in the form before, which did not have them.
+/// The values of the fields from [`Run::work`] on for a version 1 row, which lacks them.
 const V1_DEFAULTS: (Option<Box<QueuedRun>>, Option<RunId>, bool) = (None, None, false);
 
 impl Versioned for Run {
@@ -73,17 +73,17 @@ impl Run {
         self.flow.as_ref()?.flow.inherited.as_deref()
     }
 
-    /// The scheduled time that the run's target is given.
+    /// Returns the scheduled time that the run's target sees.
     pub fn scheduled_for(&self) -> Timestamp {
         self.inherited().map_or(self.scheduled_at, |inherited| inherited.scheduled_at)
     }
 
-    /// The task name that the run's target is given. `own` is the name of the run's own task.
+    /// Returns the task name that the run's target sees. `own` is the name of the run's own task.
     pub fn task_name<'a>(&'a self, own: &'a str) -> &'a str {
         self.inherited().map_or(own, |inherited| &inherited.task)
     }
 
-    /// The `traceparent` of the request that caused the run, and its `tracestate`.
+    /// Returns the `traceparent` and `tracestate` of the request that caused the run.
     pub fn trace(&self) -> Option<(&str, Option<&str>)> {
         let trace = self.flow.as_ref()?.flow.trace.as_deref()?;
         Some(trace.split_once(' ').map_or((trace, None), |(parent, state)| (parent, Some(state))))
@@ -94,12 +94,12 @@ impl Run {
         self.work.as_ref().map_or(0, |work| work.returns)
     }
 
-    /// Whether the run has ended without any attempt having reached its target.
+    /// Returns whether the run ended without any attempt reaching its target.
     pub fn never_began(&self) -> bool {
         self.state == RunState::Missed || (self.state.is_finished() && !self.has_begun())
     }
 
-    /// The lease of the worker that has it.
+    /// Returns the lease, if a worker currently holds the run.
     pub fn lease(&self) -> Option<&Lease> {
         match &self.work.as_ref()?.stage {
             QueueStage::Leased(lease) if self.state == RunState::Running => Some(lease),
@@ -107,7 +107,7 @@ impl Run {
         }
     }
 
-    /// The node that makes its attempt, or has made its last. None, where a worker does.
+    /// Returns the node that makes the current attempt or made the last one. Returns `None` if an external worker does.
     pub fn node(&self) -> Option<NodeId> {
         match self.work.as_ref().map(|work| &work.stage) {
             Some(QueueStage::Leased(lease)) => parse_node_worker(&lease.worker),
@@ -116,24 +116,25 @@ impl Run {
         }
     }
 
-    /// Somebody has begun with it, even if he has given it back since.
+    /// Returns whether the run has ever started, even if its worker has since released it.
     pub fn has_begun(&self) -> bool {
         self.attempt > 0 || self.work.as_ref().is_some_and(|work| work.begun)
     }
 
-    /// In a queue, until a worker claims it.
+    /// Returns whether the run waits in a queue for a worker to claim it.
     pub fn is_in_queue(&self) -> bool {
         self.work.as_ref().is_some_and(|work| matches!(work.stage, QueueStage::Waiting { .. }))
     }
 
-    /// In line, until there are fewer runs of its key under way, or until its time under a rate has come.
+    /// Returns whether the run waits for a concurrency permit or a rate slot.
     pub fn waits_for_limit(&self) -> bool {
         self.flow.as_ref().is_some_and(|flow| {
             !matches!(flow.gate, Admission::Outside | Admission::Through | Admission::Replaced { .. })
         })
     }
 
-    /// Its own, which may have been changed since it was fired: of a run that is for a queue, or has a line to stand in.
+    /// Returns the run's current priority, which may have changed since it fired. Only a run with a queue, a
+    /// concurrency limit or a rate limit has one.
     pub fn priority(&self) -> Option<i8> {
         let flow = self.flow.as_deref().map(|flow| &flow.flow);
         let limited = flow.filter(|flow| flow.concurrency.is_some() || flow.rate.is_some());
@@ -141,7 +142,7 @@ impl Run {
         queue_priority.or(limited.map(|flow| flow.priority))
     }
 
-    /// In line, until its time under the rate of its key has come.
+    /// Returns whether the run waits for a rate slot.
     pub fn waits_for_rate(&self) -> bool {
         let gate = self.flow.as_ref().map(|flow| flow.gate);
         matches!(
@@ -150,7 +151,7 @@ impl Run {
         )
     }
 
-    /// What a run lacks that waits for a place and a time.
+    /// Returns what blocks a run that needs both a concurrency permit and a rate slot.
     pub fn blocked_on(&self) -> Option<BlockedOn> {
         match self.flow.as_ref()?.gate {
             Admission::Both { lacks, .. } => Some(lacks),
@@ -158,35 +159,36 @@ impl Run {
         }
     }
 
-    /// When a run that waits for others is too late to be begun, if it ever is.
+    /// Returns the first instant at which a waiting run is too late to start, by its `deadline` or `start_by`.
     pub fn expires_at(&self) -> Option<Timestamp> {
         let deadline = self.ends_by().filter(|_| self.is_in_queue() || self.waits_for_limit());
         let last = deadline.into_iter().chain(self.starts_by().map(|span| self.due_at.saturating_add(span))).min();
-        // At that very time it may still be begun.
+        // The run may still start at exactly the deadline.
         last.map(|last| last.saturating_add(Millis(1)))
     }
 
-    /// See [`crate::TaskSpec::deadline`]. Only a run for workers, or with a flow, knows its own.
+    /// Returns the instant of the [`crate::TaskSpec::deadline`]. Only a run with a queue or a [`crate::RunPolicy`]
+    /// stores its deadline.
     pub fn ends_by(&self) -> Option<Timestamp> {
         let queue_deadline = self.work.as_ref().and_then(|work| work.route.deadline);
         let deadline = queue_deadline.or_else(|| self.flow.as_ref()?.flow.deadline);
         deadline.map(|deadline| self.fired_at.saturating_add(deadline))
     }
 
-    /// See [`crate::TaskSpec::start_by`]; nothing for one that has begun.
+    /// Returns the [`crate::TaskSpec::start_by`] of a pending run that has never started.
     fn starts_by(&self) -> Option<Millis> {
         let waits = self.state == RunState::Pending && !self.has_begun();
         self.flow.as_ref().filter(|_| waits)?.flow.start_by
     }
 
-    /// What becomes of it when it is too late.
+    /// Returns the state that the run ends in when it expires: `Missed` if `start_by` comes first, otherwise `Failed`.
     pub fn expiry_state(&self) -> RunState {
         let begins_by = self.starts_by().map(|span| self.due_at.saturating_add(span));
         let is_missed = begins_by.is_some_and(|last| self.ends_by().is_none_or(|until| last <= until));
         if is_missed { RunState::Missed } else { RunState::Failed }
     }
 
-    /// The run to which it gave way, because that has the same `dedup` key.
+    /// Returns the run with the same `dedup` key that replaced this one.
     pub fn replaced_by(&self) -> Option<RunId> {
         match self.flow.as_ref()?.gate {
             Admission::Replaced { by } => Some(by),
@@ -194,7 +196,9 @@ impl Run {
         }
     }
 
-    /// Why it has ended without an attempt that counts.
+    /// Returns why the run ended without a counted attempt.
+    ///
+    /// These texts end up in the stored payloads of successors and callbacks, so they must be the same in every build.
     pub fn no_attempt_reason(&self) -> Option<&'static str> {
         match self.state {
             RunState::Cancelled if self.replaced_by().is_some() => Some("another run of its dedup key took its place"),
@@ -205,28 +209,29 @@ impl Run {
         }
     }
 
-    /// Whether it has yet to start, behind an earlier run of its task. One that waits for anything else has started.
+    /// Returns whether the overlap policy holds the run behind an earlier run of its task. A run that waits for
+    /// anything else has passed that stage.
     pub fn is_buffered(&self) -> bool {
         let waits_otherwise = self.is_in_queue() || self.waits_for_limit() || self.retry_at.is_some();
         self.state == RunState::Pending && !waits_otherwise
     }
 
-    /// How many parts it is done in, and how many of them have to succeed.
+    /// Returns the number of parts, and how many of them must succeed.
     pub fn shards(&self) -> Option<(u32, u32)> {
         match self.flow.as_ref()?.flow.fan? {
             FanOut::Whole { parts, needed } => Some((parts, needed)),
-            // Nobody has counted the workers yet.
+            // The workers have not been counted yet.
             FanOut::Each(_) => Some((0, 0)),
             FanOut::Part(_) => None,
         }
     }
 
-    /// How far its parts are.
+    /// Returns the progress of the run's parts.
     pub fn parts(&self) -> Option<&Parts> {
         self.flow.as_ref()?.parts.as_deref()
     }
 
-    /// Which part of another run it is.
+    /// Returns which part of another run this is.
     pub fn part(&self) -> Option<Part> {
         match self.flow.as_ref()?.flow.fan? {
             FanOut::Part(part) => Some(part),
@@ -234,12 +239,13 @@ impl Run {
         }
     }
 
-    /// It is to be done by each worker, and nobody has counted them yet.
+    /// Returns whether the run is a broadcast whose workers have not been counted yet.
     fn is_uncounted_broadcast(&self) -> bool {
         self.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))))
     }
 
-    /// Some of its parts are to be made, or to be told that it was cancelled; or, as it has ended before them, to be taken back.
+    /// Returns whether parts remain to be created, notified of a cancellation, or withdrawn because the run ended
+    /// first.
     pub fn has_pending_parts(&self) -> bool {
         let (Some((total, _)), Some(parts)) = (self.shards(), self.parts()) else { return false };
         match self.state {
@@ -248,12 +254,12 @@ impl Run {
         }
     }
 
-    /// It is for the log to go on with it, without waiting for anybody: a timer rings for that at once.
+    /// Returns whether the run has a next step that waits for nothing. An immediate timer triggers that step.
     pub fn has_immediate_step(&self) -> bool {
         self.is_on_end_due() || self.has_pending_parts()
     }
 
-    /// It has ended, and something is to follow.
+    /// Returns whether the run has ended and its successors or callback have yet to be started.
     pub fn is_on_end_due(&self) -> bool {
         self.flow.as_ref().is_some_and(|flow| flow.followed == OnEndState::Due)
     }
@@ -263,9 +269,10 @@ impl Run {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
-    /// Fired, waiting for an earlier run of its task (`overlap: buffer_*`), or in a queue for a worker.
+    /// Fired, and waiting for an earlier run of its task (`overlap: buffer_*`), for a limit, or in a queue for a
+    /// worker.
     Pending,
-    /// An attempt has been handed to its owner.
+    /// An attempt has been assigned to a node or a worker.
     Running,
     /// An attempt failed; the next one is due at `retry_at`.
     Retrying,
@@ -273,7 +280,7 @@ pub enum RunState {
     Failed,
     Cancelled,
     TimedOut,
-    /// It had not begun by `start_by`.
+    /// The run did not start by `start_by`.
     Missed,
 }
 
@@ -296,17 +303,17 @@ impl RunState {
     }
 }
 
-/// What became of one attempt.
+/// The result of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AttemptRecord {
     pub number: u32,
     pub token: Token,
-    /// That made it; 0, where a worker did.
+    /// The node that made the attempt; 0 if a worker did.
     pub node: NodeId,
     pub ended_at: Timestamp,
     pub result: AttemptResult,
-    /// What the target answered in its own terms, if it did: the HTTP status.
+    /// The target's own status code, such as the HTTP status, if it responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<i32>,
     /// What went wrong, at most [`crate::limits::ERROR_BYTES`]; empty on success.
@@ -319,10 +326,10 @@ pub struct AttemptRecord {
 #[serde(rename_all = "snake_case")]
 pub enum AttemptResult {
     Succeeded,
-    /// Answered, but not with success; or the connection failed.
+    /// The target reported a failure, or the connection failed.
     Failed,
     TimedOut,
     Cancelled,
-    /// Its owner was lost before it reported: the receiver may or may not have seen it.
+    /// The attempt's owner was lost before it reported a result. The receiver may or may not have seen the attempt.
     OutcomeUnknown,
 }

@@ -1,4 +1,4 @@
-//! When a task is due, as the user wrote it. What it means in instants is the `timer` crate's business.
+//! A task's schedules as the user wrote them. The `timer` crate computes their instants.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub enum Dst {
 pub enum Schedule {
     /// Once, at an instant. One in the past fires at once.
     At(Timestamp),
-    /// Once, this long after the task got its schedules.
+    /// Once, this long after the task's schedules were set.
     Delay(Millis),
     /// At a fixed interval, anchored at the task's `start_at`, else at its creation; the first firing is one interval
     /// after the anchor (at the anchor itself when it is `start_at`), and updates do not move it.
@@ -38,7 +38,7 @@ pub enum Schedule {
 }
 
 impl Schedule {
-    /// Fires at most once in the life of a definition.
+    /// Returns whether the schedule fires at most once.
     pub fn is_once(&self) -> bool {
         matches!(self, Self::At(_) | Self::Delay(_))
     }

@@ -1,6 +1,8 @@
-//! How definitions name secrets, and which headers and variables are some. Nothing here seals, opens or hides them.
+//! Parses references to secrets in definitions, and classifies which headers and variables are secret. Nothing here
+//! seals, opens or redacts a secret.
 //!
-//! `apply` asks which are some when they are sealed anew, so that every node has to find the same: other lists take a new level.
+//! `apply` uses the classification when secrets are re-sealed, so it must be the same on every node. Changing a list
+//! needs a new feature level.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,10 +13,10 @@ use serde::{Deserialize, Deserializer};
 
 use crate::Level;
 
-/// What the names of headers end in that say who asks, or prove it.
+/// Suffixes of header names that carry credentials.
 const CREDENTIAL_SUFFIXES: [&str; 10] =
     ["authorization", "cookie", "token", "secret", "signature", "password", "credential", "auth", "apikey", "-key"];
-/// More such endings, from [`Level::V16`] on.
+/// Further such suffixes, from [`Level::V16`] on.
 const CREDENTIAL_SUFFIXES_V16: [&str; 14] = [
     "credentials",
     "jwt",
@@ -31,22 +33,24 @@ const CREDENTIAL_SUFFIXES_V16: [&str; 14] = [
     "sessionid",
     "accesskey",
 ];
-/// And in one that only says which request it is.
+/// The exception: this suffix matches `-key`, but only identifies a request.
 const NON_CREDENTIAL_SUFFIX: &str = "idempotency-key";
 
-/// Variables in which nobody keeps a secret, such as crontabs have. Of others nobody knows: `DATABASE_URL` may have a password in it.
+/// Variables that never hold secrets, such as those common in crontabs. Any other might: `DATABASE_URL` can contain a
+/// password.
 const PLAIN_VARIABLES: [&str; 12] =
     ["PATH", "SHELL", "HOME", "USER", "LOGNAME", "PWD", "TERM", "TMPDIR", "LANG", "TZ", "MAILTO", "MAILFROM"];
 
-/// What stands beside the names of secrets and is none: how they are meant, and what parts a user from his password.
+/// Words that may appear next to secret references and are not secret: authentication schemes, and the separator
+/// between user and password.
 const HARMLESS_WORDS: [&str; 5] = ["bearer", "basic", "token", "apikey", ":"];
 
-/// Whether a command's variable may have a secret in it.
+/// Returns whether a command's environment variable may hold a secret.
 pub fn is_secret_variable(name: &str) -> bool {
     !PLAIN_VARIABLES.contains(&name) && !name.starts_with("LC_")
 }
 
-/// Whether a header has a secret in it, as its name tells.
+/// Returns whether a header's name indicates that it holds a secret.
 pub fn is_secret_header(name: &str, level: Level) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let extra = CREDENTIAL_SUFFIXES_V16.iter().filter(|_| level >= Level::V16);
@@ -54,13 +58,14 @@ pub fn is_secret_header(name: &str, level: Level) -> bool {
         && !name.ends_with(NON_CREDENTIAL_SUFFIX)
 }
 
-/// The name in `{{ secrets.NAME }}`.
+/// Returns `NAME` if the whole text is `{{ secrets.NAME }}`.
 pub fn reference(text: &str) -> Option<&str> {
     let name = text.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_prefix("secrets.")?;
     (!name.is_empty() && !name.contains(['{', '}', ' '])).then_some(name)
 }
 
-/// A text in its parts; with each the name of the secret that goes there, if it names one.
+/// Splits a text into literal parts and placeholders. A placeholder that refers to a secret is paired with the secret's
+/// name.
 pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
     let (mut parts, mut rest) = (Vec::new(), text);
     while let Some(begin) = rest.find("{{") {
@@ -73,8 +78,8 @@ pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
     parts
 }
 
-/// Whether something in a text is meant as the name of a secret and is none: `{{ secret.x }}`, `{{ secrets. }}`, `{{ secrets.x`. What
-/// receivers fill in themselves (`{{ name }}`) is text.
+/// Returns whether a text has a malformed secret reference, such as `{{ secret.x }}`, `{{ secrets. }}` or `{{
+/// secrets.x`. Other placeholders (`{{ name }}`) count as plain text, because receivers may fill them in.
 pub fn has_malformed_reference(text: &str) -> bool {
     let looks_like_reference = |inside: &str| {
         let inside = inside.trim_start_matches(|c: char| c == '{' || c.is_whitespace());
@@ -84,7 +89,8 @@ pub fn has_malformed_reference(text: &str) -> bool {
     others.flat_map(|(part, _)| part.split("{{").skip(1)).any(looks_like_reference)
 }
 
-/// Whether a text names secrets, and has nothing beside them that may be one itself. Then everybody may read it.
+/// Returns whether a text refers to secrets and contains nothing else that could be secret. Such a text is safe to
+/// show.
 pub fn has_only_references(text: &str) -> bool {
     let (references, literals): (Vec<_>, Vec<_>) = parts(text).into_iter().partition(|(_, name)| name.is_some());
     let literals: String = literals.into_iter().map(|(part, _)| part).collect();
@@ -92,8 +98,10 @@ pub fn has_only_references(text: &str) -> bool {
     !references.is_empty() && literals.split_whitespace().all(|word| is_harmless(word) || lacks_password(word))
 }
 
-/// Whether it is a URL that says who asks but for a secret: `pg://app:@db/`. What stands before it may be another one,
-/// and so may its parameters, however they are parted from it.
+/// Returns whether `url` has an empty password, as `pg://app:@db/` does once its secret reference is removed.
+///
+/// Returns false if there is a prefix before the scheme or parameters of any style, because those could hold another
+/// secret.
 fn lacks_password(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let Some((user, _)) = rest.rsplit_once('@') else { return false };
@@ -102,7 +110,7 @@ fn lacks_password(url: &str) -> bool {
     is_scheme && has_no_password && !rest.contains(['?', '#', ';', '=', '&'])
 }
 
-/// A text, which may be written as `{"secret": "NAME"}` if it is `{{ secrets.NAME }}`.
+/// A string field that also accepts `{"secret": "NAME"}`, which stands for `{{ secrets.NAME }}`.
 struct SecretText(String);
 
 #[derive(Deserialize)]
@@ -140,12 +148,12 @@ impl<'de> Deserialize<'de> for SecretText {
     }
 }
 
-/// For a field that may have such a text.
+/// Deserializes an optional [`SecretText`].
 pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Ok(Option::<SecretText>::deserialize(deserializer)?.map(|text| text.0))
 }
 
-/// For one with such texts by name.
+/// Deserializes a map whose values are [`SecretText`].
 pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
     let texts = BTreeMap::<String, SecretText>::deserialize(deserializer)?;
     Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())

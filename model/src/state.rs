@@ -1,4 +1,4 @@
-//! Replicated state other than definitions and runs: a task's hot row, its ledger, the nodes and the shards.
+//! Replicated state other than definitions and runs: a task's mutable row, its ledger, timers, nodes and shards.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -26,12 +26,15 @@ pub struct TaskState {
     pub created_at: Timestamp,
     /// When the current version was written.
     pub version_at: Timestamp,
-    /// The current version has occurrences after this instant, from which a `delay` counts: that of its writing, or an earlier one, if
-    /// it left the schedules as they were, and a delay was running or jitter still held back what had been due by them.
+    /// The current version's occurrences come after this instant, and a `delay` counts from it.
+    ///
+    /// This is normally when the version was written. It is earlier if the update kept the schedules while a delay was
+    /// running, or while jitter still held back an occurrence.
     pub since: Timestamp,
     /// The next occurrence, if there is one. Kept while paused.
     pub next: Option<Next>,
-    /// Every occurrence of a schedule at or before this instant stands in the ledger; none will ever be added there.
+    /// The watermark: every scheduled occurrence at or before this instant is in the ledger, and none will be added
+    /// there.
     pub decided_until: Timestamp,
     /// Stable hash that spreads `jitter` and cron's `~`.
     pub spread: u64,
@@ -39,7 +42,7 @@ pub struct TaskState {
     pub remaining: Option<u32>,
     /// Manual triggers so far.
     pub triggers: u32,
-    /// Runs in a row that failed.
+    /// Consecutive failed runs.
     pub failures: u32,
     /// See [`crate::TaskSpec::is_one_shot`].
     pub one_shot: bool,
@@ -54,27 +57,28 @@ pub struct TaskState {
     /// Unfinished runs, in log order; kept only if [`TaskState::tracks_runs`]. Under `allow` and `skip`, at most
     /// [`crate::limits::TRACKED_RUNS`] of them.
     pub live: Vec<RunId>,
-    /// When the last of its runs ended; when it was made, before that. Kept only if [`TaskState::tracks_runs`].
+    /// When the task's latest run ended, or when the task was created if none has. Kept only if
+    /// [`TaskState::tracks_runs`].
     pub last_ended: Timestamp,
-    /// The run of a one-shot's scheduled occurrence: its ledger line.
+    /// The run of a one-shot's scheduled occurrence. This serves as its ledger entry.
     pub one_shot_run: Option<(Timestamp, RunId)>,
-    /// Where a following occurrence of the same kind is added, instead of a line of its own.
+    /// The ledger entry that the next occurrence extends if it is skipped for the same reason.
     pub open_line: Option<OpenRange>,
-    /// Ledger lines that are rows, not counting a one-shot's.
+    /// The number of ledger entries stored as rows, which excludes a one-shot's.
     pub lines: u32,
-    /// Ledger lines of the current version, counting a one-shot's.
+    /// The number of ledger entries of the current version, including a one-shot's.
     pub version_lines: u32,
-    /// Occurrences enumerated so far, by what became of them, lines and folded ones together.
+    /// Counts of all occurrences so far by outcome, including compacted ones.
     pub tally: Tally,
-    /// The part of `tally` whose lines retention has folded away.
+    /// The part of `tally` whose ledger entries retention has compacted away.
     pub folded: Tally,
-    /// Where its runs wait for workers, if they do.
+    /// The queue in which the task's runs wait for workers, if any.
     pub route: Option<QueueBinding>,
-    /// What holds its runs back, and whether something follows them.
+    /// The task's limits, successors and fan-out.
     pub flow: Trailing<RunPolicy>,
 }
 
-/// What [`TaskState::route`] is in the form before, which did not have it.
+/// The value of [`TaskState::route`] for a version 1 row, which lacks it.
 const NO_ROUTE: Option<QueueBinding> = None;
 
 impl Versioned for TaskState {
@@ -92,28 +96,29 @@ impl Versioned for TaskState {
 }
 
 impl TaskState {
-    /// Whether the end of a run concerns this row. Where it does not, finishing a run leaves the row alone.
+    /// Returns whether this row must be updated when a run ends.
     pub fn tracks_runs(&self) -> bool {
         tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
     }
 
-    /// Whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is resumed.
+    /// Returns whether this is a paused one-shot. Its occurrence is held: no timer decides it until the task is
+    /// resumed.
     pub fn is_held(&self, level: Level) -> bool {
         self.one_shot && self.status == TaskStatus::Paused && level >= Level::V16
     }
 
-    /// The held occurrence, if it is overdue at `now`.
+    /// Returns the held occurrence, if it is overdue at `now`.
     pub fn overdue_held(&self, level: Level, now: Timestamp) -> Option<Next> {
         self.next.filter(|next| self.is_held(level) && next.due_at <= now)
     }
 
-    /// The name clients use.
+    /// Returns the name that clients use: the task's name, or else its id.
     pub fn display_name(&self) -> String {
         if self.name.is_empty() { self.id.to_string() } else { self.name.clone() }
     }
 }
 
-/// Whether a task with these policies has to know which of its runs are live.
+/// Returns whether a task with these policies needs to track its live runs.
 pub(crate) fn tracks_runs(overlap: Overlap, pause_on_failure: Option<u32>, on_finish: OnFinish) -> bool {
     overlap != Overlap::Allow || pause_on_failure.is_some() || on_finish == OnFinish::Delete
 }
@@ -126,7 +131,7 @@ pub enum TaskStatus {
     Paused,
     /// No occurrence is left.
     Finished,
-    /// Kept only until its runs have finished. Clients see it in the answer to their delete, and never again.
+    /// Kept only until its runs have finished. Clients see this status only in the response to a delete.
     Deleted,
 }
 
@@ -138,7 +143,7 @@ pub struct Next {
     pub due_at: Timestamp,
 }
 
-/// A range line that the next occurrence may extend.
+/// A ledger range entry that the next occurrence may extend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OpenRange {
     pub first: Timestamp,
@@ -146,7 +151,7 @@ pub struct OpenRange {
     pub version: u32,
 }
 
-/// What became of an occurrence.
+/// The outcome of an occurrence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -175,11 +180,11 @@ pub enum Reason {
     Coalesced,
     /// The task was paused.
     Paused,
-    /// Another one of its `dedup` key had fired not long before.
+    /// Another occurrence with the same `dedup` key had fired recently.
     Deduplicated,
-    /// It fired, and its run had not begun by `start_by`.
+    /// The occurrence fired, but its run did not start by `start_by`.
     NotStarted,
-    /// It fired, and its run gave way to another one of its `dedup` key before it had begun.
+    /// The occurrence fired, but another run with the same `dedup` key replaced its run before it started.
     Replaced,
 }
 
@@ -195,12 +200,12 @@ impl Reason {
     }
 }
 
-/// Occurrences counted by what became of them.
+/// Counts of occurrences by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Tally {
     pub fired: u64,
-    /// Of `fired`, those of a manual trigger.
+    /// The part of `fired` that was triggered manually.
     pub triggered: u64,
     pub overlap: u64,
     pub buffer_full: u64,
@@ -210,7 +215,7 @@ pub struct Tally {
     pub paused: u64,
     #[serde(default)]
     pub deduplicated: u64,
-    /// Of `fired`, those whose run had not begun by `start_by`.
+    /// The part of `fired` whose runs did not start by `start_by`.
     #[serde(default)]
     pub not_started: u64,
 }
@@ -263,12 +268,12 @@ impl Tally {
             Reason::Paused => &mut self.paused,
             Reason::Deduplicated => &mut self.deduplicated,
             Reason::NotStarted => &mut self.not_started,
-            // It has no counter of its own.
+            // Replaced runs have no counter of their own.
             Reason::Replaced => &mut self.fired,
         }
     }
 
-    /// Occurrences in all.
+    /// Returns the total number of occurrences.
     pub fn total(&self) -> u64 {
         self.fired
             + self.overlap
@@ -284,9 +289,9 @@ impl Tally {
 /// A row of the ledger, keyed by `(task, first scheduled_at, origin)`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LedgerRow {
-    /// The occurrence fired: its run row says the rest.
+    /// The occurrence fired. The run's row has the details.
     Fired { run: RunId },
-    /// `count` neighbouring occurrences, from the key's instant to `last`, did not.
+    /// `count` consecutive occurrences, from the key's instant to `last`, did not fire.
     Range { last: Timestamp, count: u64, reason: Reason, version: u32 },
 }
 
@@ -294,7 +299,7 @@ impl Versioned for LedgerRow {
     const NAME: &'static str = "ledger line";
 }
 
-/// What the time index holds at an instant.
+/// An entry of the time index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
     /// The task's next occurrence is due.
@@ -303,19 +308,19 @@ pub enum Timer {
     Retry(RunId),
     /// A finished or deleted task may be removed.
     Expire(TaskId),
-    /// Leases of workers end, those that were given or renewed at this place of the log.
+    /// The worker leases that were granted or renewed at this log position expire.
     Leases(LogPosition),
 }
 
-/// A member's row: what the conductor has committed about it.
+/// A member's row: its state as the scheduler has committed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeState {
     pub id: NodeId,
-    /// Drawn anew each time the process starts: a change means that its attempts in flight are gone.
+    /// Chosen afresh each time the process starts. A change means that the node's attempts in flight are lost.
     pub incarnation: u64,
-    /// Outcomes of attempts of this node with a smaller token are refused.
+    /// This node's outcomes for attempts with a smaller token are rejected.
     pub fence: Token,
-    /// Gets shards.
+    /// Whether the node may own shards.
     pub up: bool,
 }
 
@@ -343,7 +348,7 @@ pub struct ShardOwner {
 /// A remembered `Idempotency-Key`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct IdempotencyRow {
-    /// Hash of the request that used it first. For a `dedup` key: how many milliseconds late its run was fired.
+    /// A hash of the request that first used the key. For a `dedup` key: how many milliseconds late its run fired.
     pub fingerprint: u128,
     pub expires_at: Timestamp,
     pub reply: crate::Reply,
@@ -353,8 +358,9 @@ impl Versioned for IdempotencyRow {
     const NAME: &'static str = "idempotency key";
 }
 
-/// How long a finished task is kept that goes by itself: a one-shot, or one with `on_finish: delete`.
+/// How long a finished task is kept before it is deleted automatically. Applies to one-shots and to `on_finish:
+/// delete`.
 pub const FINISHED_KEPT: Millis = Millis::from_days(1);
-/// How long what is left of a deleted task is kept, so that its runs can finish and be looked up. It is a definition, its
-/// state and up to all the runs of its retention, so where tasks come and go this decides how large the state is.
+/// How long a deleted task's rows are kept, so that its runs can finish and be looked up. They include the definition,
+/// the state and all retained runs, so this determines the state's size where tasks are short-lived.
 pub const DELETED_KEPT: Millis = Millis::from_mins(10);

@@ -1,4 +1,4 @@
-//! Where runs go.
+//! Targets, which say where a task's runs go: a webhook, a queue, a command or a handler.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Where its runs wait until somebody claims them: workers, or nodes. No queue of a user's has such a name as those of
-    /// the nodes.
+    /// Returns the queue in which runs wait for a worker or a node to claim them. The names of the nodes' queues are
+    /// not valid for user queues.
     pub fn queue(&self) -> Option<String> {
         match self {
             Self::Http(_) => None,
@@ -36,7 +36,7 @@ impl Target {
         }
     }
 
-    /// What it wants of those who claim its runs.
+    /// Returns the labels that a worker or node needs to claim the runs.
     pub fn labels(&self) -> Option<&Labels> {
         match self {
             Self::Http(_) => None,
@@ -46,7 +46,7 @@ impl Target {
         }
     }
 
-    /// The same, to be changed.
+    /// Like [`Target::labels`], but mutable.
     pub fn labels_mut(&mut self) -> Option<&mut Labels> {
         match self {
             Self::Http(_) => None,
@@ -57,10 +57,11 @@ impl Target {
     }
 }
 
-/// The queue of all commands of a namespace, and what the queues of its handlers begin with.
+/// The queue of all commands in a namespace.
 pub const EXEC_QUEUE: &str = "@exec";
+/// The prefix of the queue names of handlers.
 pub const HANDLER_QUEUE: &str = "@handler.";
-/// What the webhooks of a namespace are dead letters of. There is no such queue: nothing ever waits in it.
+/// The pseudo-queue that holds a namespace's webhook dead letters. No run ever waits in it.
 pub const HTTP_QUEUE: &str = "@http";
 
 /// Runs wait in a queue until a worker claims them.
@@ -69,7 +70,7 @@ pub const HTTP_QUEUE: &str = "@http";
 #[serde(deny_unknown_fields)]
 pub struct QueueTarget {
     pub name: String,
-    /// Runs of one key take turns with those of others, so that one with many does not keep the others waiting.
+    /// Runs are served round-robin by this key, so that a key with many runs does not starve the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fair_key: Option<String>,
     /// Only workers that have all of these labels get the runs.
@@ -107,26 +108,26 @@ pub struct HttpTarget {
     pub url: String,
     #[serde(default)]
     pub method: HttpMethod,
-    /// Those whose names tell that they say who asks, such as `Authorization`, are hidden as `signing_secret` is. Instead of a text
-    /// there may stand `{"secret": "NAME"}`, as in `signing_secret`.
+    /// Headers whose names indicate credentials, such as `Authorization`, are redacted like `signing_secret`. A value
+    /// may also be `{"secret": "NAME"}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "secrets::texts")]
     pub headers: BTreeMap<String, String>,
-    /// Standard Webhooks secret (`whsec_` and base64). Never shown again: reads answer `whsec_***`, which on write
-    /// means "as it is". Or the name of a secret: `{"secret": "NAME"}`, which reads as `{{ secrets.NAME }}`.
+    /// A Standard Webhooks secret (`whsec_` and base64). Reads return `whsec_***`, and writing that back keeps the
+    /// current value. It may also refer to a secret: `{"secret": "NAME"}`, which reads back as `{{ secrets.NAME }}`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "secrets::text")]
     pub signing_secret: Option<String>,
-    /// Goes where the receiver says that it has moved to (301, 302, 307, 308), with the same request: at most three times, never from
-    /// https to http, and never where webhooks may not go. Else such an answer is a failure.
+    /// Follows redirects (301, 302, 307, 308) with the same request: at most three times, never from https to http, and
+    /// never into a denied network. If false, a redirect is a failure.
     #[serde(default, skip_serializing_if = "is_false")]
     pub follow_redirects: bool,
-    /// Goes also into networks that are denied to others, but for nodes and addresses of the link. To write such a task takes the right
-    /// `reach`. No redirections are followed.
+    /// Allows the webhook to reach denied networks, except the nodes' own addresses and link-local addresses. Writing
+    /// such a task requires the `reach` permission. Redirects are not followed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub reach_denied: bool,
 }
 
 impl HttpTarget {
-    /// A POST to this address, with everything else at the default.
+    /// Creates a POST to this URL, with defaults for everything else.
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: url.into(),
@@ -183,25 +184,26 @@ impl HttpMethod {
     }
 }
 
-/// A program that a node runs, if its configuration allows it. The payload is what it reads: a string as it is, everything
-/// else as JSON.
+/// A program that a node runs, if its configuration allows it. The payload is its standard input: a string as it is,
+/// anything else as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExecTarget {
-    /// The program, by its whole path, and its arguments. With `shell`: what `/bin/sh` is to do, and its `$1`, `$2` ...
+    /// The program's absolute path and its arguments. With `shell`: the script for `/bin/sh`, followed by `$1`, `$2`
+    /// and so on.
     pub argv: Vec<String>,
     #[serde(default, skip_serializing_if = "is_false")]
     pub shell: bool,
-    /// Beside `PATH`, `HOME`, `USER`, `LOGNAME`, `SHELL`, and what Campanile says of the run. Values are never shown again, but
-    /// for `PATH` and others that are no secrets: reads answer `whsec_***`, which on write means "as it is". `{"secret": "NAME"}` names
-    /// a secret.
+    /// Environment variables, in addition to `PATH`, `HOME`, `USER`, `LOGNAME`, `SHELL` and those that describe the
+    /// run. Except for known non-secrets such as `PATH`, reads return `whsec_***`, and writing that back keeps the
+    /// current value. `{"secret": "NAME"}` refers to a secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "secrets::texts")]
     pub env: BTreeMap<String, String>,
-    /// The user's home where nothing is said.
+    /// The working directory. Default: the user's home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cwd: Option<String>,
-    /// Where nothing is said, the first that the node names, or its own.
+    /// The user to run as. Default: the first user in the node's configuration, or else the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// In octal digits, such as `027`.
@@ -212,7 +214,7 @@ pub struct ExecTarget {
     /// Exit codes that mean success.
     #[serde(default = "default_success", skip_serializing_if = "is_default_success")]
     pub success: Vec<i32>,
-    /// Exit codes after which another attempt may help: all others where nothing is said.
+    /// Exit codes that allow a retry. Default: all that are not in `success`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Vec<i32>>,
     /// Only nodes that have all of these labels run it.
@@ -220,21 +222,21 @@ pub struct ExecTarget {
     pub labels: Labels,
 }
 
-/// What a program may use, at most.
+/// Resource limits for a program.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ExecLimits {
-    /// Memory of all its processes together, in MiB; or address space of each, where the node has no cgroups.
+    /// Total memory of all its processes, in MiB. On a node without cgroups, the address space of each process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
-    /// Processor time of each process, in whole seconds.
+    /// CPU time of each process, in whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millis>,
     /// Open files of each process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<u32>,
-    /// Processes; those of all that the user runs, where the node has no cgroups.
+    /// The number of processes. On a node without cgroups, all of the user's processes count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processes: Option<u32>,
 }
@@ -246,7 +248,7 @@ impl ExecLimits {
 }
 
 impl ExecTarget {
-    /// A program with everything else at the default.
+    /// Creates a command target with defaults for everything else.
     pub fn new(argv: Vec<String>) -> Self {
         Self {
             argv,
@@ -341,7 +343,7 @@ mod tests {
             bytes
         };
         let (plain, follows) = (encoded(false, false), encoded(true, false));
-        // Before the other field was there: a byte that says that there is more, what there was before, and a one.
+        // The encoding of builds without `reach_denied`: the extension marker, the base fields, and `true`.
         assert_eq!(follows, [&[255][..], &plain, &[1]].concat());
         assert_eq!([encoded(false, true).len(), encoded(true, true).len()], [plain.len() + 4; 2]);
     }
@@ -359,7 +361,7 @@ mod tests {
             let plain = encoded(&target);
             target.labels_mut().unwrap().insert("zone".into(), "eu".into());
             let labelled = encoded(&target);
-            // The kind of target, a byte that says that there is more, and what there was before.
+            // The target's variant, the extension marker, and the base fields.
             assert_eq!((labelled[0], &labelled[2..=plain.len()]), (plain[0], &plain[1..]));
         }
     }

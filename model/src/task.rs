@@ -20,7 +20,7 @@ use crate::{
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, remote = "Self")]
 pub struct TaskSpec {
-    /// Empty: the task fires only when triggered by hand.
+    /// If empty, the task fires only when triggered.
     #[serde(default)]
     pub schedules: Vec<Schedule>,
     pub target: Target,
@@ -30,10 +30,10 @@ pub struct TaskSpec {
     pub labels: BTreeMap<String, String>,
     #[serde(default)]
     pub priority: i8,
-    /// Longest time one attempt may take: 30 s where nothing is said, and a day for one that is not a webhook's.
+    /// The longest time that one attempt may take. Default: 30 s for a webhook, one day for other targets.
     #[serde(default = "unset_timeout")]
     pub timeout: Millis,
-    /// The run ends this long after it was fired, whatever is under way.
+    /// The run ends this long after it fired, even if an attempt is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Millis>,
     #[serde(default)]
@@ -44,7 +44,8 @@ pub struct TaskSpec {
     pub retry: Retry,
     #[serde(default)]
     pub delivery: Delivery,
-    /// Occurrences are due up to this much after their nominal time: a stable hash of the task, not a draw.
+    /// Occurrences are due up to this long after their nominal time. The offset comes from a stable hash of the task,
+    /// not a random number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub jitter: Millis,
     /// No occurrence before this instant.
@@ -56,66 +57,66 @@ pub struct TaskSpec {
     /// Fires left before the task is finished; counted from the version that sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining: Option<u32>,
-    /// Pauses the task after this many runs in a row have failed.
+    /// Pauses the task after this many consecutive failed runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_on_failure: Option<u32>,
     #[serde(default)]
     pub retention: Retention,
     #[serde(default)]
     pub on_finish: OnFinish,
-    /// How many runs of a key are under way at one time.
+    /// Limits how many runs with the same key are in progress at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<Concurrency>,
-    /// How fast attempts of a key begin.
+    /// Limits how fast attempts with the same key start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimit>,
-    /// Which occurrences do not fire because another one has.
+    /// Suppresses occurrences whose key has fired recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup: Option<Dedup>,
-    /// A run that has not begun so long after it was due never does. It stands in the ledger as missed.
+    /// A run that has not started this long after it was due never starts. The ledger records it as missed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_by: Option<Millis>,
-    /// The task that is triggered when a run has succeeded, with what became of that as its payload.
+    /// The task to trigger when a run succeeds. Its payload is the run's outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_success: Option<String>,
-    /// The same for a run that has failed, timed out or never begun.
+    /// The task to trigger when a run fails, times out or is missed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<String>,
-    /// The same for every run, also one that was cancelled.
+    /// The task to trigger when a run ends in any way, including cancellation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_end: Option<String>,
-    /// Who is told what became of a run.
+    /// A webhook that receives each run's outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback: Option<HttpTarget>,
-    /// Each run is done in so many parts, each of which is told which one it is.
+    /// Splits each run into this many parts. Each part receives its index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u32>,
-    /// Each run is done once by every worker that takes runs, instead of by one of them.
+    /// Executes each run once on every active worker, instead of on one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broadcast: Option<Broadcast>,
-    /// The share of the parts that has to succeed for the run to succeed: all of them, where nothing is said.
+    /// The fraction of the parts that must succeed for the run to succeed. Default: all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub success_ratio: Option<Ratio>,
     #[serde(skip)]
     pub carried: Option<Box<RunContext>>,
-    /// The leader makes a task for each part of a run.
+    /// Set on the task that the leader creates for each part of a run.
     #[serde(skip)]
     pub part: Option<Part>,
-    /// Only this worker gets the runs: it is a part of a broadcast.
+    /// For a part of a broadcast: the only worker that may claim it.
     #[serde(skip)]
     pub for_worker: Option<String>,
 }
 
-/// What a definition had at first.
+/// The base fields of a definition, in encoding order.
 type SpecBaseFields = (
     (Vec<Schedule>, Target, Option<Json>, BTreeMap<String, String>, i8, Millis, Option<Millis>, Overlap, CatchUp),
     (Retry, Delivery, Millis, Option<Timestamp>, Option<Timestamp>, Option<u32>, Option<u32>, Retention, OnFinish),
 );
 
-/// What it has had since [`Level::COMMANDS`], behind [`SpecFlowFields`].
+/// The fields added at [`Level::COMMANDS`], encoded after [`SpecFlowFields`].
 type SpecFanOutFields = (Option<u32>, Option<Ratio>, Option<Part>);
 
-/// What it has had since [`Level::BROADCAST`], behind that.
+/// The fields added at [`Level::BROADCAST`], encoded after [`SpecFanOutFields`].
 type SpecBroadcastFields = (Option<Broadcast>, Option<String>);
 
 type SpecExtension = Extended<SpecFlowFields, Extended<SpecFanOutFields, SpecBroadcastFields>>;
@@ -201,7 +202,7 @@ impl Serialize for TaskSpec {
 }
 
 impl<'de> Deserialize<'de> for TaskSpec {
-    /// What a default is may depend on other fields.
+    /// Fills in the default timeout, which depends on the target.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut spec = Self::deserialize(deserializer)?;
         if spec.timeout == unset_timeout() {
@@ -212,7 +213,7 @@ impl<'de> Deserialize<'de> for TaskSpec {
 }
 
 impl TaskSpec {
-    /// A definition with every policy at its default.
+    /// Creates a definition with every policy at its default.
     pub fn new(schedules: Vec<Schedule>, target: Target) -> Self {
         Self {
             timeout: default_timeout(&target),
@@ -250,17 +251,18 @@ impl TaskSpec {
         }
     }
 
-    /// Whether its runs are done in parts, or are such: what definitions could not say before [`Level::COMMANDS`].
+    /// Returns whether the task fans out or is a part of a fan-out, which needs [`Level::COMMANDS`].
     fn fans_out(&self) -> bool {
         self.shards.is_some() || self.success_ratio.is_some() || self.part.is_some() || self.uses_broadcast()
     }
 
-    /// Whether they are done by every worker, or are such a part: since [`Level::BROADCAST`].
+    /// Returns whether the task is a broadcast or a part of one, which needs [`Level::BROADCAST`].
     fn uses_broadcast(&self) -> bool {
         self.broadcast.is_some() || self.for_worker.is_some()
     }
 
-    /// Whether it shares limits, or something follows its runs: what definitions could not say before [`Level::FLOW`].
+    /// Returns whether the task sets any field beyond the base fields, such as limits or successors, which needs
+    /// [`Level::FLOW`].
     fn uses_flow(&self) -> bool {
         let limited = self.concurrency.is_some() || self.rate_limit.is_some() || self.dedup.is_some();
         let has_successor = [&self.on_success, &self.on_failure, &self.on_end].into_iter().any(Option::is_some);
@@ -268,7 +270,7 @@ impl TaskSpec {
         limited || has_successor || others || self.fans_out()
     }
 
-    /// The feature level from which definitions can say all that it says.
+    /// Returns the lowest feature level that supports everything in this definition.
     pub fn since(&self) -> Level {
         match &self.target {
             Target::Exec(_) | Target::Handler(_) if self.target.labels().is_some_and(|labels| !labels.is_empty()) => {
@@ -286,25 +288,25 @@ impl TaskSpec {
         }
     }
 
-    /// Whether it sends anything into networks that are denied to others.
+    /// Returns whether the target or the callback may reach denied networks.
     pub fn reaches_denied(&self) -> bool {
         self.receivers().into_iter().flatten().any(|http| http.reach_denied)
     }
 
-    /// Those whom it names: of its runs, and of what becomes of them.
+    /// Returns the task's webhooks: its target, if that is one, and its callback.
     pub fn receivers(&self) -> [Option<&HttpTarget>; 2] {
         let target = if let Target::Http(http) = &self.target { Some(http) } else { None };
         [target, self.callback.as_ref()]
     }
 
-    /// The same, to be changed.
+    /// Like [`TaskSpec::receivers`], but mutable.
     pub fn receivers_mut(&mut self) -> [Option<&mut HttpTarget>; 2] {
         let target = if let Target::Http(http) = &mut self.target { Some(http) } else { None };
         [target, self.callback.as_mut()]
     }
 
-    /// The texts that are secrets, unless they name one, each with its field: signing secrets, headers that tell who asks, and
-    /// variables of a command. Before [`Level::ROOM`] only signing secrets were.
+    /// Returns the values that are secrets or refer to one, each with its field's path: signing secrets, credential
+    /// headers and a command's variables. Below [`Level::ROOM`], only signing secrets count.
     pub fn secrets_mut(&mut self, level: Level) -> Vec<(String, &mut String)> {
         let (mut found, includes_all) = (Vec::new(), level >= Level::ROOM);
         let target = match &mut self.target {
@@ -327,7 +329,7 @@ impl TaskSpec {
         found
     }
 
-    /// The names of the namespace's secrets that it uses.
+    /// Returns the names of the namespace's secrets that the definition refers to.
     pub fn named_secrets(&self) -> BTreeSet<&str> {
         let (http, variables) = match &self.target {
             Target::Http(http) => (Some(http), None),
@@ -348,29 +350,30 @@ impl TaskSpec {
         crate::state::tracks_runs(self.overlap, self.pause_on_failure, self.on_finish)
     }
 
-    /// How many bytes it has, but for names and numbers: all that a client can make large. Where many definitions are kept or shown
-    /// together, their sum is bounded.
+    /// Returns the encoded size of the fields that a client can make large. Caches and pages of definitions use it to
+    /// bound their total size.
     pub fn bytes(&self) -> usize {
         encoded_len(&[(&self.schedules, &self.target, &self.payload, &self.labels, &self.callback)])
     }
 
-    /// Has at most one scheduled occurrence, whose ledger line is then kept in the task's own row.
+    /// Returns whether the task has one schedule that fires once. Its ledger entry is then kept in the task's own row.
     pub fn is_one_shot(&self) -> bool {
         self.schedules.len() == 1 && self.schedules[0].is_once()
     }
 
-    /// Whether another definition has the same occurrences.
+    /// Returns whether another definition has the same occurrences.
     pub fn has_same_times(&self, other: &Self) -> bool {
         self.schedules == other.schedules && self.start_at == other.start_at && self.end_at == other.end_at
     }
 
-    /// The tasks that are triggered when a run ends, each with the field that names it.
+    /// Returns the tasks that are triggered when a run ends, each with the field that names it.
     pub fn successors(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let fields = [("on_success", &self.on_success), ("on_failure", &self.on_failure), ("on_end", &self.on_end)];
         fields.into_iter().filter_map(|(field, name)| Some((field, name.as_ref()?)))
     }
 
-    /// Whether all of its schedules have come when it has no next occurrence. Of several, `remaining` may have left some out.
+    /// Returns whether all schedules are one-time, and having no next occurrence implies that all of them were due.
+    /// With several schedules, `remaining` may have cut some off.
     pub fn has_only_one_time_schedules(&self) -> bool {
         self.schedules.iter().all(Schedule::is_once) && (self.is_one_shot() || self.remaining.is_none())
     }
@@ -383,7 +386,7 @@ fn default_timeout(target: &Target) -> Millis {
     }
 }
 
-/// Longer than any timeout.
+/// Marks an absent `timeout`. The value is longer than any valid timeout.
 fn unset_timeout() -> Millis {
     Millis(u64::MAX)
 }
@@ -392,33 +395,33 @@ fn is_zero(span: &Millis) -> bool {
     span.0 == 0
 }
 
-/// What an occurrence does when a run of the same task is still live.
+/// What happens to an occurrence while a run of the same task is still live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Overlap {
-    /// Runs beside it.
+    /// The new run runs concurrently.
     #[default]
     Allow,
-    /// Is dropped, with a ledger line.
+    /// The occurrence is skipped, and the ledger records that.
     Skip,
-    /// Waits; a later one takes the waiting one's place. Both have fired and stand in the ledger as such, so the run
-    /// that gave way ends as cancelled.
+    /// The new run waits, and replaces any run that is already waiting. The ledger records both as fired, and the
+    /// replaced run ends as cancelled.
     BufferOne,
-    /// Waits in line, up to [`crate::limits::BUFFERED_RUNS`]; beyond that it is skipped.
+    /// The new run waits. Once [`crate::limits::BUFFERED_RUNS`] runs are waiting, further occurrences are skipped.
     BufferAll,
-    /// Cancels it and runs.
+    /// The live run is cancelled, and the new run starts.
     CancelOther,
 }
 
-/// What becomes of occurrences that could not fire in time because no leader was there to fire them.
+/// What happens to occurrences that could not fire on time because there was no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct CatchUp {
-    /// Overdue by less than this: fires, whatever the policy.
+    /// An occurrence that is overdue by less than this fires, whatever the policy.
     pub grace: Millis,
-    /// Overdue by more than this: missed, whatever the policy.
+    /// An occurrence that is overdue by more than this is missed, whatever the policy.
     pub window: Millis,
     pub policy: CatchUpPolicy,
 }
@@ -437,21 +440,21 @@ pub enum CatchUpPolicy {
     #[default]
     FireOnce,
     FireAll,
-    /// All are missed.
+    /// All overdue occurrences are missed.
     Skip,
 }
 
-/// Exponential back-off: `initial * factor^(n-1)`, at most `max`, give or take `jitter` of it.
+/// Exponential backoff: `initial * factor^(n-1)`, capped at `max`, plus or minus the fraction `jitter`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Retry {
-    /// The first attempt included.
+    /// The maximum number of attempts, including the first.
     pub max_attempts: u32,
     pub initial: Millis,
     pub factor: Ratio,
     pub max: Millis,
-    /// Share of the delay, 0 to 1.
+    /// A fraction of the delay, from 0 to 1.
     pub jitter: Ratio,
 }
 
@@ -477,8 +480,8 @@ pub enum Delivery {
     AtMostOnce,
 }
 
-/// A finished run is kept while it is one of the task's last `runs` or younger than `age`;
-/// a finished one-shot, task and run, for one day.
+/// A finished run is kept while it is one of the task's last `runs` or is younger than `age`. A finished one-shot task
+/// and its run are kept for one day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]

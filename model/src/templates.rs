@@ -1,14 +1,14 @@
-//! What the templates of a definition come to: `customer-{{ payload.customer }}`.
+//! Renders and validates the key templates of a definition, such as `customer-{{ payload.customer }}`.
 //!
-//! A template is text with places for values: `payload` and `labels`, `task`, `namespace`, and the `host` of a webhook or the
-//! `queue`. There are no expressions: a user who limits runs by a key wants to see from the definition what it is.
+//! A template is text with placeholders for `payload`, `labels`, `task`, `namespace`, and a webhook's `host` or the
+//! `queue`. There are no expressions, so that a user can tell from the definition what a key will be.
 
 use serde_json::{Value, json};
 
 use crate::json::map_numbers;
 use crate::{Code, Json, Level, Rejection, RunContext, Target, TaskName, TaskSpec, limits};
 
-/// The fields that are templates, with what they say.
+/// Returns the path and value of each field that may be a template.
 fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
     let fair = if let Target::Queue(queue) = &spec.target { queue.fair_key.as_ref() } else { None };
     [
@@ -19,8 +19,8 @@ fn templates(spec: &TaskSpec) -> [(&'static str, Option<&String>); 4] {
     ]
 }
 
-/// The keys of a task's runs, as far as they are templates. `payload` is that of one run, where it has its own. All members make
-/// them in the same way, by the cluster's feature level.
+/// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result depends on
+/// the feature level, so that all members render the same keys.
 pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Result<RunContext, Rejection> {
     let templates = templates(spec);
     let has_placeholder = |text: &&String| text.contains("{{");
@@ -37,7 +37,7 @@ pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Lev
     Ok(RunContext { concurrency, rate, dedup, fair, ..RunContext::default() })
 }
 
-/// Refuses places that no run can fill, whatever payload it brings: labels that the task does not have, and the like.
+/// Rejects placeholders that no payload could fill, such as a label that the task does not have.
 pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, level: Level) -> Result<(), Rejection> {
     let values = values(spec, task, None, level);
     for (field, text) in templates(spec) {
@@ -50,7 +50,7 @@ pub fn check_static_placeholders(spec: &TaskSpec, task: &TaskName, level: Level)
     Ok(())
 }
 
-/// What stands between the braces of a template that is whole.
+/// Returns the paths inside a well-formed template's placeholders.
 fn paths(template: &str) -> impl Iterator<Item = &str> {
     template.split("{{").skip(1).filter_map(|placeholder| placeholder.split_once("}}")).map(|(path, _)| path.trim())
 }
@@ -59,7 +59,7 @@ fn root(path: &str) -> &str {
     path.split('.').next().unwrap_or_default()
 }
 
-/// Whether every template can come to something, for a payload that nobody knows yet.
+/// Checks the length and syntax of every template, and the roots of its placeholders, without needing a payload.
 pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
     for (field, text) in templates(spec) {
         let Some(text) = text else { continue };
@@ -95,9 +95,9 @@ pub fn check_templates(spec: &TaskSpec) -> Result<(), Rejection> {
 
 fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, level: Level) -> Value {
     let read = |json: &Json| {
-        // Two ids are two keys, however long they are: a number stands for its text.
+        // Numbers are kept as text, so that two long numeric ids never round to the same key.
         let as_text = |number: &str| if level < Level::ROOM { number.to_owned() } else { format!("\"{number}\"") };
-        // It is JSON, or it would not be a payload.
+        // A payload is always valid JSON.
         serde_json::from_str(&map_numbers(json.as_str(), as_text)).unwrap_or_default()
     };
     let payload: Value = payload.map_or(Value::Null, read);
@@ -139,7 +139,7 @@ fn lookup(path: &str, values: &Value, level: Level) -> Result<String, String> {
     }
 }
 
-/// A path as RFC 6901 has it: `labels."a.example/team"` is `/labels/a.example~1team`.
+/// Converts a path to an RFC 6901 JSON pointer: `labels."a.example/team"` becomes `/labels/a.example~1team`.
 fn pointer(path: &str, level: Level) -> String {
     if level < Level::ROOM {
         return format!("/{}", path.replace('.', "/"));

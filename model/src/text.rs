@@ -1,4 +1,4 @@
-//! Text from outside, made safe to store and to read.
+//! Helpers that make external text safe to store and to read.
 
 /// Shortens a text to at most `max` bytes. A longer text keeps its head and its tail, with a note between them that
 /// says how much was cut: a traceback has its cause at the end.
@@ -13,7 +13,7 @@ pub fn shorten(text: String, max: usize) -> String {
     [&text[..head], &note(tail - head), &text[tail..]].concat()
 }
 
-/// A file's text without the byte order mark that some editors put first.
+/// Strips the byte order mark that some editors put at the start of a file.
 pub fn without_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
 }

@@ -1,5 +1,5 @@
-//! Instants and spans as milliseconds, one type each, so that no bare integer travels as a time.
-//! Nothing here reads a clock.
+//! Instants and durations in milliseconds, each with its own type so that no bare integer is used as a time. Nothing
+//! here reads a clock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -35,7 +35,7 @@ impl Timestamp {
         Self(self.0.saturating_sub_unsigned(span.0))
     }
 
-    /// How long after `earlier` this instant is; zero when it is not after it.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
@@ -45,7 +45,7 @@ impl Timestamp {
         self.0.saturating_sub(other.0)
     }
 
-    /// The same instant for jiff; `None` outside the years jiff knows (-9999 to 9999).
+    /// Converts to a jiff timestamp. Returns `None` outside jiff's range (years -9999 to 9999).
     pub fn to_jiff(self) -> Option<jiff::Timestamp> {
         jiff::Timestamp::from_millisecond(self.0).ok()
     }
@@ -80,9 +80,11 @@ impl FromStr for Timestamp {
     }
 }
 
-/// An instant in the form of RFC 3339, section 5.6, without the zeros after its milliseconds, of which jiff takes six.
-/// Nothing passes that would be read as something else: jiff takes a leap second for the one before it, and knows offsets
-/// of more than a day.
+/// Validates an RFC 3339 instant (section 5.6) and drops the zeros after its milliseconds, because jiff accepts only
+/// nine fractional digits.
+///
+/// Rejects input that jiff would misread: it turns a leap second into the second before, and accepts offsets of more
+/// than a day.
 fn normalize_rfc3339(text: &str) -> Result<String, &'static str> {
     const BAD_FORMAT: &str = "is not an RFC 3339 instant with offset, such as 2026-12-01T09:00:00Z";
     let matches = |text: &str, form: &str| {
@@ -131,7 +133,7 @@ impl<'de> Deserialize<'de> for Timestamp {
     }
 }
 
-/// Reads a text. A caller who gives something else is told what it should have been.
+/// A visitor for a string. For any other type, the error names the format that this holds.
 struct StringVisitor(&'static str);
 
 impl Visitor<'_> for StringVisitor {
@@ -146,7 +148,7 @@ impl Visitor<'_> for StringVisitor {
     }
 }
 
-/// A span of time in milliseconds. JSON form: `"500ms"`, `"1.5s"`, `"1h30m"`, `"7d"` (a day is 24 hours), or ISO 8601.
+/// A duration in milliseconds. JSON form: `"500ms"`, `"1.5s"`, `"1h30m"`, `"7d"` (a day is 24 hours), or ISO 8601.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Millis(pub u64);
 
@@ -180,7 +182,8 @@ impl From<std::time::Duration> for Millis {
 }
 
 impl fmt::Display for Millis {
-    /// The largest unit that divides the span: one text for one span, so that equal definitions print equal.
+    /// Uses the largest unit that divides the duration, so that equal durations, and so equal definitions, print the
+    /// same.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
         match UNITS.iter().find(|(size, _)| self.0 >= *size && self.0.is_multiple_of(*size)) {
@@ -203,7 +206,7 @@ impl FromStr for Millis {
         if span.get_months() != 0 || span.get_years() != 0 {
             return Err(error("has months or years, which have no fixed length; use a repeat schedule"));
         }
-        // In whole numbers: a float is off by less than a millisecond in a span of months.
+        // Uses integers, because a float loses sub-millisecond precision over months.
         let exact = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| error("is too long"))?;
         if exact.subsec_nanos() % 1_000_000 != 0 {
             return Err(error("is finer than a millisecond"));
@@ -215,8 +218,8 @@ impl FromStr for Millis {
     }
 }
 
-/// Whether a span is written with numbers and units alone, from weeks to milliseconds, as all readers of a definition know them. jiff
-/// reads words, clock times and signs as well.
+/// Returns whether a duration uses only numbers and units from weeks to milliseconds, which every tool that reads
+/// definitions understands. jiff also accepts words, clock times and signs.
 fn is_plain(span: &str) -> bool {
     let (units, text) = match span.strip_prefix('P') {
         Some(text) => (["W", "D", "H", "M", "S", "S"], text.replacen('T', "", 1)),
@@ -228,7 +231,7 @@ fn is_plain(span: &str) -> bool {
         let (number, after) = rest.split_at(unit_at);
         let next_at = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
         let (unit, after) = after.split_at(next_at);
-        // Of a second, three digits are milliseconds.
+        // Three decimals of a second are milliseconds.
         let is_short = number.split_once('.').is_none_or(|(_, fraction)| fraction.len() <= 3 && unit != "ms");
         if !units.contains(&unit) || !is_short {
             return false;
@@ -282,7 +285,7 @@ mod tests {
         for bad in ["", "60", "-5s", "1mo", "1y", "10us", "soon", "1.5d", "0.0001s", "1m1h"] {
             assert!(bad.parse::<Millis>().is_err(), "{bad}");
         }
-        // Anyone who checks a definition by the OpenAPI document would refuse them.
+        // jiff accepts these, but a validator that uses the OpenAPI document would not.
         for odd in ["1 hour", "5 s", "1h, 30m", "+5s", "00:30:00", "30min", "PT1,5S", "pt15m", "1.5000s", "2.0ms"] {
             assert!(odd.parse::<Millis>().is_err(), "{odd}");
         }

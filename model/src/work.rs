@@ -1,4 +1,4 @@
-//! Work: runs that wait in a queue until a worker claims them, and the rows of queues and workers.
+//! Queued runs, which wait until a worker claims them: label selectors, priorities, fairness and leases.
 
 mod queue;
 mod rate;
@@ -20,15 +20,16 @@ pub use queue::*;
 pub use rate::*;
 pub use worker::*;
 
-/// What workers say of themselves, and what tasks want of them.
+/// The labels that a worker has, or that a task requires of workers.
 pub type Labels = BTreeMap<String, String>;
 
-/// The label by which a node says which one it is. Its owner gives it others, and never this one.
+/// The label that holds a node's id. Operators can give a node other labels, but cannot set this one.
 pub const NODE_LABEL: &str = "node";
-/// What is wanted for a run that some nodes cannot do: that it is none of these. A task cannot say so, as no label's key has a `=`.
+/// An internal selector key. Its value lists the nodes that cannot execute a run, separated by commas. Tasks cannot set
+/// it, because label keys cannot contain `=`.
 pub const EXCLUDED_NODES_LABEL: &str = "node!=";
 
-/// Whether a worker with these labels has all that are wanted.
+/// Returns whether a worker with `labels` satisfies `selector`.
 pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
     let is_not_excluded =
         |nodes: &str| nodes.split(',').all(|node| labels.get(NODE_LABEL).is_none_or(|own| own != node));
@@ -37,34 +38,34 @@ pub fn labels_match(selector: &Labels, labels: &Labels) -> bool {
         .all(|(key, value)| labels.get(key) == Some(value) || (key == EXCLUDED_NODES_LABEL && is_not_excluded(value)))
 }
 
-/// When a silent worker is weak, if nothing is said but when it is lost.
+/// Returns the default `weak_after` for a given `lost_after`.
 fn default_weak_after(lost_after: Millis) -> Millis {
     Millis(lost_after.0 / 4 * 3)
 }
 
-/// What every node says of itself as a worker.
+/// Returns the labels that every node has as a worker.
 pub fn node_labels(node: NodeId) -> Labels {
     [(NODE_LABEL.to_owned(), node.to_string())].into()
 }
 
-/// The nodes that cannot do a run that wants these labels.
+/// Returns the nodes that a selector excludes because they cannot execute the run.
 pub fn excluded_nodes(selector: &Labels) -> BTreeSet<NodeId> {
     let nodes = selector.get(EXCLUDED_NODES_LABEL).into_iter().flat_map(|nodes| nodes.split(','));
     nodes.filter_map(|node| node.parse().ok().map(NodeId)).collect()
 }
 
-/// Each of these spans that a run has waited is worth one point of priority, so that a low one is not passed for ever: from
-/// the lowest to the highest it is a quarter of an hour.
+/// The waiting time that is worth one point of priority. This aging keeps low priorities from starving: the whole range
+/// equals about a quarter of an hour.
 const AGE_PER_PRIORITY_POINT: Millis = Millis::from_secs(5);
 
-/// Since when a run without a priority would have waited that is as urgent as this one. Wherever runs wait for each other, the
-/// earliest goes first: that never changes while they wait.
+/// Returns a waiting run's sort key: the time at which an equally urgent run of priority 0 would have started waiting.
+/// The earliest goes first, and the order does not change while runs wait.
 pub fn effective_wait_start(priority: i8, since: Timestamp) -> Timestamp {
     let points = i64::from(priority) * AGE_PER_PRIORITY_POINT.0 as i64;
     Timestamp::from_millis(since.as_millis().saturating_sub(points))
 }
 
-/// Where a task's runs wait for workers: what `apply` needs of its definition.
+/// The queue in which a task's runs wait, with the fields of the definition that `apply` needs for queuing them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueBinding {
     pub namespace: String,
@@ -101,7 +102,7 @@ impl<Context> Decode<Context> for QueueBinding {
 bincode::impl_borrow_decode!(QueueBinding);
 
 impl QueueBinding {
-    /// Of a task whose runs wait until somebody claims them.
+    /// Extracts the binding from a definition. Returns `None` if the target has no queue.
     pub fn of(namespace: &str, spec: &TaskSpec) -> Option<Self> {
         let queue = spec.target.queue()?;
         let queue_target = if let Target::Queue(target) = &spec.target { Some(target) } else { None };
@@ -112,7 +113,7 @@ impl QueueBinding {
             queue,
             priority: spec.priority,
             share: FairnessBucket::of(fair.unwrap_or_default()),
-            // A node asks what it runs to end, and gives it a while for that.
+            // A node asks a timed-out command or handler to stop, and then allows it time to do so.
             timeout: match spec.target {
                 Target::Exec(_) | Target::Handler(_) => Millis(spec.timeout.0 + limits::STOP_WITHIN.0),
                 Target::Http(_) | Target::Queue(_) => spec.timeout,
@@ -123,7 +124,7 @@ impl QueueBinding {
         })
     }
 
-    /// The row in which its runs wait: the queue's, or beside it the one of the only worker that gets them.
+    /// Returns the name of the queue row in which the runs wait: the shared queue, or a worker's private queue.
     pub fn queue_name(&self) -> Cow<'_, str> {
         match &self.worker {
             Some(worker) => private_queue(&self.queue, worker).into(),
@@ -132,73 +133,77 @@ impl QueueBinding {
     }
 }
 
-/// What waits beside a queue for one worker alone. The row is there as long as anything does.
+/// Returns the name of a worker's private queue, which holds the runs of `queue` that only this worker may claim. Its
+/// row exists only while runs wait in it.
 pub fn private_queue(queue: &str, worker: &str) -> String {
     format!("{queue}@{worker}")
 }
 
-/// The queue and the worker of such a name. (What nodes do waits in queues that begin with an `@`, and no other name has one.)
+/// Splits a private queue's name into queue and worker. A leading `@` marks one of the nodes' queues; a queue's name
+/// has no other `@`.
 pub fn parse_private_queue(name: &str) -> Option<(&str, &str)> {
     let separator = name.get(1..)?.find('@')? + 1;
     Some((&name[..separator], &name[separator + 1..]))
 }
 
-/// What a node is called as a worker.
+/// Returns the worker name under which a node claims runs.
 pub fn node_worker(node: NodeId) -> String {
     format!("node-{node}")
 }
 
-/// The node that is called so. No other worker may be.
+/// Returns the node that a worker name refers to. Such names are reserved for nodes.
 pub fn parse_node_worker(name: &str) -> Option<NodeId> {
     name.strip_prefix("node-")?.parse().ok().map(NodeId)
 }
 
-/// Runs of one share take turns with those of others. A hash of the definition's `fair_key`, so that there are not more of
-/// them than a queue can look through: of fifty small ones, about one in a hundred has to share with a given large one.
+/// A hash of a task's `fair_key`. A queue serves its buckets round-robin.
+///
+/// Hashing bounds the number of buckets that a queue scans. With fifty small keys, the chance that one shares a bucket
+/// with a given large key is about one in a hundred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct FairnessBucket(pub u16);
 
 impl FairnessBucket {
-    /// How many there are.
+    /// The number of buckets.
     pub const COUNT: u16 = 4096;
 
     pub fn of(fair_key: &str) -> Self {
-        // It may never change: every node has to find the same.
+        // This hash must never change: every node has to compute the same bucket.
         Self((xxhash_rust::xxh3::xxh3_64(fair_key.as_bytes()) >> 52) as u16)
     }
 }
 
-/// What a run for workers has beside the others.
+/// The queue state of a run that is claimed from a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedRun {
-    /// As the version that fired it had it.
+    /// The binding of the task version that fired the run.
     pub route: QueueBinding,
     pub stage: QueueStage,
-    /// An attempt has left a checkpoint.
+    /// Whether an attempt has saved a checkpoint.
     pub checkpoint: bool,
-    /// The last attempt that a worker gave back: it may not have heard the answer, and say so again.
+    /// The token of the last released attempt. The worker may repeat the release if it lost the response.
     pub released: Option<Token>,
-    /// A worker has begun with the run, and given it back.
+    /// Whether a worker started the run and then released it.
     pub begun: bool,
     /// How often the run went back to its queue because a worker claimed it and sent no heartbeat. These are not attempts.
     pub returns: u32,
 }
 
 impl QueuedRun {
-    /// For a run that is not in its queue yet.
+    /// Creates the state of a run that is not in its queue yet.
     pub fn new(route: QueueBinding) -> Self {
         Self { route, stage: QueueStage::Outside, checkpoint: false, released: None, begun: false, returns: 0 }
     }
 
-    /// How long the run stays out of its queue after its latest return. The answer to a claim can get lost once, so the
-    /// first return costs nothing.
+    /// Returns how long the run stays out of its queue after its latest return. The first return has no delay, because
+    /// a claim's response can simply get lost.
     pub fn return_delay(&self) -> Millis {
         let Some(doublings) = self.returns.checked_sub(2) else { return Millis(0) };
         Millis(limits::CONFIRM_WITHIN.0 << doublings.min(16)).min(limits::RETURN_DELAY_MAX)
     }
 }
 
-/// Written before [`QueuedRun::returns`], where the encoding otherwise has a boolean or the mark of a grown value.
+/// Marks that [`QueuedRun::returns`] follows. Otherwise this byte is a boolean or the extension marker.
 const HAS_RETURNS: u8 = 2;
 
 impl Encode for QueuedRun {
@@ -224,14 +229,14 @@ impl<Context> Decode<Context> for QueuedRun {
 
 bincode::impl_borrow_decode!(QueuedRun);
 
-/// How far a run for workers has come.
+/// Where a run is relative to its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum QueueStage {
-    /// It is not in its queue: it waits for an earlier run of its task or for its retry.
+    /// Not in the queue: the run waits for an earlier run of its task, or for its retry.
     Outside,
-    /// In its queue, since then.
+    /// Waiting in the queue.
     Waiting { since: Timestamp },
-    /// A worker has it, or had it last.
+    /// A worker holds the run, or held it last.
     Leased(Lease),
 }
 
@@ -239,34 +244,34 @@ pub enum QueueStage {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Lease {
     pub worker: String,
-    /// How long it lasts after a beat.
+    /// How long the lease lasts after a heartbeat.
     pub period: Millis,
-    /// When it was given, or renewed last.
+    /// When the lease was granted or last renewed.
     pub renewed_at: Timestamp,
-    /// When it ends, if no beat comes.
+    /// When the lease ends if no heartbeat arrives.
     pub until: Timestamp,
-    /// When the attempt has taken as long as it may, whatever the worker says.
+    /// When the attempt times out, regardless of heartbeats.
     pub times_out: Timestamp,
-    /// The worker has said that it has the run. Until then, nobody knows whether the claim's answer arrived.
+    /// Whether the worker has sent a heartbeat for the run. Until then, the claim's response may have been lost.
     pub confirmed: bool,
-    /// In thousandths, as last told.
+    /// The last reported progress, in thousandths.
     pub progress: Option<u16>,
-    /// Since when the run had waited in its queue.
+    /// When the run started waiting in its queue.
     pub waited_since: Timestamp,
 }
 
-/// The log's time may jump by this much when another node comes to lead: what a worker is told that it has, it has by any
-/// clock.
+/// How far the log's time may jump when the leader changes. Leases are padded by this much, so that the time promised
+/// to a worker holds on every node's clock.
 pub const LEASE_CLOCK_MARGIN: Millis = Millis::from_secs(1);
 
 impl Lease {
-    /// How long its worker may be silent. Until its first beat that is only `confirm_within`.
+    /// Returns how long the worker may be silent. Before its first heartbeat, this is at most `confirm_within`.
     pub fn max_silence(&self, confirm_within: Millis) -> Millis {
         if self.confirmed { self.period } else { self.period.min(confirm_within) }
     }
 
-    /// From now on it lasts so long again, or until the attempt has taken as long as it may. Answers how long the worker may
-    /// count on it.
+    /// Renews the lease for `duration` from `now`, capped at the attempt's timeout. Returns how long the worker can
+    /// rely on it.
     pub fn renew(&mut self, now: Timestamp, duration: Millis) -> Millis {
         let duration = duration.min(self.times_out.since(now));
         self.renewed_at = now;
@@ -274,18 +279,18 @@ impl Lease {
         duration
     }
 
-    /// The attempt may take no longer than that.
+    /// Caps the attempt's timeout at `deadline`.
     pub fn end_by(&mut self, deadline: Timestamp) {
         self.times_out = self.times_out.min(deadline);
         self.until = self.until.min(self.times_out.saturating_add(LEASE_CLOCK_MARGIN));
     }
 
-    /// How long the worker may count on it, from when it was renewed.
+    /// Returns how long the worker can rely on the lease, counted from its last renewal.
     pub fn duration(&self) -> Millis {
         Millis(self.until.since(self.renewed_at).0.saturating_sub(LEASE_CLOCK_MARGIN.0))
     }
 
-    /// Whether it ends because the attempt has taken as long as it may, and not for want of a beat.
+    /// Returns whether the lease ends at the attempt's timeout, and not for lack of a heartbeat.
     pub fn ends_at_timeout(&self) -> bool {
         self.until >= self.times_out.saturating_add(LEASE_CLOCK_MARGIN)
     }
@@ -311,7 +316,7 @@ mod tests {
         assert_eq!(excluded_nodes(&selector), [NodeId(1), NodeId(12)].into());
         let matched = [1, 2, 12].map(|node| labels_match(&selector, &node_labels(NodeId(node))));
         assert_eq!(matched, [false, true, false]);
-        // Anyone who asks for just these gets them.
+        // A worker that sends the exact selector as its labels matches it.
         let mut claimed_labels = node_labels(NodeId(1));
         claimed_labels.extend(selector.clone());
         assert!(labels_match(&selector, &claimed_labels) && labels_match(&selector, &Labels::new()));

@@ -1,8 +1,8 @@
-//! `docs/reference/limits.md` names every limit with its value.
+//! Checks that `docs/reference/limits.md` lists every limit with its value.
 
 use campanile_model::limits;
 
-/// Names and values of the limits listed.
+/// Expands to the name and value of each listed limit.
 macro_rules! values {
     ($($name:ident)*) => { [$((stringify!($name), limits::$name.to_string())),*] };
 }

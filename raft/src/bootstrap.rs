@@ -1,9 +1,10 @@
-//! How a cluster begins, and how it never begins twice.
+//! Cluster bootstrap, which must never create a second cluster from the same nodes.
 //!
-//! Every founder is given the same list. The lowest id founds, and only if every node of the list answers and none has
-//! data: it draws the cluster's id, has every founder write it down, and then initialises. An empty node that meets a
-//! cluster with data does not take part in anything: its disk was lost, and with it perhaps votes and entries that
-//! others count on. It waits to be taken in under a new id (`cluster add`, `--join`).
+//! All initial nodes are given the same list. The node with the lowest id bootstraps, and only if every listed node
+//! responds and none has data. It generates the cluster id, has every node persist it, and then initializes Raft.
+//!
+//! An empty node that finds a cluster with data takes no part in it: its disk may have been lost, with votes and
+//! entries that the cluster depends on. It must be added under a new id (`--join`, `cluster add`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,14 +25,14 @@ use crate::state_machine::Raft;
 use crate::types::PeerNode;
 use campanile_seam::{Clock, Supervisor, run_blocking};
 
-/// How long a greeting may take.
+/// The timeout of a hello or bootstrap call.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Between two rounds of greetings.
+/// The interval between rounds of hello calls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A waiting node says so every so many rounds.
+/// A waiting node logs once in this many rounds.
 const LOG_EVERY: u32 = 120;
 
-/// Greets, founds and joins. Clones are the same.
+/// Bootstraps or joins a cluster, and serves the calls for both. Clones share the state.
 #[derive(Clone)]
 pub struct Bootstrap {
     inner: Arc<Inner>,
@@ -47,14 +48,14 @@ struct Inner {
     supervisor: Supervisor,
 }
 
-/// What one round of greetings means for an empty node.
+/// What an empty node does after a round of hello calls.
 #[derive(Debug, PartialEq, Eq)]
 enum BootstrapDecision {
-    /// All founders are there and empty, and this one is the lowest.
+    /// All listed nodes are up and empty, and this node has the lowest id.
     Initialize,
-    /// Another one founds, or some are not there yet.
+    /// Another node bootstraps, or some nodes are not up yet.
     Wait,
-    /// There is a cluster with data, and this node is not of it.
+    /// A cluster with data exists, and this node does not belong to it.
     Excluded { by: NodeId },
 }
 
@@ -71,12 +72,12 @@ impl Bootstrap {
         Self { inner: Arc::new(Inner { identity, config, raft, log, peers, clock, supervisor }) }
     }
 
-    /// Where this node's API is by now. The membership has it as it was when the node became a member.
+    /// Returns this node's current API address. The membership keeps the address from when the node was added.
     pub fn api(&self) -> &str {
         &self.inner.config.api_advertise
     }
 
-    /// What this node says of itself.
+    /// Describes this node, in response to a hello call.
     pub fn hello(&self) -> HelloResponse {
         let inner = &self.inner;
         let metrics = inner.raft.server_metrics();
@@ -92,7 +93,7 @@ impl Bootstrap {
         }
     }
 
-    /// Answers the founder.
+    /// Handles the request of the bootstrapping node.
     pub async fn serve(&self, request: BootstrapRequest) -> BootstrapResponse {
         let inner = &self.inner;
         if inner.config.join {
@@ -115,7 +116,7 @@ impl Bootstrap {
         }
     }
 
-    /// Refuses to start with data of another cluster than the nodes that answer.
+    /// Fails if a responding peer has data of a different cluster than this node.
     pub async fn check_cluster(&self) -> Result<(), StartError> {
         let Some(ours) = self.inner.identity.cluster() else { return Ok(()) };
         for (peer, hello) in self.inner.hello_all().await {
@@ -128,8 +129,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Brings an empty node into a cluster: by joining, by founding, or by waiting. Returns when it is in one and has
-    /// written down that it has a log.
+    /// Brings an empty node into a cluster, by joining, bootstrapping or waiting. Returns when the node is in a cluster
+    /// and its identity file records that it has a log.
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         let inner = self.inner.clone();
         let mut rounds = 0;
@@ -140,7 +141,7 @@ impl Bootstrap {
             }
             let round = async {
                 match inner.config.join {
-                    // The leader sends what there is once it has added this node.
+                    // The leader sends the log once it has added this node.
                     true if in_cluster => {}
                     true => inner.join(rounds).await,
                     false if inner.log.is_empty() => inner.try_bootstrap(rounds).await,
@@ -158,7 +159,7 @@ impl Bootstrap {
 }
 
 impl Inner {
-    /// Greets every other node of the list.
+    /// Sends a hello call to every other listed node.
     async fn hello_all(&self) -> Vec<(NodeId, Option<HelloResponse>)> {
         let others = self.config.cluster.iter().filter(|(node, _)| **node != self.config.node);
         join_all(others.map(|(node, address)| async {
@@ -168,13 +169,14 @@ impl Inner {
         .await
     }
 
-    /// Makes this node one of `cluster`, if it is in no other. What else it does need not wait for its disk.
+    /// Persists `cluster` as this node's cluster, without blocking the runtime. Returns false if the node is in another
+    /// one.
     async fn set_cluster(&self, cluster: ClusterId) -> std::io::Result<bool> {
         let identity = self.identity.clone();
         run_blocking(move || identity.join(cluster)).await?
     }
 
-    /// Whether the log is safe and the identity says that there is one.
+    /// Flushes the log and records in the identity file that it exists. Returns whether both are done.
     async fn persist_log(&self) -> bool {
         let result = match self.log.make_durable().await {
             Ok(true) => {
@@ -272,7 +274,7 @@ impl Inner {
     }
 }
 
-/// What the greetings mean for an empty node. Pure, so that every case can be tested.
+/// Decides what an empty node does, given the responses to its hello calls. Pure, so that every case can be tested.
 fn decide(
     list: &BTreeMap<NodeId, String>,
     this_node: NodeId,

@@ -1,16 +1,17 @@
-//! Whether the leader's wall clock may be stamped into entries.
+//! Decides whether the leader's wall clock can be trusted to timestamp entries.
 //!
-//! Two guards. The slow one is the comparison with other clocks (see [`crate::beats`]), a few times a second: a follower
-//! compares with its leader, so that it is known already when it takes over, and a leader with the other voters. A node
-//! that has compared with nobody yet is not trusted. The fast one is here: between two comparisons the wall clock must
-//! move as the monotonic clock does. A clock that jumps is distrusted at the very next look, before anything is stamped
-//! with it, until it has been compared anew.
+//! The slow check compares clocks a few times a second (see [`crate::heartbeat`]). A leader compares with the other
+//! voters, and a follower with its leader, so that it already has a verdict when it takes over. A clock that was never
+//! compared is not trusted.
+//!
+//! The fast check is here: between two comparisons, the wall clock must advance like the monotonic clock. A jump is
+//! detected before the next timestamp is taken, and the clock is distrusted until it has been compared again.
 
 use campanile_seam::{Clock, planted, sometimes};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// The judgement. Clones share it.
+/// Tracks whether the wall clock is trusted. Clones share the state.
 #[derive(Clone)]
 pub struct ClockGuard {
     inner: Arc<Inner>,
@@ -19,15 +20,15 @@ pub struct ClockGuard {
 struct Inner {
     clock: Clock,
     max_skew: Duration,
-    /// How long after a jump the comparisons with others are still old ones.
+    /// How long after a jump comparisons may still use measurements from before it.
     remeasure: Duration,
     state: Mutex<State>,
 }
 
 struct State {
-    /// What the comparison with the others said last; `None` before the first, and where it said nothing.
+    /// The result of the last comparison. `None` before the first, after a jump, and after an inconclusive one.
     verdict: Option<bool>,
-    /// It said so while the clock was distrusted, by what may have been measured before it jumped.
+    /// The verdict arrived while the clock was distrusted, so it may rest on measurements from before the jump.
     is_early: bool,
     /// The two clocks, read together when the wall clock was last trusted.
     anchor: (Instant, i64),
@@ -41,7 +42,7 @@ impl ClockGuard {
         Self { inner: Arc::new(Inner { clock, max_skew, remeasure, state }) }
     }
 
-    /// Looks at the clock, now.
+    /// Checks for a jump, and returns whether the clock is trusted now.
     pub fn is_trusted(&self) -> bool {
         if planted!(ClockNotCompared) {
             return true;
@@ -52,7 +53,7 @@ impl ClockGuard {
         let moved = now.saturating_duration_since(state.anchor.0);
         let moved_us = i64::try_from(moved.as_micros()).unwrap_or(i64::MAX);
         let jumped_us = wall_us.saturating_sub(state.anchor.1).saturating_sub(moved_us).unsigned_abs();
-        // Clocks that are slewed to the right time move within the bound.
+        // A clock that is slewed to the right time stays within the limit.
         if u128::from(jumped_us) > inner.max_skew.as_micros() {
             tracing::error!(
                 jumped_ms = jumped_us / 1000,
@@ -61,35 +62,36 @@ impl ClockGuard {
             sometimes!(ClockDistrusted);
             state.anchor = (now, wall_us);
             state.distrusted_until = Some(now + inner.remeasure);
-            // What was said of it before the jump says nothing any more.
+            // The verdict from before the jump no longer applies.
             state.verdict = None;
         }
         let distrusted = state.is_early || state.distrusted_until.is_some_and(|until| now < until);
         state.verdict == Some(true) && !distrusted
     }
 
-    /// Until when the clock was distrusted, at least, because it had jumped.
+    /// Returns the earliest end of the distrust that followed the last jump.
     pub fn distrusted_until(&self) -> Option<Instant> {
         self.inner.state().distrusted_until
     }
 
-    /// This clock and another are far apart, and nobody can say yet which is wrong: it has to be compared anew.
+    /// Discards the verdict. For when this clock and another differ, and it is not known yet which is wrong.
     pub fn clear_verdict(&self) {
         self.inner.state().verdict = None;
     }
 
-    /// Whether it is known if the clock is right.
+    /// Whether a comparison has found the clock right or wrong.
     pub fn has_verdict(&self) -> bool {
         self.inner.state().verdict.is_some() || planted!(ClockNotCompared)
     }
 
-    /// Takes the outcome of a comparison with other clocks. True if it is a change.
+    /// Records the result of a comparison with other clocks. Returns whether it changed; no verdict counts as trusted
+    /// here.
     pub fn record_verdict(&self, trusted: bool) -> bool {
-        // A jump since the last look must not hide behind the new anchor.
+        // Check for a jump first, or the new anchor would hide it.
         let distrusted = !self.is_trusted();
         let inner = &self.inner;
         let mut state = inner.state();
-        // Should nothing be compared after this, it must not begin to count when the distrust ends.
+        // If no later comparison follows, an early verdict must not become valid when the distrust ends.
         let is_early = state.distrusted_until.is_some_and(|until| inner.clock.instant() < until);
         state.is_early = is_early;
         if !distrusted || !state.is_early {

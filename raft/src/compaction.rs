@@ -1,10 +1,11 @@
-//! When the state is flushed, which openraft calls a snapshot: after so many bytes of log, or so much time, or when there
-//! is nothing else to do. And when the log goes: from the disk what a flush covers, from memory all of it while nothing is
-//! written.
+//! Log compaction: when to flush the state (openraft calls that a snapshot), and when to purge the log.
 //!
-//! Only what is covered can go, so flushes bound the log and the time a restart replays. Entries vary too much in size to
-//! count: one holds nothing or a thousand tasks. So the log is kept by bytes, for followers that are behind. Where it no
-//! longer has what a follower lacks, that one is sent the state whole.
+//! The state is flushed after a number of log bytes, after an interval, or when the node is idle. Flushed entries may
+//! be purged from disk, and an idle node also drops its log cache. Flushes therefore bound the size of the log and the
+//! replay time of a restart.
+//!
+//! Retention is measured in bytes, because one entry may hold nothing or a thousand tasks. A follower that needs purged
+//! entries is sent a snapshot.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -21,20 +22,21 @@ use crate::metrics::Metrics;
 use crate::state_machine::Raft;
 use campanile_seam::Clock;
 
-/// Between two looks.
+/// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often it is written down how far the log reaches: what is cut off a log of what was synced since then is not missed.
+/// How often the end of the log is recorded in the identity file. The loss of entries synced since then goes
+/// undetected.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
-/// The first time after a start, doubled until it is [`RECORD_INTERVAL`]: of a new node nothing else says that it had a log.
+/// The first such interval after a start, doubled up to [`RECORD_INTERVAL`]. It is short because nothing else shows
+/// that a new node had a log.
 const FIRST_RECORD_INTERVAL: Duration = Duration::from_millis(200);
 
-/// If nothing is written from one look to the next, the state is flushed after this part of the log that it is otherwise
-/// flushed after, and the log's memtable is written out too: a node at rest holds few rows that are not in files, and has
-/// little to replay at a start.
+/// If nothing was written between two checks, the flush threshold is divided by this, and the log's memtable is flushed
+/// too. An idle node thus holds few rows in memory, and has little to replay at a start.
 const IDLE_DIVISOR: u64 = 16;
 
-/// Positions that are remembered for each [`SnapshotPolicy::keep_bytes`] of log.
+/// The number of log positions sampled per [`SnapshotPolicy::keep_bytes`] of log.
 const SAMPLES: u64 = 16;
 
 /// Triggers flushes and purges until the node stops, or its disk fails.
@@ -61,19 +63,20 @@ pub async fn run(
         let (last, applied, snapshot, purged, needed) = {
             let metrics = raft.data_metrics();
             let metrics = metrics.borrow_watched();
-            // Of a leader: how far each follower has come.
+            // On the leader: the index that the slowest follower has acknowledged.
             let followers = metrics.replication.iter().flatten();
             let needed = followers.map(|(_, matching)| matching.as_ref().map_or(0, |id| id.index)).min();
             (metrics.last_log, metrics.last_applied, metrics.snapshot, metrics.purged, needed)
         };
         let now = clock.instant();
-        // What is applied is committed.
+        // Applied entries are committed.
         let is_due = now.saturating_duration_since(recorded_at) >= record_interval;
         let reached = if is_due { applied.max(snapshot) } else { snapshot };
         if let Some(reached) = reached
             && let Err(error) = record_log_end(&identity, &log, reached.index).await
         {
-            // Without room it is tried again. A disk that has failed a sync may say so once only, and not to the log.
+            // Retry only if the disk is full. A disk may report a failed sync just once, and the log would then never
+            // see it.
             if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
                 return Err(error);
             }
@@ -111,7 +114,7 @@ pub async fn run(
     }
 }
 
-/// Writes down how far the log reaches, as far as it is committed.
+/// Records in the identity file how far the log is both committed and synced.
 pub async fn record_log_end(identity: &Identity, log: &LogStore, committed: u64) -> io::Result<()> {
     let (identity, until) = (identity.clone(), committed.min(log.synced()));
     if until == 0 {
@@ -120,8 +123,8 @@ pub async fn record_log_end(identity: &Identity, log: &LogStore, committed: u64)
     campanile_seam::run_blocking(move || identity.record_log_end(until)).await?
 }
 
-/// What was written to the log since the start: bytes, and the index that it then had come to, at some positions that
-/// may still be in the log, oldest first.
+/// The bytes written to the log since the start, and samples of (bytes, last index) that may still be in the log,
+/// oldest first.
 #[derive(Default)]
 struct LogGrowth {
     bytes: u64,
@@ -129,7 +132,7 @@ struct LogGrowth {
 }
 
 impl LogGrowth {
-    /// Notes how far the log has come, if that is at least `grain` bytes further than the last position.
+    /// Updates the byte count, and adds a sample if the log has grown by at least `spacing` bytes since the last one.
     fn sample(&mut self, bytes: u64, index: u64, spacing: u64) {
         self.bytes = bytes;
         if self.positions.back().is_none_or(|(last, _)| bytes - last >= spacing.max(1)) {
@@ -137,8 +140,8 @@ impl LogGrowth {
         }
     }
 
-    /// The index up to which the log may go, if the state is flushed up to `snapshot` and the follower furthest behind has it up
-    /// to `needed`; positions before that are forgotten.
+    /// Returns the index up to which the log may be purged, and drops the samples before it. The state is flushed up to
+    /// `snapshot`, and the slowest follower has the log up to `needed`.
     fn purge(&mut self, policy: &SnapshotPolicy, snapshot: u64, needed: u64) -> Option<u64> {
         let mut upto = None;
         while let Some((bytes, index)) = self.positions.front().copied() {
@@ -164,7 +167,7 @@ mod tests {
         SnapshotPolicy { log_bytes: 1000, interval: Duration::from_secs(1), keep_bytes: 160, keep_bytes_needed: 400 };
     const NO_FOLLOWER: u64 = u64::MAX;
 
-    /// A hundred entries of ten bytes, looked at after each.
+    /// Returns a hundred entries of ten bytes, sampled after each.
     fn hundred_entries() -> LogGrowth {
         let mut growth = LogGrowth::default();
         for index in 0..=100 {
@@ -177,7 +180,7 @@ mod tests {
     fn purge_keeps_the_configured_bytes() {
         assert_eq!(hundred_entries().purge(&POLICY, 100, NO_FOLLOWER), Some(84));
         assert_eq!(hundred_entries().purge(&POLICY, 90, NO_FOLLOWER), Some(84));
-        // All that is not covered, if it is more.
+        // Entries that no flush covers are kept, even beyond that.
         assert_eq!(hundred_entries().purge(&POLICY, 50, NO_FOLLOWER), Some(50));
         assert_eq!(LogGrowth::default().purge(&POLICY, 100, NO_FOLLOWER), None);
     }

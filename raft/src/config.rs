@@ -1,4 +1,4 @@
-//! How a replica is told who it is, who the others are, and how patient to be.
+//! The configuration of a replica: its identity, its peers, timeouts and limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,33 +10,33 @@ use campanile_seam::tls::Tls;
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     pub node: NodeId,
-    /// The Raft group that this is a replica of.
+    /// The Raft group that the replica belongs to.
     pub partition: Partition,
-    /// The highest feature level that this node says it knows, if its build does: the way back to a build that does not
-    /// is open as long as the cluster is not raised.
+    /// The highest feature level that this node advertises, capped by its build. Holding the cluster at a level keeps a
+    /// downgrade to an older build possible.
     pub max_level: Level,
-    /// Every node of the cluster at its formation, and where its peer listener is reached: the same list on every node.
-    /// For a node that joins: some members to ask.
+    /// The peer address of every initial node; all of them must be given the same list. For a joining node: some
+    /// members to contact.
     pub cluster: BTreeMap<NodeId, String>,
-    /// Become a member of a cluster that exists, under a new id, instead of taking part in forming one.
+    /// Join an existing cluster under a new id, instead of bootstrapping one.
     pub join: bool,
-    /// How nodes prove to each other who they are. Without it, anyone who reaches the peer port is believed.
+    /// Mutual TLS between nodes. Without it, anyone who reaches the peer port is trusted.
     pub tls: Option<Tls>,
     /// `host:port` to bind. Port 0 takes a free one.
     pub peer_listen: String,
     /// `host:port` under which clients and other nodes reach this node's API.
     pub api_advertise: String,
-    /// Its API asks callers who they are: other nodes are told.
+    /// Whether this node's API requires authentication. Reported to other nodes.
     pub auth_enabled: bool,
     pub timing: Timing,
     pub snapshots: SnapshotPolicy,
-    /// A leader whose clock is further than this from the median of the reachable voters stamps nothing.
+    /// A leader whose clock is further than this from the median of the reachable voters appends nothing.
     pub max_clock_skew: Duration,
     pub limits: Limits,
 }
 
 impl ReplicaConfig {
-    /// Defaults for everything that has one.
+    /// Creates a configuration with defaults for all optional settings.
     pub fn new(node: NodeId, cluster: BTreeMap<NodeId, String>, peer_listen: String, api_advertise: String) -> Self {
         Self {
             node,
@@ -56,23 +56,24 @@ impl ReplicaConfig {
     }
 }
 
-/// Spans by which nodes notice each other's absence.
+/// The intervals and timeouts that detect failed nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two heartbeats of a leader.
+    /// The interval between the leader's Raft heartbeats.
     pub heartbeat: Duration,
-    /// A follower that has heard no leader for `election_max` no longer counts on it, and after another, random span
-    /// between the two stands for election. Where nobody is elected several times in a row, they wait for longer: see
-    /// `elections`.
+    /// The lower bound of the election timeout. A follower gives up on its leader after `election_max` without contact,
+    /// and starts an election after a further random delay between the two bounds. The timeout grows after several
+    /// failed elections in a row.
     pub election_min: Duration,
+    /// The upper bound of the election timeout.
     pub election_max: Duration,
-    /// Between two beats of a node to the leader.
+    /// The interval between a node's heartbeats to the leader.
     pub beat: Duration,
-    /// How long a beat that the leader answered lets a node go on delivering.
+    /// How long a node may deliver after a heartbeat that the leader responded to.
     pub lease: Duration,
-    /// Between two looks at what nothing announces.
+    /// The interval for polling conditions that send no notification.
     pub tick: Duration,
-    /// A connection between nodes on which nothing has moved for so long is tried.
+    /// A connection between nodes is pinged after being idle for this long.
     pub keep_alive: Duration,
 }
 
@@ -90,22 +91,22 @@ impl Default for Timing {
     }
 }
 
-/// When to take a snapshot of the state, after which the log before it can go.
+/// When to take a snapshot of the state, so that the log before it can be purged.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
-    /// After this many bytes of log.
+    /// Take a snapshot after this many bytes of log.
     pub log_bytes: u64,
-    /// After this long, if anything was applied meanwhile.
+    /// Take a snapshot after this long, if anything was applied meanwhile.
     pub interval: Duration,
-    /// About so many bytes of log are kept that a snapshot covers, for followers that are a little behind.
+    /// Keep about this many bytes of log even if a snapshot covers them, for followers that are slightly behind.
     pub keep_bytes: u64,
-    /// And so many on the leader while a follower needs them: one that is down, or that is being sent the state and goes
-    /// on from there. One that needs more is sent the state.
+    /// The leader keeps up to this many bytes while a follower needs them: one that is down, or is receiving a
+    /// snapshot. A follower that needs more is sent a snapshot.
     pub keep_bytes_needed: u64,
 }
 
 impl SnapshotPolicy {
-    /// A snapshot after so many bytes of log; what is kept of it goes with that.
+    /// Creates a policy that takes a snapshot after `log_bytes` of log, and keeps amounts of log in proportion.
     pub fn after(log_bytes: u64) -> Self {
         Self {
             log_bytes,
@@ -122,14 +123,14 @@ impl Default for SnapshotPolicy {
     }
 }
 
-/// What bounds the memory of proposals and of the log.
+/// Limits on the memory used by proposals and the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes of the log's tail kept in memory for followers that are a little behind; what is not written yet is kept
-    /// in any case.
+    /// Bytes of the log's tail kept in memory for followers that are slightly behind. Entries that are not written yet
+    /// are always kept.
     pub log_cache_bytes: usize,
-    /// Bytes of proposals, waiting and in flight, that one namespace may have in each lane. All together have a quarter
-    /// more.
+    /// Bytes of proposals, waiting and in flight, that one namespace may have in each lane. All namespaces together may
+    /// have a quarter more.
     pub fire_bytes: usize,
     pub outcome_bytes: usize,
     pub api_bytes: usize,

@@ -1,7 +1,7 @@
-//! Hands the effects of applied entries to the parts that act on them.
+//! Publishes the effects of applied entries to the components that act on them.
 //!
-//! Applying never waits for a subscriber. One that falls behind misses effects, is told so once, and reads the tables
-//! instead. And none is woken for entries that do not concern it: how far it has come all the same says [`Cursor`].
+//! Applying never waits for a subscriber. A subscriber that falls behind misses effects, is notified once, and reads
+//! the tables instead. Entries that are irrelevant to a subscriber do not wake it, but still advance its [`Cursor`].
 
 use campanile_seam::{planted, sometimes};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,32 +12,32 @@ use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
 
-/// What a subscriber receives.
+/// A message to a subscriber.
 #[derive(Clone, Debug)]
 pub enum EffectEvent {
-    /// What one batch of entries would have somebody do.
+    /// The effects of one batch of entries.
     Effects(Arc<Effects>),
-    /// Some effects were missed, the last of them by the entry `until`: read the tables.
+    /// The subscriber missed effects, up to the entry `until`, and must read the tables.
     Lagged { until: u64 },
 }
 
-/// How far a subscriber has been told what concerns it. Clones are the same.
+/// A subscriber's position in the log. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Cursor(Arc<Indexes>);
 
 #[derive(Debug, Default)]
 struct Indexes {
-    /// The last batch that concerned it, whether it has arrived or was missed.
+    /// The index of the last relevant batch, whether it was delivered or missed.
     last_relevant: AtomicU64,
-    /// What concerned it up to here is on its way or has arrived.
+    /// All relevant batches up to this index are queued or delivered.
     sent_until: AtomicU64,
 }
 
 impl Cursor {
-    /// How far somebody has followed the log who has taken in what he was told up to the index `taken`. Further than that, if
-    /// nothing has concerned him since.
+    /// Returns the log index up to which the subscriber is current, given that it has processed its events up to
+    /// `processed`. The result is higher than `processed` if no later batch was relevant.
     pub fn current_index(&self, processed: u64) -> u64 {
-        // In this order: whatever was meant up to `until` is seen to have been.
+        // Load in this order, so that every relevant batch up to `until` is visible in `last_relevant`.
         let until = self.0.sent_until.load(Ordering::Acquire);
         if self.0.last_relevant.load(Ordering::Acquire) <= processed { processed.max(until) } else { processed }
     }
@@ -51,12 +51,12 @@ pub struct EffectStream {
 }
 
 impl EffectStream {
-    /// The next delivery, in log order; `None` when the replica has stopped.
+    /// Waits for the next event, in log order. Returns `None` when the replica has stopped.
     pub async fn next(&mut self) -> Option<EffectEvent> {
         self.receiver.recv().await
     }
 
-    /// The next delivery if it is there already.
+    /// Returns the next event if one is queued.
     pub fn try_next(&mut self) -> Option<EffectEvent> {
         self.receiver.try_recv().ok()
     }
@@ -71,12 +71,12 @@ struct Subscriber {
     is_relevant: fn(&Effect) -> bool,
     sender: mpsc::Sender<EffectEvent>,
     cursor: Cursor,
-    /// It has missed something, up to here, and does not know yet.
+    /// The index up to which the subscriber has missed effects, until it has been notified.
     missed: Option<u64>,
 }
 
 impl Subscriber {
-    /// False when nobody listens any more.
+    /// Queues a batch if it is relevant. Returns false if the subscription was dropped.
     fn deliver(&mut self, effects: &Arc<Effects>, metrics: &Metrics) -> bool {
         if self.sender.is_closed() {
             return false;
@@ -108,7 +108,7 @@ impl Subscriber {
     }
 }
 
-/// Where effects are published. Clones share the subscribers.
+/// Sends effects to the subscribers. Clones share the subscribers.
 #[derive(Clone, Default)]
 pub struct Publisher {
     subscribers: Arc<Mutex<Vec<Subscriber>>>,
@@ -120,7 +120,7 @@ impl Publisher {
         Self { subscribers: Arc::default(), metrics }
     }
 
-    /// Batches from now on that have an effect which `concerns` the subscriber, at most `capacity` of them waiting.
+    /// Subscribes to future batches that contain a relevant effect. At most `capacity` batches are queued.
     pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
         let cursor = Cursor::default();
@@ -133,7 +133,7 @@ impl Publisher {
         self.lock().retain_mut(|subscriber| subscriber.deliver(&effects, &self.metrics));
     }
 
-    /// The state was replaced as a whole by that of the index `until`: everybody has missed something.
+    /// Notifies all subscribers that they missed effects, because a snapshot at index `until` replaced the state.
     pub fn publish_gap(&self, until: u64) {
         sometimes!(SnapshotInstalled);
         if planted!(GapNotReported) {

@@ -1,32 +1,32 @@
-//! How long an election may take.
+//! An election timeout that grows after failed elections.
 //!
-//! A candidate syncs its vote before it asks for others, each voter syncs its own before it answers, and the one who is elected
-//! syncs once more before anybody hears of it. openraft waits for votes for a fixed time, and stands again after another: where
-//! a disk takes as long, no election would ever end. So each one that follows on others without a leader has twice the time of
-//! the one before, up to a bound, and nobody who knows of it stands for another meanwhile.
+//! A candidate syncs its vote before it requests votes, each voter syncs before it responds, and the winner syncs again
+//! before it announces itself. openraft's timeouts are fixed, so on a disk that slow no election would ever finish.
+//! Therefore each consecutive election gets twice the time of the previous one, up to a limit, and a node that has
+//! voted in it starts no other meanwhile.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The time is doubled so many times at most.
+/// The maximum number of times that the timeout is doubled.
 const MAX_DOUBLINGS: u32 = 2;
 
-/// What this node has seen of elections. Clones are the same.
+/// Tracks this node's recent votes, to compute the election timeout. Clones share the state.
 #[derive(Clone, Default)]
 pub struct ElectionTimeout(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// Elections in a row that have brought no leader yet.
+    /// Consecutive elections that have not produced a leader yet.
     undecided: u32,
     last: Option<Vote>,
 }
 
-/// The last vote that was written down.
+/// The last vote that was persisted.
 #[derive(Clone, Copy)]
 struct Vote {
     at: Instant,
-    /// How many elections in a row that makes.
+    /// The number of consecutive elections, including this one.
     round: u32,
 }
 
@@ -42,22 +42,22 @@ impl ElectionTimeout {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last
     }
 
-    /// A vote is about to be written: for a candidate, or for one that has been elected.
+    /// Records a vote that is about to be persisted: for a candidate, or for an elected leader.
     pub fn record_vote(&self, is_elected: bool, now: Instant) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let round = state.undecided.saturating_add(u32::from(!is_elected));
-        // A new leader has the time that its election had, until the others have heard it.
+        // A new leader keeps its election's timeout, until the other nodes have learned of it.
         state.last = Some(Vote { at: now, round });
         state.undecided = if is_elected { 0 } else { round };
     }
 
-    /// How long votes still count in the last election, where the first one of a row has the usual time.
+    /// Returns how much longer the last election accepts votes. `base` is the timeout of a first election.
     pub fn time_left(&self, base: Duration, now: Instant) -> Duration {
         self.last().map_or(Duration::ZERO, |vote| vote.deadline(base).saturating_duration_since(now))
     }
 
-    /// Whether the last election is to have its time before this node stands for another. After the first one of a row
-    /// openraft's own time-outs are enough.
+    /// Whether this node must let the last election finish before it starts another. After a first election, openraft's
+    /// own timeouts suffice.
     pub fn must_wait(&self, base: Duration, now: Instant) -> bool {
         self.last().is_some_and(|vote| vote.round > 1 && now < vote.deadline(base))
     }

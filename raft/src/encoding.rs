@@ -1,8 +1,8 @@
-//! Encoded forms of openraft's types: what stands in the log, in the state's mark and on the wire.
+//! Stable encodings of openraft's types, for the log, the state's metadata and the wire.
 //!
-//! openraft's own structs carry no stable encoding, so each has a plain form here. A log record, on disk and on the wire
-//! alike, is a CRC-32, then index, term and kind, then the body; the CRC covers everything after it, so that a record is
-//! checked wherever it is read.
+//! openraft's structs have no stable encoding, so each has a plain counterpart here. A log record is the same on disk
+//! and on the wire: a CRC-32, then index, term and kind, then the body. The CRC covers everything after it, and is
+//! checked wherever a record is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,7 @@ impl From<StoredVote> for Vote {
     }
 }
 
-/// Whose log it is.
+/// The node that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredOwner {
     pub node: u64,
@@ -77,7 +77,7 @@ impl Versioned for StoredOwner {
     const NAME: &'static str = "owner of a log";
 }
 
-/// A membership: one voter set, or two while it changes, and where every member is reached.
+/// A membership: one voter set, or two during a change, and the addresses of all members.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredMembers {
     pub voters: Vec<BTreeSet<u64>>,
@@ -102,7 +102,7 @@ impl TryFrom<StoredMembers> for Membership {
     }
 }
 
-/// What the state stores beside its rows: how far it has applied, and the membership at that point.
+/// Raft's metadata in the state: the last applied entry, and the membership at that point.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AppliedMeta {
     pub applied: Option<StoredLogId>,
@@ -152,7 +152,7 @@ const KIND_MEMBERSHIP: u8 = 2;
 const CRC_BYTES: usize = 4;
 const HEADER_BYTES: usize = CRC_BYTES + 8 + 8 + 1;
 
-/// Appends the record of a log entry to `out`, as it is written at a feature level.
+/// Appends the record of a log entry to `out`, encoded for a feature level.
 pub fn encode_record(entry: &Entry, level: Level, out: &mut Vec<u8>) {
     let start = out.len();
     let id = entry.log_id();
@@ -174,7 +174,7 @@ pub fn encode_record(entry: &Entry, level: Level, out: &mut Vec<u8>) {
     out[start..start + CRC_BYTES].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// How large the record of an entry is, roughly: what bounds a batch or a cache.
+/// Estimates the size of an entry's record, to limit batches and caches.
 pub fn record_bytes(entry: &Entry) -> usize {
     let body = match &entry.payload {
         EntryPayload::Blank => 0,
@@ -184,7 +184,7 @@ pub fn record_bytes(entry: &Entry) -> usize {
     HEADER_BYTES + body
 }
 
-/// Reads a record, checking all of it.
+/// Decodes a record, after verifying its checksum.
 pub fn decode_record(mut record: Bytes) -> Result<Entry, RecordError> {
     if record.len() < HEADER_BYTES {
         return Err(RecordError::Short(record.len()));
@@ -252,7 +252,7 @@ mod tests {
         }
     }
 
-    /// The commands are decoded only when the entry is applied, which is too late to refuse it.
+    /// Commands are decoded only when the entry is applied, which is too late to reject it.
     #[test]
     fn commands_of_another_version_are_rejected() {
         let version = <campanile_model::Entry as Versioned>::VERSION;

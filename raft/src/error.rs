@@ -1,4 +1,4 @@
-//! What the callers of a replica are told when something did not work.
+//! The errors that a replica returns.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why a proposal has no replies.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was appended: no leader was found in time.
@@ -72,16 +72,16 @@ pub enum ProposeError {
     /// Nothing was appended: the lane is full.
     #[error("too many proposals are in flight; retry after {retry_after:?}")]
     Overloaded { retry_after: Duration },
-    /// It may or may not have been committed.
+    /// The proposal may or may not have been committed.
     #[error("the outcome is unknown: the leader was lost after it may have taken the proposal")]
     OutcomeUnknown,
-    /// Nothing was appended: the leader's clock is too far from the others'.
+    /// Nothing was appended: the leader's clock is too far from the other nodes' clocks.
     #[error("the leader's clock is further from the other nodes' than allowed")]
     ClockSkew,
     /// Nothing was appended.
     #[error("the node is shutting down")]
     ShuttingDown,
-    /// Nothing was appended: preparation refused it.
+    /// Nothing was appended: the leader rejected the proposal while preparing it.
     #[error(transparent)]
     Rejected(#[from] Rejection),
 }
@@ -102,7 +102,7 @@ pub enum ReadError {
     Removed,
 }
 
-/// Why a change of members or leadership was not made.
+/// Why a membership change or leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum MembershipError {
     #[error("no leader is known")]

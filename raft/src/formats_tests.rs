@@ -1,4 +1,4 @@
-//! Every message and every row of the log, as this build writes it: see [`campanile_model::fixtures`].
+//! Compatibility fixtures for every peer message and log row: see [`campanile_model::fixtures`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

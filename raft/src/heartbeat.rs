@@ -1,26 +1,26 @@
-//! Beats: every node tells the leader that it is there, and learns how long it may go on delivering.
+//! Node heartbeats: every node reports to the leader that it is alive, and receives a lease to deliver webhooks under.
+//! (Raft's own heartbeats are in `network::empty_appends`.)
 //!
-//! 1. A node sends a beat with its incarnation; the leader notes when it heard it, on its own monotonic clock.
-//! 2. The leader answers with its wall clock and, if the tables say that this incarnation is up, with a grant. A grant
-//!    never outlives the lease counted from the last moment at which a quorum confirmed the leader: so a leader cut off
-//!    from its quorum lets every lease run out before the next leader may count a node as lost. It counts only once its
-//!    receiver knows the tables in which the leader saw it up: so a node that was fenced knows of its fence before it
-//!    delivers again.
-//! 3. The leader's own lease is its leadership: it ends before any other node may be elected, with the leader's word
-//!    that another one shall be, and with its proposal to take itself out of the voters: a voter that is the only one
-//!    left elects itself at once. A leader that is the only voter is its own quorum, and confirmed at any time.
-//! 4. A leader that is not heard to be there by a quorum of the voters for some time has no business leading: others may
-//!    hear it, so that nobody else stands, while nothing that they say arrives. It gives up its term, and while others
-//!    cannot reach it they do not vote for it either ([`crate::network::server`]).
-//! 5. A node that is about to stop says so in its beats, and the leader gives its shards to others. One that starts far
-//!    behind says the same until it has caught up: the leader gives it none before.
-//! 6. From the answer the node measures how far its wall clock is from the leader's (half a round trip, as NTP does)
-//!    and says so in its next beat. From these the leader judges its own clock: further than allowed from the median of
-//!    the voters it hears, itself included, it stops stamping and hands over. How old a measurement is the leader sees
-//!    from its own monotonic clock, whose time its answers carry and beats repeat. What a node measured as a follower
-//!    counts until it has been judged as a leader.
-//! 7. A node that sends beats but does not receive the log cannot learn what it is to deliver. It gets no lease and counts
-//!    as silent, so it loses its shards.
+//! 1. A node sends a heartbeat with its incarnation. The leader records the arrival on its own monotonic clock.
+//! 2. The leader responds with its wall clock and, if the state says that this incarnation is up, with a lease. The
+//!    lease is counted from the last time that a quorum confirmed the leader. So all leases of a leader without a
+//!    quorum expire before the next leader may declare a node lost. A lease is valid only after its holder has applied
+//!    the log index at which it was granted, so a fenced node learns of its fence before it delivers again.
+//! 3. The leader's own lease is its leadership, and ends before another node can be elected. It also ends when the
+//!    leader transfers leadership, or proposes its own removal from the voters: a sole remaining voter elects itself at
+//!    once. A leader that is the only voter is its own quorum, and is always confirmed.
+//! 4. A leader that receives no heartbeats from a quorum of the voters for some time steps down. Otherwise a one-way
+//!    partition could block the cluster: its appends would prevent elections while no proposal reaches it. Nodes that
+//!    cannot reach it do not vote for it either ([`crate::network::server`]).
+//! 5. A node that is about to stop reports that it is draining, and the leader moves its shards to other nodes. A node
+//!    that starts far behind reports the same until it has caught up, and gets no shards until then.
+//! 6. From the response, a node measures the offset of its wall clock from the leader's (assuming half a round trip, as
+//!    NTP does), and reports it in its next heartbeat. If the leader's clock is too far from the median of the
+//!    reporting voters and itself, the leader stops timestamping entries and transfers leadership. Responses carry the
+//!    leader's monotonic time and heartbeats echo it, so the leader knows the age of each measurement. A new leader
+//!    relies on what it measured as a follower until it has its first verdict.
+//! 7. A node that sends heartbeats but does not receive the log cannot learn what to deliver. It gets no lease and
+//!    counts as silent, so it loses its shards.
 
 mod catch_up;
 mod leader;
@@ -49,19 +49,20 @@ use crate::network::wire::{self, Capacity, ClockOffset, HeartbeatRequest, Heartb
 use crate::state_machine::{Position, Raft};
 use crate::types::TypeConfig;
 
-/// A leader that has not answered for this many beats is not reachable.
+/// A leader that has not responded for this many heartbeat intervals is unreachable.
 const REACHABLE_INTERVALS: u32 = 5;
-/// What the leader allows beyond a lease before it counts its holder as lost.
+/// How long after the end of a lease the leader waits before it declares the holder lost.
 const LOST_MARGIN: Duration = Duration::from_millis(300);
-/// A leader whose clock has jumped distrusts it for so many beats.
+/// A node distrusts its clock for this many heartbeat intervals after a jump.
 pub const REMEASURE_INTERVALS: u32 = 6;
-/// A measurement counts for so many beats after the answer it was made by. That is enough for it to be told, and for the
-/// next one to be told over round trips of a beat; and a judgement, which is made every beat, never outlasts
-/// [`REMEASURE_INTERVALS`]: what counts after them was measured within them.
+/// A clock measurement is valid for this many heartbeat intervals after the response that it was made from. That leaves
+/// time to report it and the next one, even if a round trip takes a whole interval. It is below
+/// [`REMEASURE_INTERVALS`], so once the distrust after a jump has ended, verdicts use only measurements made since the
+/// jump.
 const MEASUREMENT_INTERVALS: u32 = 4;
-/// A leader that has not heard a quorum of the voters for so many beats gives up its term.
+/// A leader steps down after this many heartbeat intervals without heartbeats from a quorum of the voters.
 const STEP_DOWN_INTERVALS: u32 = 10;
-/// Between two attempts of a leader to hand over because of its clock.
+/// The minimum time between two attempts of a leader to transfer leadership because of its clock.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -69,13 +70,13 @@ struct State {
     /// The term that this node leads, or led last.
     term: u64,
     leading_since: Option<Instant>,
-    /// The term that this leader has given up, as nobody was heard.
+    /// The term in which this node stepped down for lack of a quorum.
     stepped_down: Option<u64>,
     liveness: Liveness,
     leases: Leases,
 }
 
-/// Beats, sent and received. Clones share them.
+/// Sends and serves node heartbeats. Clones share the state.
 #[derive(Clone)]
 pub struct Heartbeats {
     inner: Arc<Inner>,
@@ -96,17 +97,17 @@ struct Inner {
     leaderless: LeaderlessTimer,
     state: Mutex<State>,
     draining: watch::Sender<bool>,
-    /// This node started far behind the others, and has yet to apply what they have.
+    /// This node started far behind the others, and has not caught up yet.
     is_behind: watch::Sender<bool>,
     capacity: watch::Sender<Capacity>,
-    /// This node is a member no more.
+    /// This node was removed from the cluster.
     removed: AtomicBool,
     heartbeats_sent: AtomicU64,
-    /// From where `responded_us` is counted.
+    /// The instant that `responded_us` is counted from.
     origin: Instant,
 }
 
-/// What beats are made of.
+/// The arguments of [`Heartbeats::new`].
 pub struct Deps {
     pub node: NodeId,
     pub incarnation: u64,
@@ -151,23 +152,23 @@ impl Heartbeats {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Drawn anew each time the process starts.
+    /// Returns the random number that identifies this start of the process.
     pub fn incarnation(&self) -> u64 {
         self.inner.incarnation
     }
 
-    /// The leader hears at once, and from now on, that this node is about to stop.
+    /// Reports to the leader, at once and in every later heartbeat, that this node is about to stop.
     pub fn drain(&self) {
         self.inner.draining.send_replace(true);
     }
 
-    /// Leader: another node is to lead. This one delivers nothing as the leader from here on, whatever becomes of it:
-    /// nothing it proposed would be taken either.
+    /// Transfers leadership to another node. This leader's own lease ends here even if the transfer fails, because
+    /// openraft accepts no more proposals from it either.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), Fatal<TypeConfig>> {
         self.inner.transfer_leader(to).await
     }
 
-    /// From its next beat on the leader knows what this node offers to deliver.
+    /// Sets the delivery capacity that this node reports from its next heartbeat on.
     pub fn set_capacity(&self, capacity: Capacity) {
         self.inner.capacity.send_replace(capacity);
     }
@@ -181,12 +182,12 @@ impl Heartbeats {
         *self.inner.draining.borrow()
     }
 
-    /// Changes when this node is about to stop.
+    /// Returns a receiver that changes when this node starts to drain.
     pub fn watch_draining(&self) -> watch::Receiver<bool> {
         self.inner.draining.subscribe()
     }
 
-    /// Leader: whether all that deliver are about to stop, this node too. False on other nodes.
+    /// Whether all lease holders, including this leader, are draining. False on other nodes.
     pub fn all_draining(&self) -> bool {
         let inner = &self.inner;
         let leadership = *inner.leadership.borrow();
@@ -200,18 +201,18 @@ impl Heartbeats {
         state.leases.holders().next().is_some() && state.leases.holders().all(is_draining)
     }
 
-    /// This node has been taken out of the cluster, and sends no beats any more. Whether that is new.
+    /// Records that this node was removed from the cluster, which stops its heartbeats. Returns true the first time.
     pub fn mark_removed(&self) -> bool {
         !self.inner.removed.swap(true, Ordering::Relaxed)
     }
 
-    /// Whether this node has been taken out of the cluster, as far as it knows.
+    /// Whether this node knows that it was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.inner.removed.load(Ordering::Relaxed)
     }
 
-    /// Whether this node may start a delivery now: it holds a lease, or leads and is itself up, and the part that delivers
-    /// knows the tables that say so, having followed the log up to the index `known`.
+    /// Whether this node may start a delivery now. It must hold a lease, or lead and be up itself. The dispatcher,
+    /// which has followed the log up to `applied`, must also have reached the index at which that was granted.
     pub fn may_deliver(&self, applied: u64) -> bool {
         if planted!(DeliversWithoutLease) {
             return true;
@@ -220,13 +221,13 @@ impl Heartbeats {
         let now = inner.clock.instant();
         let leadership = *inner.leadership.borrow();
         if leadership.is_leader {
-            // No voter listens to a candidate before `election_max` has passed since it last heard its leader.
+            // No voter accepts a candidate until `election_max` has passed since its last contact with the leader.
             let state = inner.state();
             let (is_holder, granted_at) = state.leases.grant_for(inner.node, inner.incarnation);
             let is_up = state.term == leadership.term && is_holder && granted_at <= applied;
             let resigned = state.leases.has_resigned(leadership.term);
             drop(state);
-            // Whom it has named is elected without waiting for that, and so is a voter that is to be the only one.
+            // A transfer target is elected without that delay, and so is a sole remaining voter.
             let is_replaceable = resigned || inner.is_non_voter();
             let duration = if planted!(LeadsTooLong) { inner.timing.lease } else { inner.timing.election_max };
             let until = if is_replaceable { now } else { inner.confirmed_until(duration, now) };
@@ -244,24 +245,25 @@ impl Heartbeats {
         inner.state().leases.may_deliver(applied, now)
     }
 
-    /// Leader: from now on exactly these incarnations get leases, because the tables at this index say that they are up.
+    /// Grants leases to exactly these incarnations from now on. The state at index `granted_at` says that they are up.
+    /// Leader only.
     pub fn grant_to(&self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
         self.inner.state().leases.grant_to(holders, granted_at);
     }
 
-    /// A node not heard for so long has no lease left.
+    /// Returns how long after its last heartbeat a node is sure to hold no lease.
     pub fn lost_after(&self) -> Duration {
         self.inner.lost_after()
     }
 
-    /// Leader: who was heard when, other than itself; every other member is in it, and each that was one until so lately
-    /// that it may have a lease. Empty on other nodes.
+    /// Returns the status of every other member, and of removed members that may still hold a lease. Empty unless this
+    /// node leads.
     pub fn peer_statuses(&self) -> BTreeMap<NodeId, PeerStatus> {
         let leadership = *self.inner.leadership.borrow();
         if !leadership.is_leader {
             return BTreeMap::new();
         }
-        // The table of a term begins with the first look at it: nobody is silent before that.
+        // A term's table starts at its first use, so no node counts as silent before then.
         self.inner.refresh_leader_state(&leadership, self.inner.clock.instant());
         self.inner.state().liveness.peers.clone()
     }
@@ -273,13 +275,13 @@ impl Heartbeats {
         is_leader && inner.state().liveness.is_stalled(node, inner.lost_after(), inner.clock.instant())
     }
 
-    /// The leader, if it has answered this node lately, or is this node. What openraft calls the leader may be one of
-    /// long ago that nobody has voted out.
+    /// Returns the leader, if it is this node or has responded recently. The leader that openraft reports may be long
+    /// gone, as long as no election has replaced it.
     pub fn reachable_leader(&self) -> Option<NodeId> {
         let inner = &self.inner;
         let leadership = *inner.leadership.borrow();
         if leadership.is_leader {
-            // It leads nobody once it has given up.
+            // A leader that has stepped down does not count.
             return Some(inner.node).filter(|_| inner.state().stepped_down != Some(leadership.term));
         }
         let (leader, at) = inner.state().liveness.last_response?;
@@ -297,23 +299,23 @@ impl Heartbeats {
         measured.filter(|measured| measured.term == leadership.term).map(|measured| measured.ahead_us as f64 / 1000.0)
     }
 
-    /// How far a member's wall clock is ahead of this leader's, if it is further than may be.
+    /// Returns how far a member's wall clock is ahead of this leader's, if the skew exceeds the limit.
     pub fn excessive_skew_ms(&self, node: NodeId) -> Option<i64> {
         let ahead_us = self.inner.state().liveness.peers.get(&node)?.ahead_us?;
         (ahead_us.abs() > self.inner.max_skew_us).then_some(ahead_us / 1000)
     }
 
-    /// Whether this node, if it leads, may stamp its clock into entries.
+    /// Whether this node, if it leads, may timestamp entries with its clock.
     pub fn is_clock_trusted(&self) -> bool {
         self.inner.clock_guard.is_trusted()
     }
 
-    /// Until when this node distrusted its clock, at least, because it had jumped.
+    /// Returns the earliest end of the distrust that followed the last jump of this node's clock.
     pub fn clock_distrusted_until(&self) -> Option<Instant> {
         self.inner.clock_guard.distrusted_until()
     }
 
-    /// Answers a beat.
+    /// Handles a heartbeat from another node.
     pub fn serve(&self, heartbeat: HeartbeatRequest) -> HeartbeatResponse {
         let inner = &self.inner;
         let leadership = *inner.leadership.borrow();
@@ -341,8 +343,8 @@ impl Heartbeats {
             capacity,
             max_level,
         };
-        // Heard and granted in one step: who takes a node off the list and then finds it not heard knows that it was
-        // granted nothing since.
+        // Record the heartbeat and decide the lease under one lock. A caller that removes a holder and then finds it
+        // silent can be sure that no lease was granted since.
         let (is_holder, granted_at) = {
             let mut state = inner.state();
             let receives_log = state.liveness.record_progress(node, matched, last, now);
@@ -368,7 +370,7 @@ impl Heartbeats {
         }
     }
 
-    /// Sends beats, or as leader looks after its own lease and clock, until the node stops.
+    /// Sends heartbeats until the node stops. As the leader, checks its quorum and its clock instead.
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         let inner = &self.inner;
         let mut changes = inner.leadership.clone();
@@ -388,9 +390,10 @@ impl Heartbeats {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 () = heartbeat => {}
-                // A new leader hears of this node at once.
+                // Send a heartbeat to a new leader at once.
                 changed = changes.changed() => if changed.is_err() { return },
-                // And that this one is about to stop, or has caught up. The senders are `inner`'s own.
+                // Also when this node starts to drain or has caught up. `inner` owns these senders, so they never
+                // close.
                 _ = draining.changed() => {}
                 _ = is_behind.changed() => {}
             }
@@ -403,7 +406,8 @@ impl Inner {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Starts a new table when a new term of leading has begun.
+    /// Syncs the liveness table with the membership, and resets it and the leases when a new term of leadership has
+    /// begun.
     fn refresh_leader_state(&self, leadership: &Leadership, now: Instant) {
         let members: Vec<NodeId> = {
             let position = self.position.borrow();
@@ -434,7 +438,7 @@ impl Inner {
         (matched.map(|id| id.index), metrics.last_log.map(|id| id.index))
     }
 
-    /// The other voters, by what this node has applied.
+    /// Returns the other voters, according to the applied membership.
     fn other_voters(&self) -> Vec<NodeId> {
         let position = self.position.borrow();
         position.membership.voter_ids().map(NodeId).filter(|voter| *voter != self.node).collect()
@@ -447,17 +451,17 @@ impl Inner {
         voters.next() == Some(self.node.0) && voters.next().is_none()
     }
 
-    /// Whether this node is no voter by the newest members it knows of, in force from when they are in its log.
+    /// Whether this node is not a voter in the newest membership, which takes effect as soon as it is in the log.
     fn is_non_voter(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let is_voter = metrics.borrow_watched().membership_config.voter_ids().any(|voter| voter == self.node.0);
         !is_voter
     }
 
-    /// `span` after the last time a quorum confirmed this leader.
+    /// Returns the instant `span` after a quorum last confirmed this leader.
     fn confirmed_until(&self, span: Duration, now: Instant) -> Instant {
-        // Openraft notes a quorum's word only when another node answers. A node that is to be elected without this one has
-        // applied, on this node, that there are others.
+        // openraft records a quorum's acknowledgement only when another node responds. A sole voter is safe without
+        // one: no other node can be elected until this node has applied a membership with more voters.
         if self.is_sole_voter() {
             return now + span;
         }
@@ -492,18 +496,18 @@ impl Inner {
             self.state().liveness.measured = None;
             return;
         };
-        // Half the round trip on the monotonic clock: the wall clock may have jumped meanwhile.
+        // Measure the round trip on the monotonic clock, because the wall clock may have jumped meanwhile.
         let round_trip = self.clock.instant().saturating_duration_since(sent);
         let midpoint_us = sent_us + i64::try_from(round_trip.as_micros() / 2).unwrap_or(0);
         let grant = Duration::from_millis(lease.grant_ms).min(self.timing.lease);
-        // A measurement is off by up to half its round trip: one that took too long says nothing.
+        // A measurement is off by up to half its round trip, so a slow one is useless.
         let is_precise = round_trip <= Duration::from_micros(self.max_skew_us.unsigned_abs());
         let ahead_us = midpoint_us - clock.wall_us;
         if is_precise {
             if ahead_us.abs() <= self.max_skew_us {
                 self.clock_guard.record_verdict(true);
             } else {
-                // This clock is wrong, or the leader's.
+                // Either this clock or the leader's is wrong.
                 self.clock_guard.clear_verdict();
             }
         }

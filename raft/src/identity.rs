@@ -1,7 +1,7 @@
-//! Who this disk belongs to: a small file with the node's id and its cluster's, and how far its log reaches at least.
+//! The identity file of a data directory: the node id, the cluster id, and a lower bound for the end of the log.
 //!
-//! The cluster id is what keeps two clusters apart, and an empty disk from voting: a node without one takes part in
-//! nothing but formation.
+//! The cluster id keeps two clusters apart, and keeps an empty disk from voting: a node without one takes part only in
+//! bootstrap.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,23 +18,23 @@ use campanile_seam::{self as seam, tls::Tls};
 
 const FILE: &str = "node.json";
 
-/// A cluster's name: random, drawn at its formation. Text form: 32 hexadecimal digits.
+/// A cluster's id, generated randomly at bootstrap. Text form: 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u128);
 
-/// The last bits of the id of a cluster whose `webhook-id`s have a tag. The id holds this choice, because it is made
-/// once, at formation, and every node has it before its first delivery.
+/// The low bits of the id of a cluster whose `webhook-id`s have a tag. The id holds this choice, because it is made
+/// once, at bootstrap, and every node has it before its first delivery.
 const TAGGED: u32 = 0x7a66_ed16;
 
 impl ClusterId {
-    /// A new id. `level` is the highest feature level that all founders know: older builds send no tag.
+    /// Generates an id. `level` is the highest feature level that all initial nodes support: older builds send no tag.
     pub fn generate(level: Level) -> Self {
         let random: u128 = seam::rng().random();
         Self(if level >= Level::V16 { random >> 32 << 32 | u128::from(TAGGED) } else { random })
     }
 
-    /// The `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell clusters
-    /// apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
+    /// Returns the `webhook-id` of an occurrence. It ends with the first digits of this id, so that a receiver can tell
+    /// clusters apart, unless the cluster was formed below level 16: its receivers may have stored ids without a tag.
     pub fn webhook_id(self, occurrence: OccurrenceId) -> String {
         if self.0 as u32 == TAGGED { format!("{occurrence}_{:08x}", self.0 >> 96) } else { occurrence.to_string() }
     }
@@ -60,31 +60,32 @@ impl FromStr for ClusterId {
     }
 }
 
-/// A later build may add fields that can be missing: this one reads past them, and writes the file without.
+/// The identity file. A later build may add optional fields: this build ignores them, and drops them when it rewrites
+/// the file.
 #[derive(Serialize, Deserialize)]
 struct File {
     version: u32,
     node: u64,
     cluster: Option<String>,
-    /// The log on this disk reaches at least so far: one that ends before has lost votes and writes that others count on,
-    /// and must not vote. Only what is committed and synced is written down. None: there is no log yet.
+    /// The log on this disk reaches at least this index, which is committed and synced. A shorter log has lost votes
+    /// and writes that the cluster depends on, and must not vote. `None`: there is no log yet.
     #[serde(default)]
     log_until: Option<u64>,
 }
 
-/// What else is on a disk.
+/// The data that a disk holds besides the identity file.
 pub struct DiskContents {
-    /// Where the log ends, if there is one.
+    /// The last index of the log, if there is a log.
     pub log: Option<u64>,
     pub state: bool,
 }
 
-/// What a replica is, other than by what its disk says.
+/// The parts of a replica's identity that come from its build and configuration, not from its disk.
 #[derive(Clone)]
 pub struct Build {
     pub partition: Partition,
     pub levels: Levels,
-    /// How it proves to others who it is, and they to it.
+    /// The certificates with which nodes authenticate each other.
     pub tls: Option<Tls>,
 }
 
@@ -94,12 +95,13 @@ pub struct Identity {
     node: NodeId,
     build: Build,
     persisted: Arc<Mutex<Persisted>>,
-    /// Held by the thread that writes the file, which takes as long as the disk does. `written` is asked for at each peer call.
+    /// Held while the file is written. Separate from `persisted`, which every peer call reads and which must not wait
+    /// for the disk.
     writing: Arc<Mutex<()>>,
     disk: Arc<dyn Disk>,
 }
 
-/// What the file says, other than the node's id.
+/// The content of the file, other than the node id.
 #[derive(Clone, Copy, Default)]
 struct Persisted {
     cluster: Option<ClusterId>,
@@ -107,7 +109,7 @@ struct Persisted {
 }
 
 impl Identity {
-    /// Reads the identity of this disk, or gives an empty disk to `node`.
+    /// Reads and checks the identity of this disk, or assigns an empty disk to `node`.
     pub fn open(disk: Arc<dyn Disk>, node: NodeId, build: Build, contents: DiskContents) -> Result<Self, StartError> {
         let disk_has_data = contents.log.is_some() || contents.state;
         let Some(content) = disk.read_file(FILE)? else {
@@ -167,7 +169,7 @@ impl Identity {
         self.persisted.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Makes this node one of `cluster`, durably. A node never changes its cluster: false if it is in another.
+    /// Durably assigns this node to `cluster`. A node never changes its cluster: returns false if it is in another one.
     pub fn join(&self, cluster: ClusterId) -> std::io::Result<bool> {
         self.change(|persisted| {
             persisted.cluster.is_none().then_some(Persisted { cluster: Some(cluster), ..persisted })
@@ -175,8 +177,8 @@ impl Identity {
         Ok(self.cluster() == Some(cluster))
     }
 
-    /// Writes down how far this disk's log reaches, if that is further than was written before: the next start refuses a
-    /// log that ends before. All up to there has to be committed, or it could be cut off rightly, and synced.
+    /// Records that the log reaches `until`, if that is further than before. The next start rejects a shorter log. The
+    /// entries must be synced, and committed: uncommitted ones may legitimately be truncated.
     pub fn record_log_end(&self, until: u64) -> std::io::Result<()> {
         self.change(|persisted| {
             let is_further = persisted.log_until.is_none_or(|before| before < until);
@@ -184,7 +186,7 @@ impl Identity {
         })
     }
 
-    /// Writes the file anew, if `change` wants it, and only then tells others.
+    /// Rewrites the file if `change` returns new content, and only then updates the copy in memory.
     fn change(&self, change: impl FnOnce(Persisted) -> Option<Persisted>) -> std::io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let before = *self.lock();

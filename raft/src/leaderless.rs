@@ -1,24 +1,24 @@
-//! Whether no leader has answered this node for longer than elections take. A caller waits while the nodes elect a leader.
-//! If the majority has been away for long, the node refuses the call at once.
+//! Tracks whether this node has been without a responding leader for longer than elections take. Callers wait through
+//! an election, but fail at once if the majority has been gone for long.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use campanile_seam::Clock;
 
-/// So many times `election_max` are enough for two elections, the second of which has twice the time of the first.
+/// The timeout, in multiples of `election_max`. Enough for two elections, the second with twice the time of the first.
 const TIMEOUT_FACTOR: u32 = 5;
-/// A node that starts waits for longer: the others may be starting too.
+/// A starting node waits longer, because the others may be starting too.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks.
+/// The interval between checks of the timer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Clones are the same.
+/// Expires when no leader has responded for too long. Clones share the state.
 #[derive(Clone)]
 pub struct LeaderlessTimer {
     clock: Clock,
     timeout: Duration,
-    /// Until when a leader is waited for, if none answers.
+    /// When the timer expires. `None` while a leader responds.
     deadline: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -32,7 +32,7 @@ impl LeaderlessTimer {
         self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be told at every beat whether a leader answers.
+    /// Records whether a leader responds. Call it in every heartbeat interval.
     pub fn update(&self, has_leader: bool) {
         let new_deadline = self.clock.instant() + self.timeout;
         let mut deadline = self.deadline();
@@ -43,7 +43,7 @@ impl LeaderlessTimer {
         self.deadline().is_some_and(|deadline| self.clock.instant() >= deadline)
     }
 
-    /// Ends when it is long.
+    /// Waits until the timer has expired.
     pub async fn expired(&self) {
         while !self.is_expired() {
             self.clock.sleep(POLL_INTERVAL).await;

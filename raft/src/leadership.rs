@@ -1,4 +1,4 @@
-//! Who leads, as one value to watch: openraft's word for it, and whether the leader has applied enough to speak.
+//! The current leader as one value to watch: openraft's view, and whether the leader has applied enough to act.
 
 use campanile_model::NodeId;
 use openraft::ServerState;
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::state_machine::{Position, Raft};
 use crate::types::term_of;
 
-/// Who leads.
+/// The current leader and term, as this node sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub leader: Option<NodeId>,
@@ -20,17 +20,17 @@ pub struct Leadership {
     pub ready: bool,
 }
 
-/// Where a member's peer listener is, by the newest membership this node knows.
+/// Returns a member's peer address, according to the newest membership that this node knows.
 pub fn address_of(raft: &Raft, node: NodeId) -> Option<String> {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
     metrics.membership_config.get_node(&node.0).map(|node| node.peer.clone())
 }
 
-/// Keeps the value up to date until openraft stops.
+/// Keeps `leadership` up to date until openraft stops.
 ///
-/// Openraft's clock ticks for elections and heartbeats, some eighty times a second. A leader that is the only member
-/// needs neither. So the clock stands until another member is in its log, or until it leads no more.
+/// Also switches openraft's ticker, which drives elections and heartbeats about eighty times a second. A leader that is
+/// the only member needs neither, so the ticker is off until another member is in its log or it stops leading.
 pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership: watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -49,7 +49,7 @@ pub async fn run(raft: Raft, mut position: watch::Receiver<Position>, leadership
             }
         };
         leadership.send_if_modified(|current| std::mem::replace(current, now) != now);
-        // Positions matter only while a leader is getting ready: nobody is woken for every applied entry.
+        // The position matters only until the leader is ready. Do not wake up for every applied entry.
         let getting_ready = now.is_leader && !now.ready;
         tokio::select! {
             biased;

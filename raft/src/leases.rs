@@ -1,7 +1,7 @@
-//! Who may deliver the runs of a Raft group, and until when.
+//! Delivery leases: which nodes may deliver the runs of a Raft group, and until when.
 //!
-//! A lease counts for a node that knows the tables by which it was granted: so a node that was fenced knows of its fence before
-//! it delivers again.
+//! A lease is valid only after its holder has applied the log index at which it was granted. So a fenced node learns of
+//! its fence before it delivers again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -9,43 +9,43 @@ use std::time::{Duration, Instant};
 use campanile_model::NodeId;
 use campanile_seam::probe_fill;
 
-/// A lease is used up to this long before its end, so that what starts under it has left before it ends.
+/// No delivery starts this close to the end of a lease, so that the request is sent before the lease ends.
 const LEASE_MARGIN: Duration = Duration::from_millis(100);
-/// Grants that wait for this node to catch up.
+/// The maximum number of grants that wait for this node to catch up.
 const PENDING_GRANTS: usize = 16;
 
-/// Leases given, and the one that this node has.
+/// The leases that this node grants as the leader, or holds as a follower.
 #[derive(Default)]
 pub struct Leases {
-    /// Leader: nodes that get leases, with the incarnation that does.
+    /// Leader: the nodes that get leases, each with its incarnation.
     holders: BTreeMap<NodeId, u64>,
-    /// Index of the tables that say so.
+    /// The log index of the state that `holders` was read from.
     granted_at: u64,
     /// Until when this node may deliver as a follower.
     until: Option<Instant>,
-    /// Grants, and the index of the tables that this node must know before each counts; oldest first.
+    /// Grants that are not valid yet, oldest first: the index that this node must reach, and the end of the lease.
     pending: VecDeque<(u64, Instant)>,
-    /// The term in which this node has handed leadership over.
+    /// The term in which this node transferred leadership.
     resigned: Option<u64>,
 }
 
 impl Leases {
-    /// This node begins to lead: from here on its lease is its leadership, and nobody has one of it yet.
+    /// Resets the leases when this node starts to lead: its own lease is now its leadership, and it has granted none.
     pub fn start_leading(&mut self) {
         *self = Self { resigned: self.resigned, ..Self::default() };
     }
 
-    /// Leader: from now on exactly these incarnations get leases, because the tables at this index say that they are up.
+    /// Grants leases to exactly these incarnations from now on. The state at index `granted_at` says that they are up.
     pub fn grant_to(&mut self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
         (self.holders, self.granted_at) = (holders, granted_at);
     }
 
-    /// Leader: whether this incarnation gets a lease, and the index of the tables by which.
+    /// Returns whether this incarnation gets a lease, and the log index at which that was decided.
     pub fn grant_for(&self, node: NodeId, incarnation: u64) -> (bool, u64) {
         (self.holders.get(&node) == Some(&incarnation), self.granted_at)
     }
 
-    /// Leader: who gets leases.
+    /// Returns the nodes that this leader grants leases to.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> {
         self.holders.keys().copied()
     }
@@ -58,17 +58,17 @@ impl Leases {
         self.resigned == Some(term)
     }
 
-    /// Takes a lease that counts from when these tables are known.
+    /// Accepts a lease that becomes valid when this node reaches the index `granted_at`.
     pub fn accept(&mut self, granted_at: u64, until: Instant) {
         if self.pending.len() == PENDING_GRANTS {
-            // Far behind: the newest grants are the ones it may yet live to use.
+            // This node is far behind. Only the newest grants can still be valid when it catches up.
             self.pending.pop_front();
         }
         self.pending.push_back((granted_at, until));
         probe_fill!("pending grants", self.pending.len(), PENDING_GRANTS);
     }
 
-    /// Whether this node may start a delivery as a follower that knows the tables of this index.
+    /// Whether this follower, having reached the index `applied`, may start a delivery.
     pub fn may_deliver(&mut self, applied: u64, now: Instant) -> bool {
         while let Some((_, until)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
             self.until = self.until.max(Some(until));

@@ -1,4 +1,4 @@
-//! The feature levels of a node: how far its build goes, and what the cluster writes.
+//! Feature levels: the cluster's current one, and the newest that this node supports.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use campanile_model::Level;
 
-/// What a node writes now, and the newest that it knows. Clones are the same.
+/// The level that this node writes at, and the newest that it supports. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Levels {
     current: Arc<AtomicU16>,
     newest: Level,
 }
 
-/// The cluster's level is higher than this build knows.
+/// The cluster's level is higher than this build supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster is at feature level {cluster}, and this build knows levels up to {newest}: run a newer one")]
 pub struct TooNew {
@@ -27,7 +27,7 @@ impl Levels {
         Self { current: Arc::new(AtomicU16::new(Level::FIRST.0)), newest: newest.min(Level::NEWEST) }
     }
 
-    /// The cluster's, as far as this node has applied.
+    /// Returns the cluster's level, as far as this node has applied the log.
     pub fn current(&self) -> Level {
         Level(self.current.load(Ordering::Acquire))
     }
@@ -36,7 +36,7 @@ impl Levels {
         self.newest
     }
 
-    /// Takes over what the state says.
+    /// Adopts the level stored in the state. Fails if this build does not support it.
     pub fn update(&self, cluster: Level) -> Result<(), TooNew> {
         self.current.store(cluster.0, Ordering::Release);
         if cluster > self.newest { Err(TooNew { cluster, newest: self.newest }) } else { Ok(()) }
@@ -47,7 +47,7 @@ impl Levels {
     }
 }
 
-/// The levels that a node speaks with others, as its calls say: `1-2`.
+/// The levels that a node can use with its peers. Text form, sent with every call: `1-2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LevelRange {
     pub from: Level,
@@ -55,7 +55,7 @@ pub struct LevelRange {
 }
 
 impl LevelRange {
-    /// Whether there is a level that both speak.
+    /// Whether the ranges have a level in common.
     pub fn overlaps(self, other: Self) -> bool {
         self.from <= other.to && other.from <= self.to
     }

@@ -1,13 +1,14 @@
-//! Consensus: openraft, its log and its peers' network, behind one face, [`Replica`]: propose, read, watch.
+//! Consensus: openraft, its log and the peer network, behind one interface, [`Replica`]: propose, read, watch.
 //!
-//! 1. `log_store` keeps the Raft log; one fsync for all that waits.
-//! 2. `state_machine` applies what is committed to the store and publishes its effects.
-//! 3. `network` carries everything between nodes.
-//! 4. `proposer` takes commands into the log, `read_index` makes reads linearizable, `beats` tell who is there.
-//! 5. `formation` and `membership` say who belongs to the cluster.
+//! 1. `log_store` keeps the Raft log, with one fsync for all waiting writes.
+//! 2. `state_machine` applies committed entries to the store and publishes their effects.
+//! 3. `network` carries all calls between nodes.
+//! 4. `proposer` appends commands to the log, `read_index` makes reads linearizable, and `heartbeat` tracks which nodes
+//!    are alive.
+//! 5. `bootstrap` and `membership` decide which nodes belong to the cluster.
 //!
-//! This crate knows nothing of schedules or webhooks: what a command needs from the leader is filled in by the crate that
-//! implements [`Prepare`].
+//! This crate knows nothing of schedules or webhooks. The crate that implements [`Prepare`] fills in what a command
+//! needs from the leader.
 
 #![cfg_attr(madsim, allow(clippy::useless_conversion, reason = "tokio's instant and std's are one type under madsim"))]
 

@@ -1,4 +1,4 @@
-//! Who is there, and how right clocks are: what belongs to a node, whatever Raft groups it has replicas of.
+//! Failure detection and clock comparison. Both concern a node as a whole, whichever Raft groups it has replicas of.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,29 +10,29 @@ use crate::network::wire::{Capacity, ClockOffset};
 /// What the leader knows of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// When its last beat arrived while it was receiving the log, on the leader's monotonic clock; if none has, when the leader became leader or saw it
-    /// become a member.
+    /// When the node's last heartbeat arrived while it was receiving the log, on the leader's monotonic clock. Before
+    /// the first one: when the leader was elected, or saw the node become a member.
     pub last_seen: Instant,
-    /// Zero until its first beat.
+    /// Zero until the node's first heartbeat.
     pub incarnation: u64,
-    /// Number of that beat.
+    /// The number of the last heartbeat.
     pub number: u64,
     /// How far its wall clock is ahead of the leader's, in microseconds.
     pub ahead_us: Option<i64>,
-    /// When the leader gave the answer by which that was measured.
+    /// When the leader sent the response that `ahead_us` was measured from.
     pub measured_at: Instant,
-    /// False once it has been removed: it gets no lease any more, and may still have one.
+    /// False once the node has been removed. It gets no new lease, but may still hold one.
     pub is_member: bool,
-    /// It is to be given no shards. It is about to stop, and delivers only what it has been given already; or it
-    /// started far behind, and has yet to catch up.
+    /// The node must get no shards. Either it is about to stop, and delivers only what it already has, or it started
+    /// far behind and has not caught up yet.
     pub draining: bool,
     pub capacity: Capacity,
-    /// The newest feature level that it knows; of no use before its first beat.
+    /// The newest feature level that the node supports. Meaningless before its first heartbeat.
     pub max_level: Level,
 }
 
 impl PeerStatus {
-    /// How far its wall clock is ahead, if that was measured so lately, however late it was told.
+    /// Returns how far the node's wall clock is ahead, if that was measured (not merely reported) within `span`.
     fn measured_within(&self, span: Duration, now: Instant) -> Option<i64> {
         self.ahead_us.filter(|_| now.saturating_duration_since(self.measured_at) <= span)
     }
@@ -57,30 +57,30 @@ impl Progress {
     }
 }
 
-/// What a node knows of others, and of its own clock.
+/// What a node knows about its peers' liveness, and about its own clock.
 #[derive(Default)]
 pub struct Liveness {
-    /// Leader: the other members, and each that was one until so lately that it may have a lease.
+    /// Leader: the other members, and removed members that may still hold a lease.
     pub peers: BTreeMap<NodeId, PeerStatus>,
-    /// Leader: of the members that have sent a heartbeat in this term.
+    /// Leader: the replication progress of the members that have sent a heartbeat in this term.
     progress: BTreeMap<NodeId, Progress>,
-    /// The leader that answered last, and when.
+    /// The leader that last responded to a heartbeat, and when.
     pub last_response: Option<(NodeId, Instant)>,
-    /// This node's clock against its leader's.
+    /// The offset of this node's clock from its leader's.
     pub measured: Option<ClockOffset>,
-    /// When this node, as leader, handed over because of its clock.
+    /// When this node, as the leader, last transferred leadership because of its clock.
     pub transferred_at: Option<Instant>,
 }
 
 impl Liveness {
-    /// Forgets what was heard in an earlier term.
+    /// Forgets the peers' status from an earlier term.
     pub fn clear(&mut self) {
         self.peers.clear();
         self.progress.clear();
     }
 
-    /// Notes how far a member that has just sent a heartbeat has acknowledged the log, whose last index is `last`. Returns
-    /// whether it is receiving the log.
+    /// Records how much of the log, whose last index is `last`, a member had acknowledged at its heartbeat. Returns
+    /// whether the member is receiving the log.
     pub fn record_progress(&mut self, node: NodeId, matched: Option<u64>, last: Option<u64>, now: Instant) -> bool {
         let before = self.progress.get(&node).filter(|before| matched < last && matched <= before.matched);
         let progress =
@@ -95,7 +95,7 @@ impl Liveness {
         self.progress.get(&node).is_some_and(|progress| is_recent(progress) && progress.is_stalled())
     }
 
-    /// Brings the table up to date with the members. Nobody is silent before it was looked for.
+    /// Syncs the table with the membership. A new member counts as seen now.
     pub fn sync_members(&mut self, members: &[NodeId], lost_after: Duration, now: Instant) {
         self.peers.retain(|node, peer| {
             peer.is_member = members.contains(node);
@@ -117,7 +117,8 @@ impl Liveness {
         }
     }
 
-    /// Notes a beat. Whether its sender is a member; `None` if it was known, and says what was so when it was sent.
+    /// Records a heartbeat. Returns whether its sender is a member, or `None` for a duplicate or late heartbeat, whose
+    /// content is stale.
     pub fn record_heartbeat(&mut self, node: NodeId, peer: PeerStatus) -> Option<bool> {
         let before = self.peers.get(&node).copied();
         let is_duplicate =
@@ -132,7 +133,7 @@ impl Liveness {
         Some(is_member)
     }
 
-    /// How many of these have been heard within a span.
+    /// Counts the nodes that have sent a heartbeat within a span, including stalled ones.
     pub fn count_live(&self, nodes: &[NodeId], within: Duration, now: Instant) -> usize {
         let is_live = |node: &&NodeId| {
             self.peers.get(*node).is_some_and(|peer| now.saturating_duration_since(peer.last_seen) <= within)
@@ -141,24 +142,24 @@ impl Liveness {
         nodes.iter().filter(is_live).count()
     }
 
-    /// How far the clocks of these are ahead, of those that measured it within a span.
+    /// Returns how far the clock of each of these nodes is ahead, for those with a recent measurement.
     pub fn clock_offsets(&self, nodes: &[NodeId], within: Duration, now: Instant) -> BTreeMap<NodeId, i64> {
         let ahead = |node: &NodeId| Some((*node, self.peers.get(node)?.measured_within(within, now)?));
         nodes.iter().filter_map(ahead).collect()
     }
 }
 
-/// What the leader thinks of its clock.
+/// The result of comparing the leader's clock with those of the other voters.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClockVerdict {
     pub trusted: bool,
     /// How far the leader is ahead of the median.
     pub off_us: i64,
-    /// The voter nearest to the median, if it is inside the bound.
+    /// The voter nearest to the median, if it is within the allowed skew.
     pub successor: Option<NodeId>,
 }
 
-/// Judges the leader's clock by how far the other voters' are ahead of it.
+/// Judges the leader's clock, given how far the other voters' clocks are ahead of it.
 pub fn judge_clock(ahead_us: &BTreeMap<NodeId, i64>, max_skew_us: i64) -> ClockVerdict {
     let mut offsets: Vec<i64> = ahead_us.values().copied().chain([0]).collect();
     offsets.sort_unstable();

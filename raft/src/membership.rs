@@ -1,4 +1,4 @@
-//! Changes of members and of leadership. Any node takes the request; the leader makes the change.
+//! Membership changes and leadership transfers. Any node accepts the request, and forwards it to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,20 +24,20 @@ use crate::proposer::{Lane, Proposer};
 use crate::state_machine::Raft;
 use crate::types::{PeerNode, StoredMembership, TypeConfig};
 
-/// How long the newcomer may take to answer a greeting.
+/// The timeout of a hello call.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TRIES: u32 = 8;
 const HELLO_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a newcomer may take to catch up, snapshot included.
+/// How long a new node may take to catch up, snapshot included.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a change may take to be committed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two attempts to finish what was left half made.
+/// The delay between attempts to finish an interrupted change.
 const FINISH_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a transfer of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Changes members. Clones are the same.
+/// Changes the membership. Clones share the state.
 #[derive(Clone)]
 pub struct Members {
     inner: Arc<Inner>,
@@ -51,11 +51,11 @@ struct Inner {
     leadership: watch::Receiver<Leadership>,
     store: Store,
     proposer: Proposer,
-    /// Held while the voters are changed: one change at a time.
+    /// Serializes changes of the voters.
     change_lock: Mutex<()>,
 }
 
-/// What changes of members are made with.
+/// The arguments of [`Members::new`].
 pub struct Deps {
     pub identity: Identity,
     pub raft: Raft,
@@ -73,9 +73,11 @@ impl Members {
         Self { inner: Arc::new(Inner { identity, raft, peers, heartbeats, leadership, store, proposer, change_lock }) }
     }
 
-    /// While this node leads, finishes what was left half made, until it stops. A change of voters has two steps, and
-    /// between them a majority of the old and one of the new is needed (joint consensus, §6 of the Raft paper). The
-    /// leader that makes the first may be lost before the second, or have it refused, or the caller may go away.
+    /// Finishes interrupted changes of the voters while this node leads, until it stops.
+    ///
+    /// A change has two steps, and between them both the old and the new voters must form a majority (joint consensus,
+    /// §6 of the Raft paper). The second step is missed if the leader is lost, the step is rejected, or the caller is
+    /// cancelled.
     pub async fn finish_changes(self, mut stopping: watch::Receiver<bool>) {
         let inner = self.inner;
         let mut metrics = inner.raft.server_metrics();
@@ -113,7 +115,7 @@ impl Members {
         }
     }
 
-    /// Answers another node. It is not passed on again.
+    /// Handles a request that another node forwarded. It is never forwarded again.
     pub async fn serve(&self, request: MembersRequest) -> MembersResponse {
         if !self.inner.leadership.borrow().is_leader {
             return MembersResponse::Failed(MembershipError::NoLeader);
@@ -143,7 +145,8 @@ impl Inner {
         self.membership().voter_ids().any(|voter| voter == node.0)
     }
 
-    /// As a learner, until it has caught up, and then as a voter, if it is to vote: a newcomer never weakens the quorum.
+    /// Adds a node as a learner, and promotes it, if requested, only after it has caught up. So a new node never
+    /// weakens the quorum.
     async fn add(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
         let is_member = self.membership().get_node(&node.0).is_some();
         if self.is_voter(node) || is_member && !as_voter {
@@ -192,15 +195,15 @@ impl Inner {
         self.change_voters(ChangeMembers::AddVoterIds(BTreeSet::from([node.0])), true).await
     }
 
-    /// Waits until a learner has all of the log that there is now. openraft takes one for caught up that lacks thousands of
-    /// entries, and where there are no more than that, one that has none.
+    /// Waits until a learner has the whole current log. openraft considers a learner caught up while it lacks thousands
+    /// of entries, which may be all of them.
     async fn wait_for_learner(&self, learner: NodeId) {
         let mut metrics = self.raft.data_metrics();
         let last = metrics.borrow_watched().last_log;
         loop {
             let is_caught_up = {
                 let metrics = metrics.borrow_and_update();
-                // If it has been removed, or another node leads, the change that comes next says so.
+                // If the learner was removed or the leader changed, the next step reports it.
                 let matching = metrics.replication.as_ref().and_then(|all| all.get(&learner.0).copied());
                 matching.is_none_or(|matching| matching >= last)
             };
@@ -215,12 +218,11 @@ impl Inner {
         let _guard = self.change_lock.lock().await;
         let before = *self.membership().log_id();
         let result = change_result(seam::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await);
-        // Once the first step is in the log, an error is about the second: the change may yet be made.
+        // Once the first step is in the log, the change may still complete despite the error.
         result.map_err(|error| if *self.membership().log_id() == before { error } else { MembershipError::TimedOut })
     }
 
-    /// The second step of a change whose first one stands alone. Whether nothing is left half made that this node could
-    /// finish.
+    /// Makes the second step of an interrupted change. Returns true if nothing is left for this node to finish.
     async fn finish_change(&self) -> bool {
         let is_joint = || {
             let metrics = self.raft.server_metrics();
@@ -234,7 +236,7 @@ impl Inner {
         if !is_joint() {
             return true;
         }
-        // To the newer of the two sets of voters, without those that are only in the older one.
+        // An empty change moves to the newer voter set, and drops the nodes that are only in the older one.
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
         let result = change_result(seam::timeout(CHANGE_TIMEOUT, self.raft.change_membership(no_change, false)).await);
         match &result {
@@ -247,7 +249,7 @@ impl Inner {
         result.is_ok()
     }
 
-    /// Whether the state has a row of the node: it is, or was, a member.
+    /// Whether the state has a row for the node, which means that it is or was a member.
     fn has_node_row(&self, node: NodeId) -> Result<bool, MembershipError> {
         if !self.leadership.borrow().ready {
             return Err(MembershipError::NoLeader);
@@ -265,8 +267,8 @@ impl Inner {
         }
     }
 
-    /// Asks the newcomer who it is; a few times, since it may have started a moment ago and not have heard yet which
-    /// cluster it is to join.
+    /// Sends a hello call to a new node. Retries a few times, because a node that has just started may not know its
+    /// cluster yet.
     async fn hello_new_node(&self, node: NodeId, peer: &str) -> Result<HelloResponse, CallError> {
         let channel = self.peers.channel(node, peer, Traffic::Control);
         let mut tries = 0;
@@ -296,7 +298,7 @@ impl Inner {
             self.check_quorum_without(node).await?;
         }
         if !self.has_node_row(node)? {
-            // First, so that it is remembered whatever happens to this leader in between.
+            // Record the id first, so that it cannot be reused even if this leader fails in between.
             self.record_removal(node).await?;
         }
         let change = if self.is_voter(node) {
@@ -328,7 +330,7 @@ impl Inner {
         )))
     }
 
-    /// Whether a member answers, has its data, and receives the log.
+    /// Whether a member responds, has its data, and receives the log.
     async fn is_working(&self, node: NodeId) -> bool {
         let ours = self.identity.cluster().map(|cluster| cluster.0);
         let has_data = |hello: HelloResponse| hello.cluster == ours && !hello.empty;
@@ -346,13 +348,13 @@ impl Inner {
             return Ok(());
         }
         if let Some(skew_ms) = self.heartbeats.excessive_skew_ms(to) {
-            // It would lead, and not be allowed to fire.
+            // The target would lead, but would not be allowed to append.
             let reason = format!("the clock of node {to} is {skew_ms} ms off the leader's");
             return Err(MembershipError::Refused(reason));
         }
         let mut leadership = self.leadership.clone();
         let term = leadership.borrow().term;
-        // Anyone who cannot be reached takes nothing over, and this node would lead no more.
+        // An unreachable target cannot take over, and this node would have stepped down for nothing.
         let unreachable = |error: CallError| MembershipError::Refused(format!("node {to} does not answer: {error}"));
         self.hello_member(to).await.map_err(unreachable)?;
         self.heartbeats.transfer_leader(to).await.map_err(|_| MembershipError::NoLeader)?;
@@ -377,7 +379,7 @@ impl Inner {
         }
     }
 
-    /// Greets a member.
+    /// Sends a hello call to a member.
     async fn hello_member(&self, node: NodeId) -> Result<HelloResponse, CallError> {
         let address = address_of(&self.raft, node);
         let address = address.ok_or_else(|| CallError::Unreachable("it is no member any more".into()))?;
@@ -386,7 +388,7 @@ impl Inner {
     }
 }
 
-/// What became of a change of members.
+/// Converts openraft's result of a membership change. `None` is a timeout.
 fn change_result<T>(
     result: Option<Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
 ) -> Result<(), MembershipError> {

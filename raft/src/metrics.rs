@@ -1,4 +1,4 @@
-//! Counters, to be exported. Plain atomics: counting never waits.
+//! This crate's metrics. They are plain atomics, so recording never blocks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,13 +16,13 @@ impl Counter {
     }
 }
 
-/// Bounds of the buckets of [`Histogram`], in milliseconds.
+/// The upper bounds of the buckets of [`Histogram`], in milliseconds.
 const BOUNDS_MS: [u64; 11] = [1, 2, 5, 10, 15, 20, 50, 100, 200, 500, 1000];
 
-/// How long something took each time, as a histogram.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// Each bucket by itself, and the last for what took longer than all bounds.
+    /// Non-cumulative counts. The last bucket holds durations above all bounds.
     buckets: [Counter; BOUNDS_MS.len() + 1],
     micros: Counter,
 }
@@ -34,7 +34,7 @@ impl Histogram {
         self.micros.add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Of each bound, in seconds, how many took no longer; then how many there are, and their sum in seconds.
+    /// Returns the cumulative count for each bound (in seconds), the total count, and the sum in seconds.
     pub fn snapshot(&self) -> (Vec<(f64, u64)>, u64, f64) {
         let mut count = 0;
         let mut cumulative = Vec::new();
@@ -47,18 +47,20 @@ impl Histogram {
     }
 }
 
-/// Everything this crate counts, since the process started.
+/// Declares this crate's counters, which count from the start of the process. Each doc comment is the metric's help
+/// text.
 macro_rules! metrics {
     ($($(#[doc = $doc:literal])* $name:ident,)*) => {
         #[derive(Debug, Default)]
         pub struct Metrics {
             $($(#[doc = $doc])* pub $name: Counter,)*
-            /// From a heartbeat of this node as the leader to its follower's answer, or until it was given up on.
+            /// The round-trip times of this leader's Raft heartbeats. An abandoned heartbeat counts until the next one
+            /// is sent.
             pub heartbeats: Spans,
         }
 
         impl Metrics {
-            /// Name, what it counts, and its value.
+            /// Returns the name, help text and value of each counter.
             pub fn all(&self) -> Vec<(&'static str, &'static str, u64)> {
                 vec![$((stringify!($name), concat!($($doc),*).trim_ascii(), self.$name.get()),)*]
             }
@@ -77,7 +79,7 @@ metrics! {
     applied_entries,
     /// State batches committed.
     applied_batches,
-    /// Proposals taken in on this node.
+    /// Proposals submitted on this node.
     proposals,
     /// Proposals forwarded to the leader.
     proposals_forwarded,
@@ -89,7 +91,7 @@ metrics! {
     entries_proposed,
     /// Linearizable reads served.
     reads,
-    /// Confirmations of leadership made for reads.
+    /// Quorum checks made for linearizable reads.
     read_rounds,
     /// Snapshots taken.
     snapshots_taken,
@@ -99,9 +101,9 @@ metrics! {
     snapshots_installed,
     /// Snapshots sent.
     snapshots_sent,
-    /// Peer calls refused: other cluster, other protocol version, or meant for another node.
+    /// Peer calls refused, for example from another cluster or an incompatible build.
     peer_calls_refused,
-    /// Connections to peers made.
+    /// Connections opened to peers.
     peer_connects,
     /// Effects dropped because a subscriber was too slow.
     effects_lagged,

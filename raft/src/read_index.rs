@@ -1,8 +1,8 @@
-//! Linearizable reads: a barrier after which this node's state holds every write acknowledged before the question.
+//! Linearizable reads: a barrier after which this node's state holds every write that was acknowledged before it.
 //!
-//! The leader confirms with a quorum that it still leads (no lease: leases trust clocks) and names the index to wait for.
-//! One confirmation is shared by everybody who asked before it began. A follower asks the leader, then waits until it has
-//! applied that far itself.
+//! The leader confirms with a quorum that it still leads, and returns the index to wait for. It uses no lease, because
+//! leases trust clocks. All reads that arrive before a confirmation starts share it. A follower asks the leader, then
+//! waits until it has applied that index itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,26 +21,26 @@ use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, ReadIndexResponse};
 use crate::state_machine::{Position, Raft};
 
-/// How long a read looks for a leader that confirms it, if one has answered lately.
+/// How long a read waits for a leader to confirm it, unless the node has been leaderless for long.
 const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one confirmation may take.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a confirmed read waits for this node to apply.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Reads waiting for the next confirmation.
+/// The maximum number of reads that wait for the next confirmation.
 const MAX_WAITING: usize = 65_536;
 
 type Round = Result<StoredLogId, ReadError>;
 
-/// The barrier. Clones share its rounds.
+/// The read barrier. Clones share its confirmation rounds.
 #[derive(Clone)]
 pub struct Reads {
     inner: Arc<Deps>,
     waiting: mpsc::Sender<oneshot::Sender<Round>>,
 }
 
-/// What reads are confirmed with.
+/// The arguments of [`Reads::start`].
 pub struct Deps {
     pub raft: Raft,
     pub peers: Peers,
@@ -75,14 +75,14 @@ impl Reads {
         }
     }
 
-    /// Waits until this node has applied so far, for a time.
+    /// Waits up to `timeout` until this node has applied `index`. Returns whether it has.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
         let mut position = self.inner.position.clone();
         let applied = position.wait_for(|position| position.applied.is_some() && position.index() >= index);
         matches!(seam::timeout(timeout, applied).await, Some(Ok(_)))
     }
 
-    /// Answers a follower. Only a leader confirms; it does not ask another.
+    /// Handles a follower's request. Only a leader confirms; the request is never forwarded.
     pub async fn serve(&self) -> ReadIndexResponse {
         if !self.inner.leadership.borrow().is_leader {
             return ReadIndexResponse::NotLeader;
@@ -101,7 +101,7 @@ impl Reads {
     }
 }
 
-/// Runs one confirmation after another, each for all who wait when it begins.
+/// Runs one confirmation after another, each for all reads that are waiting when it starts.
 async fn run_rounds(inner: Arc<Deps>, mut queue: mpsc::Receiver<oneshot::Sender<Round>>) {
     let mut stopping = inner.stopping.clone();
     loop {
@@ -123,7 +123,7 @@ async fn run_rounds(inner: Arc<Deps>, mut queue: mpsc::Receiver<oneshot::Sender<
             () = inner.leaderless.expired() => Err(ReadError::NoLeader),
         };
         for sender in waiting {
-            // A reader may have gone away.
+            // The reader may have been cancelled.
             drop(sender.send(round.clone()));
         }
     }
@@ -146,7 +146,7 @@ impl Deps {
             if self.clock.instant() >= deadline {
                 return Err(if now.leader.is_some() { ReadError::TimedOut } else { ReadError::NoLeader });
             }
-            // Asking again is harmless: a read changes nothing.
+            // Retrying is harmless: a read changes nothing.
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return Err(ReadError::ShuttingDown) },

@@ -1,4 +1,4 @@
-//! A running replica: starts the parts in their order, and is what the rest of the node talks to.
+//! A running replica: starts the components in order, and is the interface for the rest of the node.
 
 mod startup;
 
@@ -41,12 +41,13 @@ use crate::state_machine::{Raft, StateMachine};
 use crate::status::Status;
 use startup::{check, open, raft_config};
 
-/// How long another node may take to say what it knows of a run, beside what it waits for more.
+/// The timeout of a run query to another node, in addition to the query's own wait.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the parts may take to end. Only a disk that hangs can make them: what is acknowledged is on it already.
+/// How long shutdown waits for the components. Only a hanging disk takes that long, and acknowledged writes are already
+/// durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node's share of the cluster. Clones are the same replica.
+/// This node's replica of the Raft group. Clones share it.
 #[derive(Clone)]
 pub struct Replica {
     node: Arc<Components>,
@@ -54,17 +55,18 @@ pub struct Replica {
     leadership: watch::Receiver<Leadership>,
     peer_addr: SocketAddr,
     stop: watch::Sender<bool>,
-    /// Those that it was started on. Work for others, such as requests, is done there too.
+    /// The threads that the replica was started on. Membership changes run there too, whichever thread requests them.
     threads: Threads,
-    /// Closes when the peer listener has, and the batcher has let go of the store.
+    /// Closes when the peer listener has closed and the batcher has released the store.
     running: watch::Receiver<()>,
 }
 
 impl Replica {
-    /// Opens what is on the disk, binds the peer listener and starts. An empty node is then brought into a cluster in
-    /// the background: until it is, [`Replica::leadership`] names no leader.
+    /// Opens the disk, binds the peer listener and starts. An empty node bootstraps or joins a cluster in the
+    /// background; until then, [`Replica::leadership`] names no leader.
     ///
-    /// Boxed: an `async fn` is compiled, with all that it starts, by each crate that awaits it, and this one starts openraft.
+    /// The future is boxed, because every crate that awaits an `async fn` compiles it again, and this one includes
+    /// openraft.
     pub fn start(
         config: ReplicaConfig,
         disk: Arc<dyn Disk>,
@@ -113,7 +115,7 @@ impl Replica {
             (found, purged) if found < purged => Err(StartError::StateLost { found, purged }),
             _ => Ok(identity),
         });
-        // What has begun ends with a refusal, and that is no fault of its own.
+        // A failed start ends the components that are already running. That is not their failure.
         let identity = identity.inspect_err(|_| supervisor.begin_shutdown())?;
 
         let publisher = Publisher::new(metrics.clone());
@@ -207,7 +209,7 @@ impl Replica {
         });
         let (cluster, log_check) = futures::future::join(bootstrap.check_cluster(), self_check.check()).await;
         if let Err(error) = cluster.and(log_check) {
-            // Nothing has been answered to anybody yet.
+            // No peer call has been served yet.
             supervisor.begin_shutdown();
             stop.send_replace(true);
             drop(raft.shutdown().await);
@@ -217,7 +219,7 @@ impl Replica {
         supervisor.spawn("catching up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
         let (bootstrapping, mut stopped) = (bootstrap.clone().run(stopping.clone()), stopping.clone());
         supervisor.start("formation", async move {
-            // Done when the node belongs to a cluster.
+            // Returns when the node belongs to a cluster.
             bootstrapping.await;
             drop(stopped.wait_for(|stopping| *stopping).await);
         });
@@ -269,18 +271,19 @@ impl Replica {
         Ok(Self { node, publisher, leadership, peer_addr, stop, threads, running })
     }
 
-    /// Commits commands in one log entry (shared with others of the lane) and answers one reply for each. Works on any
-    /// node. What conflicts with something committed meanwhile is prepared again a few times before that is the answer.
+    /// Commits commands in one log entry, which other proposals may share, and returns one reply for each. Works on any
+    /// node. A command that conflicts with a concurrent commit is prepared again a few times before the conflict is
+    /// returned.
     pub async fn propose(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.node.proposer.propose(lane, commands).await
     }
 
-    /// As [`Self::propose`], for what this node decided as the leader: refused at once if it leads no more.
+    /// Like [`Self::propose`], for a decision that this node made as the leader: fails at once if it no longer leads.
     pub async fn propose_as_leader(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.node.proposer.propose_as_leader(lane, commands).await
     }
 
-    /// After it, `store().view()` holds every write acknowledged anywhere before the call.
+    /// Waits until `store().view()` holds every write that was acknowledged on any node before the call.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         if self.is_removed() {
             return Err(ReadError::Removed);
@@ -288,7 +291,7 @@ impl Replica {
         self.node.reads.barrier().await
     }
 
-    /// Waits until this node has applied the entry of this index. Whether it did in time.
+    /// Waits up to `timeout` until this node has applied `index`. Returns whether it has.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
         self.node.reads.wait_applied(index, timeout).await
     }
@@ -309,14 +312,14 @@ impl Replica {
         self.leadership.clone()
     }
 
-    /// Effects of what is applied from now on, in batches of which something `concerns` the subscriber; at most `capacity` of
-    /// them wait.
+    /// Subscribes to the effects of entries applied from now on. Only batches with a relevant effect are sent, and at
+    /// most `capacity` of them are queued.
     pub fn subscribe(&self, name: &'static str, capacity: usize, is_relevant: fn(&Effect) -> bool) -> EffectStream {
         self.publisher.subscribe(name, capacity, is_relevant)
     }
 
-    /// Makes a node that was started with `join` a member, once it has caught up: a voter, or a learner, which delivers as
-    /// voters do. A learner becomes a voter by being added again.
+    /// Adds a node that was started with `join`, once it has caught up: as a voter, or as a learner, which delivers
+    /// like a voter. Adding a learner again as a voter promotes it.
     pub async fn add_node(&self, node: NodeId, peer: String, as_voter: bool) -> Result<(), MembershipError> {
         if !as_voter && self.levels().current() < Level::COMMANDS {
             let reason = "not all nodes run a build yet that knows of members without a vote";
@@ -344,7 +347,7 @@ impl Replica {
         changed.unwrap_or_else(|_| Err(MembershipError::Refused("the node is stopping".into())))
     }
 
-    /// Says how other nodes are told what only this one knows of a run. What counts is what was said first.
+    /// Sets the handler for other nodes' queries about runs on this node. Only the first call has an effect.
     pub fn set_run_query_handler(
         &self,
         handler: impl Fn(RunId, RunQuery) -> BoxFuture<'static, Result<RunQueryReply, String>> + Send + Sync + 'static,
@@ -352,8 +355,8 @@ impl Replica {
         drop(self.node.run_query_handler.set(Box::new(handler)));
     }
 
-    /// What only another node knows of a run. An error says why it does not answer. All of this is done on the caller's threads,
-    /// and ends when he goes.
+    /// Queries another node about a run. The error says why it did not respond. Runs on the caller's threads, and is
+    /// cancelled with the caller.
     pub async fn query_run(&self, node: NodeId, run: RunId, query: RunQuery) -> Result<RunQueryReply, String> {
         let address = leadership::address_of(&self.node.raft, node).ok_or("it is no member")?;
         let channel = self.node.peers.channel(node, &address, Traffic::Output);
@@ -365,7 +368,7 @@ impl Replica {
         response.map_err(|error| error.to_string())
     }
 
-    /// Takes a snapshot soon, whatever the policy says; the log before it then goes.
+    /// Takes a snapshot soon, regardless of the policy, so that the log before it can be purged.
     pub async fn trigger_snapshot(&self) {
         // If openraft has stopped there is nothing to do.
         drop(self.node.raft.trigger().snapshot().await);
@@ -388,29 +391,29 @@ impl Replica {
         self.peer_addr
     }
 
-    /// Leader: when each other member was last heard, and its incarnation.
+    /// Returns the last heartbeat and incarnation of every other member. Empty unless this node leads.
     pub fn peer_statuses(&self) -> BTreeMap<NodeId, PeerStatus> {
         self.node.heartbeats.peer_statuses()
     }
 
-    /// Whether this node may start a delivery now. `known` is the index up to which the dispatcher has followed the
+    /// Whether this node may start a delivery now. `applied` is the index up to which the dispatcher has followed the
     /// log's effects, or read the tables.
     pub fn may_deliver(&self, applied: u64) -> bool {
         self.node.heartbeats.may_deliver(applied)
     }
 
-    /// Leader: from now on exactly these incarnations get leases to deliver under; the tables at this index say that
-    /// they are up.
+    /// Grants delivery leases to exactly these incarnations from now on. The state at index `granted_at` says that they
+    /// are up. Leader only.
     pub fn grant_leases(&self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
         self.node.heartbeats.grant_to(holders, granted_at);
     }
 
-    /// Tells the leader that this node is about to stop, so that what it would be given goes to others.
+    /// Reports to the leader that this node is about to stop, so that its work goes to other nodes.
     pub fn drain(&self) {
         self.node.heartbeats.drain();
     }
 
-    /// What this node offers to deliver: see [`Capacity`].
+    /// Sets the delivery [`Capacity`] that this node reports to the leader.
     pub fn set_capacity(&self, capacity: Capacity) {
         self.node.heartbeats.set_capacity(capacity);
     }
@@ -424,17 +427,17 @@ impl Replica {
         self.node.heartbeats.is_draining()
     }
 
-    /// Whether all nodes that deliver are about to stop, as far as this one has been told.
+    /// Whether all nodes that deliver are about to stop, as far as this node knows.
     pub fn all_draining(&self) -> bool {
         self.node.self_check.all_draining()
     }
 
-    /// Whether this node has been taken out of the cluster, as far as it knows.
+    /// Whether this node knows that it was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.node.heartbeats.is_removed()
     }
 
-    /// A node that the leader has not heard for so long has no lease left.
+    /// Returns how long after its last heartbeat a node is sure to hold no lease.
     pub fn lost_after(&self) -> Duration {
         self.node.heartbeats.lost_after()
     }
@@ -448,12 +451,12 @@ impl Replica {
         self.node.heartbeats.clock_skew_ms()
     }
 
-    /// False while this node leads with a clock too far from the other voters'.
+    /// False while this node leads with a clock that is too far from the other voters' clocks.
     pub fn is_clock_trusted(&self) -> bool {
         self.node.heartbeats.is_clock_trusted()
     }
 
-    /// Until when this node distrusted its clock, at least, because it had jumped.
+    /// Returns the earliest end of the distrust that followed the last jump of this node's clock.
     pub fn clock_distrusted_until(&self) -> Option<Instant> {
         self.node.heartbeats.clock_distrusted_until()
     }
@@ -466,23 +469,22 @@ impl Replica {
         &self.node.metrics
     }
 
-    /// How each of the node's databases does.
+    /// Returns the statistics of each of the node's databases.
     pub fn databases(&self) -> [(&'static str, Vec<Statistic>); 2] {
         [("log", self.node.log.statistics()), ("state", self.store().statistics())]
     }
 
-    /// Waits until the node must stop, and says why.
+    /// Waits for a fatal failure, and returns it.
     pub async fn failed(&self) -> Failure {
         self.node.supervisor.failed().await
     }
 
-    /// A caller that adds parts to the node starts them with it.
+    /// Returns the supervisor, with which callers start further components of the node.
     pub fn supervisor(&self) -> &Supervisor {
         &self.node.supervisor
     }
 
-    /// Stops taking part, and returns when another replica may listen on the address. What is acknowledged is on disk
-    /// already.
+    /// Stops the replica, and returns when the peer address is free again. Acknowledged writes are already durable.
     pub async fn shutdown(mut self) {
         self.node.supervisor.begin_shutdown();
         self.stop.send_replace(true);
@@ -495,7 +497,7 @@ impl Replica {
                 tracing::warn!(%error, "how far the log reaches was not written down");
             }
             publisher.close();
-            // Nothing is ever sent: this ends with an error, when the sender is gone.
+            // Nothing is ever sent: the loop ends when all senders are dropped.
             while running.changed().await.is_ok() {}
         };
         if seam::timeout(SHUTDOWN_TIMEOUT, ended).await.is_none() {
@@ -505,10 +507,10 @@ impl Replica {
     }
 }
 
-/// openraft stops for good on its first storage error; the node must not outlive it.
+/// Stops the node when openraft stops, which it does permanently on its first storage error.
 ///
-/// It is watched by what changes with its leader and its members, and ends when it does. All that it tells of itself it tells
-/// with each of its ticks, eighty times a second.
+/// Watches the server metrics, which change only with the leader and the members, and close when openraft ends. The
+/// full metrics change with every tick, eighty times a second.
 async fn watch_core(raft: Raft, supervisor: Supervisor, mut stopping: watch::Receiver<bool>) {
     let mut metrics = raft.server_metrics();
     let ended = async { while metrics.changed().await.is_ok() {} };
@@ -517,7 +519,7 @@ async fn watch_core(raft: Raft, supervisor: Supervisor, mut stopping: watch::Rec
         _ = stopping.wait_for(|stopping| *stopping) => return,
         () = ended => {}
     }
-    // It says why before it ends.
+    // openraft publishes the reason before it ends.
     let metrics = raft.metrics();
     let state = metrics.borrow_watched().running_state.clone();
     supervisor.raise(match state {

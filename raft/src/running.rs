@@ -1,4 +1,4 @@
-//! The parts of a running replica, as those who answer peers need them.
+//! The components of a running replica, shared with the handlers of peer calls.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::self_check::SelfCheck;
 use crate::state_machine::Raft;
 use campanile_seam::{Clock, Supervisor};
 
-/// Says of a run what only this node knows. An error says why it cannot.
+/// Answers a query about a run on this node, or returns the reason why it cannot.
 pub type RunQueryHandler =
     Box<dyn Fn(RunId, RunQuery) -> BoxFuture<'static, Result<RunQueryReply, String>> + Send + Sync>;
 
@@ -40,15 +40,15 @@ pub struct Components {
     pub clock: Clock,
     /// See [`crate::ReplicaConfig::auth_enabled`].
     pub auth_enabled: bool,
-    /// A connection on which nothing has moved for so long is tried.
+    /// A connection is pinged after being idle for this long.
     pub keep_alive: Duration,
     pub peers: Peers,
-    /// How long a node that wants to lead may take to answer.
+    /// How long a candidate may take to respond to the reachability check before a pre-vote.
     pub candidate_timeout: Duration,
     pub metrics: Arc<Metrics>,
     pub supervisor: Supervisor,
     /// Held while a snapshot is being received.
     pub receiving: Semaphore,
-    /// Nobody is told before it is said how.
+    /// Run queries are refused until this is set.
     pub run_query_handler: OnceLock<RunQueryHandler>,
 }

@@ -71,7 +71,7 @@ impl openraft_rt::Instant for Instant {
 #[derive(Debug)]
 pub struct Runtime;
 
-/// A deadline passed.
+/// The error of a timeout.
 #[derive(Debug)]
 pub struct Elapsed;
 
@@ -82,12 +82,12 @@ impl fmt::Display for Elapsed {
 }
 
 thread_local! {
-    /// Until when what has just been polled on this thread may take, if it has said so.
+    /// The deadline requested by the future that was just polled on this thread, if any.
     static DEADLINE_OVERRIDE: Cell<Option<std::time::Instant>> = const { Cell::new(None) };
 }
 
 pin_project! {
-    /// See [`until`].
+    /// See [`with_deadline`].
     pub(crate) struct Until<F> {
         #[pin]
         future: F,
@@ -95,7 +95,7 @@ pin_project! {
     }
 }
 
-/// Has openraft wait until then, whatever deadline it has put around this future.
+/// Overrides the timeout that openraft puts around this future with the deadline `until`.
 pub(crate) fn with_deadline<F: Future>(until: std::time::Instant, future: F) -> Until<F> {
     Until { future, until }
 }
@@ -120,7 +120,7 @@ pin_project! {
         future: F,
         #[pin]
         sleep: tokio::time::Sleep,
-        // What the future itself has said: see [`until`].
+        // The deadline that the future itself has requested: see [`with_deadline`].
         until: Option<std::time::Instant>,
     }
 }
@@ -353,7 +353,7 @@ impl<T: Send> oneshot::OneshotSender<T> for OneshotSender<T> {
     }
 }
 
-/// A lock held across waits.
+/// A lock that may be held across an await.
 pub struct Mutex<T>(sync::Mutex<T>);
 
 impl<T: Send + 'static> mutex::Mutex<T> for Mutex<T> {

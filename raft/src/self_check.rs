@@ -1,14 +1,14 @@
-//! What others know of this node, and it cannot know by itself.
+//! Asks peers for facts about this node that it cannot know by itself.
 //!
-//! 1. That it was taken out of the cluster: its log ends before the entry that says so.
-//! 2. That its log lacks entries which it has acknowledged. To anyone who reads a disk that was put back to an older state, it is
-//!    like any other; but the leader has counted on those entries, and the node's vote could lose them. The leader counts
-//!    only on entries that it knows this node has.
-//! 3. That all nodes are about to stop, so that nobody takes what this one would leave to others.
-//! 4. Who answers, while nobody leads.
+//! 1. Whether it was removed from the cluster. Its own log ends before the entry that says so.
+//! 2. Whether its log lacks entries that it has acknowledged. A disk that was restored from an older copy looks valid,
+//!    but the leader has counted on those entries, and this node's vote could lose them. Only the leader knows how far
+//!    the node has acknowledged.
+//! 3. Whether all nodes are draining, so that none would take over this node's work.
+//! 4. Which members are reachable while there is no leader.
 //!
-//! Members are asked at the start, before this node answers anybody. Later the leader is, now and then; and everybody, while
-//! no leader answers. A build that does not know the question refuses it, and tells nothing.
+//! All members are asked at the start, before this node serves any call. Later the leader is asked periodically, or all
+//! members while no leader responds. An older build refuses the call, and gives no information.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -32,15 +32,15 @@ use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, SelfCheckRequest, SelfCheckResponse};
 use crate::state_machine::{Position, Raft};
 
-/// Between two looks at whether anybody leads; and between two questions of a node that is about to stop.
+/// The interval between checks for a leader. A draining node uses the shorter one, and asks the leader each time.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DRAINING_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A leader that answers is asked again after so long.
+/// The interval between requests to a leader that responds.
 const LEADER_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a member may take to answer.
+/// How long a member may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// Asks what others know of this node, and answers them. Clones are the same.
+/// Sends and serves self-check requests. Clones share the state.
 #[derive(Clone)]
 pub struct SelfCheck {
     inner: Arc<Inner>,
@@ -51,10 +51,10 @@ struct Inner {
     state: Mutex<State>,
 }
 
-/// What it is asked and answered with.
+/// The arguments of [`SelfCheck::new`].
 pub struct Deps {
     pub node: NodeId,
-    /// Whom this node was told of when it was started.
+    /// The nodes listed in this node's configuration.
     pub listed: BTreeMap<NodeId, String>,
     pub raft: Raft,
     pub log: LogStore,
@@ -69,7 +69,7 @@ pub struct Deps {
 #[derive(Default)]
 struct State {
     leaderless_since: Option<Timestamp>,
-    /// Who has answered when it was asked last, while nobody led.
+    /// Whether each member responded to its last request, while there was no leader.
     reachable: BTreeMap<NodeId, bool>,
     /// The leader that was asked last, and when.
     last_asked: Option<(NodeId, Instant)>,
@@ -81,7 +81,7 @@ impl SelfCheck {
         Self { inner: Arc::new(Inner { deps, state: Mutex::default() }) }
     }
 
-    /// Refuses to start with a log that lacks what the leader has counted on.
+    /// Fails if the log lacks entries that the leader has counted on. Called before the node serves any call.
     pub async fn check(&self) -> Result<(), StartError> {
         let inner = &self.inner;
         if inner.deps.log.is_empty() {
@@ -91,7 +91,7 @@ impl SelfCheck {
         responses.into_iter().find_map(|(by, response)| inner.handle_response(by, &response)).map_or(Ok(()), Err)
     }
 
-    /// Asks until the node stops, or has been taken out of the cluster.
+    /// Polls the peers until the node stops or has been removed from the cluster.
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         let inner = self.inner;
         let heartbeats = &inner.deps.heartbeats;
@@ -110,14 +110,14 @@ impl SelfCheck {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 () = round => {}
                 changed = leadership.changed() => if changed.is_err() { return },
-                // The sender is held by the beats.
+                // `Heartbeats` owns the sender, so it never closes.
                 _ = draining.changed() => {}
             }
         }
         drop(stopping.wait_for(|stopping| *stopping).await);
     }
 
-    /// Answers another node.
+    /// Handles another node's request.
     pub fn serve(&self, request: SelfCheckRequest) -> SelfCheckResponse {
         let SelfCheckRequest { node } = request;
         let (term, acknowledged) = {
@@ -131,17 +131,17 @@ impl SelfCheck {
         SelfCheckResponse { term, acknowledged, removed: self.inner.was_removed(node), all_draining }
     }
 
-    /// Whether all nodes that deliver are about to stop, as far as this one has been told.
+    /// Whether all nodes that deliver are about to stop, as far as this node knows.
     pub fn all_draining(&self) -> bool {
         self.inner.deps.heartbeats.all_draining() || self.inner.state().all_draining
     }
 
-    /// Since when no leader answers this node, if none does.
+    /// Returns since when no leader has responded to this node, if none does.
     pub fn leaderless_since(&self) -> Option<Timestamp> {
         self.inner.state().leaderless_since
     }
 
-    /// Whether a member answers this node. Only asked, and known, while nobody leads.
+    /// Whether a member responds to this node. Only known while there is no leader.
     pub fn is_reachable(&self, node: NodeId) -> Option<bool> {
         let state = self.inner.state();
         state.leaderless_since?;
@@ -154,14 +154,14 @@ impl Inner {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The other members and where they are, by the newest membership that this node knows.
+    /// Returns the other members and their addresses, according to the newest membership that this node knows.
     fn others(&self) -> Vec<(NodeId, String)> {
         let metrics = self.deps.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.nodes().map(|(id, node)| (NodeId(*id), node.peer.clone()));
         let mut members: BTreeMap<NodeId, String> = members.collect();
         if members.is_empty() {
-            // openraft has only just begun.
+            // openraft has only just started.
             members.clone_from(&self.deps.listed);
         }
         members.remove(&self.deps.node);
@@ -171,12 +171,12 @@ impl Inner {
     async fn poll(&self) {
         let deps = &self.deps;
         let is_leader = deps.leadership.borrow().is_leader;
-        // A leader that is taken out goes on until the others have heard of it.
+        // A removed leader continues until the other nodes have learned of its removal.
         if !is_leader && self.was_removed(deps.node) {
             return self.mark_removed();
         }
         let (leader, now) = (deps.heartbeats.reachable_leader(), deps.clock.instant());
-        // One that has yet to be taken in is refused by everybody.
+        // All peers would refuse a node that has not been added yet.
         let mut targets = if deps.log.is_empty() { Vec::new() } else { self.others() };
         {
             let mut state = self.state();
@@ -215,23 +215,24 @@ impl Inner {
         Some((node, response.ok()?))
     }
 
-    /// Takes an answer in. Something, if this node must not go on.
+    /// Processes a response. Returns an error if this node must stop.
     fn handle_response(&self, by: NodeId, response: &SelfCheckResponse) -> Option<StartError> {
-        // Who is not about to stop, stays: it was asked about before it was heard to be back, and is not to remember that.
+        // Keep this only while draining. For a node that has just restarted, the response may predate its first
+        // heartbeat.
         self.state().all_draining |= response.all_draining && self.deps.heartbeats.is_draining();
         if response.removed {
             self.mark_removed();
             return None;
         }
         let (last, term) = self.deps.log.last_index_and_term();
-        // What is applied is here, whatever has become of the log.
+        // Applied entries are present, whatever happened to the log.
         let found = last.max(self.deps.store.view().index());
-        // A leader whose term is over does not know what the next one has cut off.
+        // A former leader does not know which entries its successor has truncated.
         let until = response.acknowledged.filter(|until| response.term >= term && *until > found)?;
         Some(StartError::LogReverted { by, until, found })
     }
 
-    /// This node is no member any more: it asks for no votes, and tells nobody that it is there.
+    /// Handles this node's removal: it starts no more elections and sends no more heartbeats.
     fn mark_removed(&self) {
         if self.deps.heartbeats.mark_removed() {
             self.deps.raft.runtime_config().elect(false);
@@ -242,13 +243,13 @@ impl Inner {
         }
     }
 
-    /// Whether a node was a member and is none any more, by what this one has applied.
+    /// Whether a node was removed from the cluster, according to the applied state.
     fn was_removed(&self, node: NodeId) -> bool {
         let store = &self.deps.store;
         if !store.view().nodes().is_ok_and(|rows| rows.iter().any(|row| row.id == node)) {
             return false;
         }
-        // Read after the rows: anyone who had one by then had been taken in.
+        // Read the membership after the rows: a node that had a row by then had already been added.
         let Ok((_, applied_meta)) = store.last_applied() else { return false };
         Position::decode(applied_meta.as_deref()).is_ok_and(|position| {
             let members = position.membership;

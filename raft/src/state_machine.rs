@@ -1,12 +1,12 @@
-//! Applies committed entries to the store, makes it durable, and installs snapshots of others.
+//! Applies committed entries to the store, makes the state durable, and installs received snapshots.
 //!
-//! One task owns the store's only writer and runs where blocking harms nobody. Entries are applied in chunks: one
-//! engine batch each, written together with the mark (how far, and the membership there). Only after a batch is written
-//! are its effects published and its proposers answered.
+//! One task, on its own thread, owns the store's only writer. Entries are applied in chunks. Each chunk is one engine
+//! batch, which includes the applied index and membership. Effects are published and proposers get their replies only
+//! after the batch is written.
 //!
-//! What openraft calls building a snapshot is making the state durable: the log before that may go, and a node that needs it
-//! gets the state instead. The files that such a node is sent are made when it is sent them (see `network::snapshot`):
-//! in most lives of a cluster nobody ever is.
+//! Building a snapshot, in openraft's terms, only makes the state durable, so that the log before it may be purged. The
+//! files for a follower are created when one is sent a snapshot (see `network::snapshot`), which in most clusters never
+//! happens.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,7 +29,7 @@ use crate::types::{Entry, LogId, Replies, SnapshotMeta, StoredMembership, TypeCo
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// Entries applied in one step, before those after them are looked at: this many or this large.
+/// The limits of one chunk, in entries and in bytes.
 const CHUNK_ENTRIES: usize = 256;
 const CHUNK_BYTES: usize = 4 << 20;
 /// A batch that has grown to this is written.
@@ -37,13 +37,13 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// A snapshot as openraft passes it around: a handle on files, never the bytes.
 pub enum SnapshotData {
-    /// This node's state as it is when it is sent, at this index or a later one.
+    /// This node's state at the time of sending, at this index or a later one.
     Local { store: Store, at_least: u64 },
-    /// One received whole, to be installed.
+    /// A completely received snapshot, ready to be installed.
     Received(Box<ReceivedSnapshot>),
 }
 
-/// How far a state is, and who the members are there.
+/// The last applied entry of a state, and the membership at that point.
 #[derive(Clone, Debug, Default)]
 pub struct Position {
     pub applied: Option<LogId>,
@@ -51,7 +51,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Reads the mark a state carries; an empty state has none.
+    /// Decodes the metadata stored with a state. An empty state has none.
     pub fn decode(applied_meta: Option<&[u8]>) -> Result<Self, RecordError> {
         let Some(applied_meta) = applied_meta.filter(|applied_meta| !applied_meta.is_empty()) else {
             return Ok(Self::default());
@@ -73,7 +73,7 @@ impl Position {
     }
 }
 
-/// How far the state is known to be durable. Clones are the same.
+/// The position up to which the state is known to be durable. Clones share it.
 #[derive(Clone)]
 struct Durable(Arc<Mutex<Position>>);
 
@@ -86,7 +86,7 @@ impl Durable {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Never back: a snapshot may have been installed while the state before it was made durable.
+    /// Moves the position forward only: a snapshot may have been installed while an older state was being flushed.
     fn advance(&self, position: Position) {
         let mut durable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if position.index() > durable.index() {
@@ -110,12 +110,12 @@ pub struct StateMachine {
     durable: Durable,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
-    /// The writer's. After the work, whose end ends it.
+    /// The writer's thread. Declared after `work`, which must be dropped first to end the writer.
     _thread: Arc<seam::Dedicated>,
 }
 
 impl StateMachine {
-    /// Takes the store's writer and starts its task. The store is durable as it is.
+    /// Takes the store's writer and starts its task. The store must already be durable.
     pub fn start(
         store: Store,
         levels: Levels,
@@ -145,7 +145,7 @@ impl StateMachine {
         Ok(Self { store, work, position: receiver, durable, metrics, supervisor, _thread: thread })
     }
 
-    /// How far this node has applied, as soon as it has.
+    /// Returns a receiver that follows this node's applied position.
     pub fn position(&self) -> watch::Receiver<Position> {
         self.position.clone()
     }
@@ -177,18 +177,18 @@ fn invalid(error: RecordError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// What openraft is told of a state that is durable so far.
+/// Describes the local state, which is durable up to a position, as an openraft snapshot.
 fn local_snapshot(store: &Store, durable: &Position) -> Snapshot {
     Snapshot { meta: durable.meta(), snapshot: SnapshotData::Local { store: store.clone(), at_least: durable.index() } }
 }
 
-/// What openraft is told of a snapshot that was received.
+/// Describes a received snapshot as an openraft snapshot.
 pub fn received_snapshot(received: ReceivedSnapshot) -> io::Result<Snapshot> {
     let position = Position::decode(Some(&received.manifest().applied_meta)).map_err(invalid)?;
     Ok(Snapshot { meta: position.meta(), snapshot: SnapshotData::Received(Box::new(received)) })
 }
 
-/// Receives a snapshot from this very process.
+/// Copies a snapshot from within this process, as if it had been received.
 fn copy_in(store: &Store, snapshot: &campanile_store::Snapshot) -> Result<ReceivedSnapshot, StoreError> {
     const PIECE_BYTES: usize = 1 << 20;
     let mut receiving = store.receive_snapshot(snapshot.manifest().clone())?;
@@ -224,7 +224,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let first = first?;
             let mut bytes = record_bytes(&first.0);
             let mut chunk = vec![first];
-            // As many more as are there without waiting.
+            // Add the entries that are ready without waiting.
             while chunk.len() < knob!(ApplyEntries, CHUNK_ENTRIES) && bytes < CHUNK_BYTES {
                 let Some(Some(next)) = entries.next().now_or_never() else { break };
                 let next = next?;
@@ -249,8 +249,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         match snapshot {
             SnapshotData::Received(received) => self.submit(|done| Work::Install { received, done }).await,
             SnapshotData::Local { store: source, at_least } => {
-                // openraft puts back a snapshot that the state is behind. Our state never is; in openraft's own tests it
-                // is that of another.
+                // openraft reinstalls its current snapshot if the state is behind it. Our state never is, but
+                // openraft's test suite passes the snapshot of another store.
                 let store = self.store.clone();
                 let copied = seam::run_blocking(move || copy_in(&store, &*source.snapshot(at_least)?)).await?;
                 let received = copied.map_err(io_error)?;
@@ -265,7 +265,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Makes the state durable while applying goes on.
+/// Makes the state durable without blocking apply.
 pub struct SnapshotBuilder {
     store: Store,
     durable: Durable,
@@ -286,7 +286,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
         let position = Position::decode(applied_meta.as_deref()).map_err(invalid)?;
         self.durable.advance(position.clone());
-        // The log after what was made for a node before this may go now.
+        // Release older snapshots made for followers: the log that follows them may now be purged.
         let store = self.store.clone();
         seam::run_blocking(move || store.release_snapshots_before(index)).await?;
         Ok(local_snapshot(&self.store, &position))
@@ -308,7 +308,7 @@ struct Writer {
 impl Writer {
     async fn run(mut self, mut queue: mpsc::Receiver<Work>) {
         while let Some(work) = queue.recv().await {
-            // The caller that waits for `done` may have been cancelled; the work is done all the same.
+            // The caller that waits for `done` may have been cancelled; the work is done regardless.
             match work {
                 Work::Apply { chunk, done } => drop(done.send(self.apply(chunk))),
                 Work::Install { received, done } => drop(done.send(self.install(*received))),
@@ -333,7 +333,7 @@ impl Writer {
         self.commit(&mut responses)
     }
 
-    /// `has_waiter`: somebody on this node waits for the replies.
+    /// Applies one entry. `has_waiter` says whether a proposer on this node waits for the replies.
     fn apply_entry(&mut self, entry: &Entry, has_waiter: bool) -> io::Result<Vec<Reply>> {
         match &entry.payload {
             EntryPayload::Blank => Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! What an operator wants to know of the cluster, as one node sees it.
+//! The status of the cluster for operators, as one node sees it.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use crate::identity::ClusterId;
 use crate::running::Components;
 use crate::types::{LogId, PeerNode, term_of};
 
-/// The cluster as this node sees it. What only the leader knows is absent on other nodes.
+/// The cluster as this node sees it. Values that only the leader knows are absent on other nodes.
 #[derive(Clone, Debug)]
 pub struct Status {
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
     pub leader: Option<NodeId>,
-    /// Since when no leader answers this node, if none does.
+    /// Since when no leader has responded to this node, if none does.
     pub leaderless_since: Option<Timestamp>,
-    /// This node was taken out of the cluster. Whom it knows to be members is as it was then, itself included.
+    /// This node was removed from the cluster. `nodes` is then the last membership that it knew, including itself.
     pub removed: bool,
     pub term: u64,
-    /// Whom this node has voted for in the term, or follows.
+    /// The node that this node has voted for in the term, or follows.
     pub voted_for: NodeId,
-    /// Whether that node is known to have been elected.
+    /// Whether `voted_for` is known to have been elected.
     pub elected: bool,
     /// Index of the last entry applied on this node.
     pub applied: u64,
@@ -34,9 +34,9 @@ pub struct Status {
     /// Index of the last entry purged from its log.
     pub purged: u64,
     pub nodes: Vec<NodeStatus>,
-    /// Term and index of the entry that made them members.
+    /// The term and index of the entry that set this membership.
     pub members_since: (u64, u64),
-    /// Whether of two sets of voters a majority of each is needed.
+    /// Whether the cluster is in joint consensus, where two voter sets each need a majority.
     pub joint: bool,
 }
 
@@ -50,16 +50,17 @@ pub struct NodeStatus {
     pub lag: Option<u64>,
     /// It sends heartbeats, but acknowledges no entries. Leader only.
     pub stalled: bool,
-    /// How long ago the leader heard it. Leader only.
+    /// The time since its last heartbeat. Leader only.
     pub last_seen: Option<Duration>,
-    /// How far its wall clock is ahead of the leader's. Leader only, and each node of itself.
+    /// How far its wall clock is ahead of the leader's. The leader knows it for all nodes, and each node for itself.
     pub clock_skew_ms: Option<f64>,
     pub incarnation: Option<u64>,
-    /// Whether it answers this node. Only known while nobody leads.
+    /// Whether it responds to this node. Only known while there is no leader.
     pub reachable: Option<bool>,
-    /// Why it and this node do not believe each other, if they do not: whose certificate was shown.
+    /// The TLS trust error between it and this node, if any, including which certificate was presented.
     pub tls_error: Option<String>,
-    /// Whether its API asks callers who they are. Each node knows it of itself and of the leader, and the leader of all.
+    /// Whether its API requires authentication. The leader knows it for all nodes, and each node for itself and the
+    /// leader.
     pub auth_enabled: Option<bool>,
 }
 
@@ -125,7 +126,7 @@ impl Components {
                 },
                 reachable: self.self_check.is_reachable(NodeId(id)).filter(|_| !removed),
                 tls_error: self.peers.tls_error(NodeId(id)),
-                // What others said when this node last spoke with them may be long ago.
+                // What other followers last reported to this node may be stale.
                 auth_enabled: match peer {
                     _ if this_node.0 == id => Some(self.auth_enabled),
                     None if leader != Some(id) => None,

@@ -1,4 +1,4 @@
-//! openraft's own storage suite, and what it does not test, on both kinds of disk.
+//! Runs openraft's storage suite on both kinds of disk, and tests what the suite does not cover.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The types openraft is built from. Every one is named: the macro's defaults would bring the real tokio in.
+//! openraft's type configuration. Every type is spelled out, because the defaults of openraft's macro would bring in
+//! the real tokio.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +22,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type NodeId = u64;
     type Node = PeerNode;
     type Term = u64;
-    /// One leader a term, as the Raft paper has it.
+    /// One leader per term, as in the Raft paper.
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Content, u64, PeerNode>;
@@ -38,14 +39,14 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// Written out, since rustc holds the alias to be any type when another crate has an impl for all.
+/// Spelled out instead of using openraft's alias, which rustc treats as overlapping with other crates' blanket impls.
 pub type Vote = openraft::impls::Vote<leader_id_std::LeaderId<u64, u64>>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, PeerNode>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// Where a member is reached.
+/// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PeerNode {
     /// `host:port` of its peer listener.
@@ -60,20 +61,20 @@ impl fmt::Display for PeerNode {
     }
 }
 
-/// A log entry's content, encoded: the same bytes go to the disk and to every follower.
+/// A log entry's encoded content. The same bytes go to the disk and to every follower.
 ///
-/// Only these bytes are kept, because decoded commands take several times their room and the log's tail stays in memory.
-/// They are decoded when the entry is applied, and the commands are gone when it has been.
+/// Only the bytes are kept, because the log's tail stays in memory and decoded commands are several times larger. They
+/// are decoded only while the entry is applied.
 #[derive(Clone)]
 pub struct Content(Bytes);
 
 impl Content {
     pub fn new(entry: &LogEntry, level: Level) -> Self {
-        // A copy: what was written to has room to grow, up to as much again, that would be kept with it.
+        // Copy the bytes: the encoder's buffer may have as much spare capacity again, which would stay allocated.
         Self(Bytes::copy_from_slice(&codec::encode(entry, level)))
     }
 
-    /// Content read from a disk or a peer. A version that this build cannot apply is refused here, before the entry can
+    /// Wraps content read from a disk or a peer. Rejects a version that this build cannot apply, before the entry can
     /// become part of the log.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, CodecError> {
         codec::check_version::<LogEntry>(&bytes)?;
@@ -101,7 +102,7 @@ impl fmt::Display for Content {
     }
 }
 
-/// What applying an entry answered: one reply per command. Empty for openraft's own entries.
+/// The result of applying an entry: one reply per command. Empty for openraft's own entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replies(pub Vec<Reply>);
 

@@ -1,5 +1,5 @@
-//! What the log keeps in memory, counted by the allocator. A test program of its own, because it counts for the whole
-//! process. RocksDB allocates for itself and is not counted.
+//! Measures the log's memory use with a counting allocator. A separate test program, because the count covers the whole
+//! process. RocksDB's own allocations are not counted.
 #![cfg(not(madsim))]
 
 #[path = "replica/common.rs"]
@@ -36,9 +36,9 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Decoded commands take several times the room of encoded ones, and the room that encoding grew into may be as large
-/// again: a tail of 12 MB of log, none of it too old to be kept, must not cost much more than that. Once nothing is
-/// written anymore it is given back, and a snapshot is taken of far less log than under load.
+/// Decoded commands are several times larger than encoded ones, and an encoding buffer may have as much spare capacity
+/// again. A fully cached log tail of 12 MB must not cost much more than 12 MB. Once the node is idle, it frees that
+/// memory, and takes a snapshot after far less log than under load.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
     const ROUNDS: usize = 250;
@@ -51,7 +51,7 @@ async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
     let replica = Replica::start(config, disk, Arc::new(PrepareManual), Clock::system()).await.unwrap();
     let mut leadership = replica.leadership();
     leadership.wait_for(|now| now.ready).await.unwrap();
-    // Whatever is made at the first use is there before counting begins.
+    // Trigger lazy allocations before counting begins.
     replica.propose(Lane::Api, vec![put("first")]).await.unwrap();
 
     let log_bytes = || replica.metrics().log_bytes.get() as usize;

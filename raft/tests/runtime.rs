@@ -1,4 +1,5 @@
-//! openraft's conformance suite for runtimes. A program of its own: it measures time, and wants no company.
+//! Runs openraft's conformance suite for runtimes. A separate test program, because it measures time and must run
+//! alone.
 
 #[test]
 fn the_runtime_conforms() {

@@ -1,4 +1,5 @@
-//! The node's end: starts the runner, and again if it is gone when there is something to run.
+//! The node's client for the runner process. It starts the runner, and restarts it on the next command if it has
+//! exited.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -17,18 +18,19 @@ use crate::messages::{self, FromRunner, ToRunner};
 use crate::program::{End, Isolation, Program, Rules};
 use crate::{IsolationCallback, OutputCallback};
 
-/// What the arguments and variables of a program have at most, in bytes. Linux takes no more, unless it is told to; and a message that
-/// is too long ends the runner, with all that it runs.
+/// The most bytes that a program's arguments and environment may have. Linux allows no more by default, and an
+/// oversized message would terminate the runner and all its programs.
 const MAX_ARGS_BYTES: usize = 2 << 20;
-/// What the runner is called. An operator who kills all that is called as the node leaves it to clear up.
+/// The runner's process name. It differs from the node's, so that killing the node by name leaves the runner alive to
+/// clean up.
 pub(crate) const NAME: &str = "commands";
 
-/// Runs programs. Clones are the same; with the last of them all that runs ends.
+/// Runs programs through a runner process. Clones share the runner; dropping the last one kills all running programs.
 #[derive(Clone)]
 pub struct Commands(Arc<Shared>);
 
 struct Shared {
-    /// The program that is the runner when it is called with the argument `runner`.
+    /// The executable that acts as the runner when called with the argument `runner`.
     runner: PathBuf,
     rules: Rules,
     clock: Clock,
@@ -36,25 +38,25 @@ struct Shared {
     connection: Mutex<Connection>,
 }
 
-/// The way to the runner that is there, if one is.
+/// The connection to the current runner, if there is one.
 #[derive(Default)]
 struct Connection {
     sender: Option<std::sync::mpsc::Sender<ToRunner>>,
-    /// Counts the programs, over all runners.
+    /// The last program id assigned. Ids stay unique across runner restarts.
     last_id: u64,
     running: Arc<Waiters>,
 }
 
-/// Who waits for the programs of one runner. Nothing, when it is gone.
+/// The waiters for one runner's programs, by program id. `None` once that runner has exited.
 type Waiters = Mutex<Option<BTreeMap<u64, Waiter>>>;
 
-/// Who waits for a program.
+/// Receives one program's output and result.
 struct Waiter {
     on_output: OutputCallback,
     ended: oneshot::Sender<End>,
 }
 
-/// A program that was started. Dropping it stops the program.
+/// A started program. Dropping it stops the program.
 pub struct Running {
     id: u64,
     commands: Commands,
@@ -66,18 +68,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Commands {
-    /// Starts the runner at once: it ends what an earlier one has left, and says how programs are limited.
+    /// Starts the runner immediately, so that it kills processes left by an earlier runner and reports its isolation
+    /// method.
     pub fn new(runner: PathBuf, rules: Rules, clock: Clock, on_isolation: IsolationCallback) -> Self {
         let commands = Self(Arc::new(Shared { runner, rules, clock, on_isolation, connection: Mutex::default() }));
         let connected = commands.connect(&mut lock(&commands.0.connection));
         if let Err(error) = connected {
-            // It is tried again with each program.
+            // `start` retries for each program.
             tracing::warn!(%error, "the runner of commands cannot be started");
         }
         commands
     }
 
-    /// Starts a program, which may run until then if that is not renewed. Whether it did start, its end says.
+    /// Starts a program whose lease lasts to `until`, unless renewed. A failure to start is reported by
+    /// [`Running::ended`].
     pub fn start(&self, program: Program, until: Instant, on_output: OutputCallback) -> Running {
         let (ended, end) = oneshot::channel();
         let mut connection = lock(&self.0.connection);
@@ -104,7 +108,8 @@ impl Commands {
         running
     }
 
-    /// Why this node does not run a command, if its rules, or what is on its disk, say so without a try.
+    /// Returns why this node cannot run a command, if its rules or its file system show that without starting the
+    /// command.
     #[cfg(target_os = "linux")]
     pub async fn unrunnable_reason(&self, exec: &ExecTarget) -> Option<String> {
         let (commands, exec) = (self.clone(), exec.clone());
@@ -116,10 +121,10 @@ impl Commands {
         None
     }
 
-    /// Starts a runner, with one thread to write to it and one to read.
+    /// Starts a runner, with one thread that writes to it and one that reads from it.
     fn connect(&self, connection: &mut Connection) -> io::Result<()> {
         let mut runner = Command::new(&self.0.runner);
-        // In a group of its own, so that it goes on, and keeps the time, when a terminal stops the node.
+        // Use a separate process group, so that the runner keeps enforcing deadlines when a terminal suspends the node.
         runner.arg0(NAME).arg("runner").process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut runner = runner.spawn()?;
         let (Some(mut input), Some(output)) = (runner.stdin.take(), runner.stdout.take()) else {
@@ -139,7 +144,7 @@ impl Commands {
             }
             Ok(())
         };
-        // A runner of its own for each: what one leaves behind is not the next one's.
+        // Each runner gets its own table, so that cleaning up after one cannot affect the next.
         let running: Arc<Waiters> = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let (waiters, on_isolation) = (running.clone(), self.0.on_isolation.clone());
         seam::spawn_dedicated("to the runner", async move { drop(write()) })?.detach();
@@ -152,14 +157,14 @@ impl Commands {
         Ok(())
     }
 
-    /// Says it to the runner. If that is gone, its reader finds out, and tells those who wait.
+    /// Sends a message to the runner. If the runner has exited, the reader thread notices and fails the waiters.
     fn send(connection: &Connection, message: ToRunner) {
         if let Some(sender) = &connection.sender {
             let _ = sender.send(message);
         }
     }
 
-    /// An instant as the runner reads it, never later.
+    /// Converts an instant to the runner's clock. The result may be slightly early, but never late.
     fn to_runner_time(&self, at: Instant) -> u64 {
         let now = monotonic();
         let remaining = at.saturating_duration_since(self.0.clock.instant());
@@ -167,11 +172,11 @@ impl Commands {
     }
 }
 
-/// Nanoseconds of the clock that every process of the machine has, and that goes on while the machine sleeps.
+/// Returns nanoseconds since boot. All processes on the machine share this clock, and it keeps counting during suspend.
 #[cfg(target_os = "linux")]
 pub(crate) fn monotonic() -> u64 {
     let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME);
-    // It is always there.
+    // Linux always has this clock.
     now.map_or(0, |now| now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64)
 }
 
@@ -180,10 +185,10 @@ fn monotonic() -> u64 {
     0
 }
 
-/// Hands on what the runner says, until it is gone.
+/// Dispatches the runner's messages until it exits. Then kills its remaining processes and fails its waiters.
 fn read_from_runner(mut runner: Child, mut output: impl Read, running: &Waiters, on_isolation: &IsolationCallback) {
     let (mut buffer, mut bytes) = (Vec::new(), vec![0; 64 << 10]);
-    // Of its programs.
+    // The parent cgroup of the runner's programs.
     let mut cgroup = None;
     let read_loop = || -> io::Result<()> {
         loop {
@@ -200,17 +205,17 @@ fn read_from_runner(mut runner: Child, mut output: impl Read, running: &Waiters,
             }
         }
     };
-    // Those who hear it are the node's: if one of them panics, the others still learn that nobody listens any longer.
+    // The callbacks are the node's code. If one panics, the waiters must still be failed below.
     let result = catch_unwind(AssertUnwindSafe(read_loop));
     let result = result.unwrap_or_else(|panic| Err(io::Error::other(panic_message(panic.as_ref()).to_owned())));
     if let Err(error) = result {
         tracing::error!(%error, "the runner of commands cannot be understood");
     }
-    // The next program gets another runner.
+    // Makes the next program start a new runner.
     let lost = lock(running).take();
     let _ = runner.kill();
     let _ = runner.wait();
-    // Before anybody hears of it, and has the same run again.
+    // Kill the remaining processes first: once a waiter fails, its run may be retried.
     #[cfg(target_os = "linux")]
     crate::process::clean_up_after(runner.id(), cgroup.as_deref());
     for waiter in lost.into_iter().flat_map(BTreeMap::into_values) {
@@ -237,19 +242,19 @@ fn dispatch(message: FromRunner, running: &Waiters, on_isolation: impl FnOnce(Is
 }
 
 impl Running {
-    /// It may run until then.
+    /// Renews the program's lease: it may run to `until`.
     pub fn renew(&self, until: Instant) {
         let until = self.commands.to_runner_time(until);
         Commands::send(&lock(&self.commands.0.connection), ToRunner::Renew { id: self.id, until });
     }
 
-    /// Asks it to end, and ends it then if it has not. Anyone who says the earliest time is heard.
+    /// Asks the program to exit, and kills it at `by` if it has not. Over several calls, the earliest deadline wins.
     pub fn stop(&self, by: Instant) {
         let by = self.commands.to_runner_time(by);
         Commands::send(&lock(&self.commands.0.connection), ToRunner::StopBy { id: self.id, by });
     }
 
-    /// How it ended. By then nothing of it runs.
+    /// Waits until the program and all its processes have ended, and returns the result.
     pub async fn ended(&mut self) -> End {
         (&mut self.ended).await.unwrap_or_else(|_| End::Failed("the runner of commands is gone".into()))
     }

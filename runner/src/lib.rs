@@ -1,12 +1,12 @@
-//! Commands: programs that a node runs because a task says so.
+//! Runs the commands of `exec` tasks.
 //!
-//! A node does not start them itself. It starts one process, the *runner*, and tells it what to run and until when. So a
-//! command ends when its time is over, whatever has become of the node: if the node dies, the runner reads the end of
-//! its pipe; if the node stands still, nobody renews the time. And the node, which may be part of somebody's service,
-//! changes no signals or users.
+//! A node never starts a command itself. It starts one helper process, the *runner*, and sends it each program with a
+//! lease deadline. The runner kills the program at that deadline whatever happens to the node: if the node dies, the
+//! runner sees its pipe close; if the node hangs, the lease is not renewed. It also means that the node, which may be
+//! embedded in another service, never changes signal handlers or user ids.
 //!
-//! [`Commands`] is the node's end, [`serve`] the runner's. Under the simulator programs are arithmetic: they take their
-//! time and end as their arguments say.
+//! [`Commands`] is the node's side, and [`serve`] is the runner's. The simulator starts no processes: it computes each
+//! program's duration and exit code from its arguments.
 
 #[cfg(not(madsim))]
 mod client;
@@ -26,8 +26,8 @@ pub use program::{ATTEMPT_VAR, End, Isolation, Program, Rules, Stream};
 #[cfg(madsim)]
 pub use simulated::{Commands, Running};
 
-/// What is told of a program's output, as it comes.
+/// Receives a program's output as it arrives.
 pub type OutputCallback = Box<dyn Fn(Stream, &[u8]) + Send + Sync>;
 
-/// What is told of the limits that programs have here, when that is known and when it changes.
+/// Receives the runner's isolation method, at startup and whenever it changes.
 pub type IsolationCallback = std::sync::Arc<dyn Fn(&Isolation) + Send + Sync>;

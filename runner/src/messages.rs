@@ -1,8 +1,8 @@
-//! What a node and its runner say to each other: messages with their length in front, over the runner's standard input and
-//! output. Instants are nanoseconds since the machine was started, by a clock that both read.
+//! The protocol between a node and its runner: length-prefixed messages over the runner's standard input and output.
+//! Instants are nanoseconds since boot, on a clock that both share.
 //!
-//! Both are of one build. Another one that is called all the same is refused by name: a message that changes gets a new version,
-//! and no form before it is read.
+//! Both sides normally come from the same build. A changed message gets a new version and older versions are not
+//! decoded, so a mismatch fails with an error that names the message.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use campanile_model::codec::{self, Versioned};
 
 use crate::program::{End, Isolation, Program, Rules, Stream};
 
-/// `id` is the node's number for a program that it has started.
+/// A message from the node. `id` is the number that the node assigned to a program.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum ToRunner {
     Start {
@@ -24,11 +24,11 @@ pub enum ToRunner {
         id: u64,
         until: u64,
     },
-    /// It has its own time to end.
+    /// Stops the program within its own grace period.
     Stop {
         id: u64,
     },
-    /// It has until then, and no more than its own time after its time-out.
+    /// Stops the program by `by`, but no later than one grace period after its timeout.
     StopBy {
         id: u64,
         by: u64,
@@ -46,7 +46,7 @@ pub enum FromRunner {
         id: u64,
         end: End,
     },
-    /// Before everything else, and if it changes.
+    /// Sent first, and again whenever the isolation method changes.
     Isolation(Isolation),
 }
 
@@ -62,9 +62,10 @@ impl Versioned for FromRunner {
     const NAME: &'static str = "message from a runner";
 }
 
-/// No message is longer: a payload and an environment.
+/// The longest message: enough for a payload and an environment.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
+/// Appends a message to `out`, with its length in front.
 pub fn write<T: Versioned>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -73,7 +74,7 @@ pub fn write<T: Versioned>(message: &T, out: &mut Vec<u8>) {
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Takes the first message off the bytes that have come, if it is whole.
+/// Removes and returns the first message in `bytes`, if it is complete.
 pub fn read<T: Versioned>(bytes: &mut Vec<u8>) -> io::Result<Option<T>> {
     let Some(length) = bytes.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize) else {
         return Ok(None);

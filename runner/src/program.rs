@@ -1,4 +1,4 @@
-//! Programs as a task and a node want them, and how they end.
+//! Types shared by the node and the runner: the program to run, the node's rules for it, and its result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,32 +7,32 @@ use bincode::{Decode, Encode};
 use campanile_model::{ExecTarget, Millis};
 use glob::Pattern;
 
-/// What the node's configuration allows. Nothing, by default.
+/// The commands that a node allows. The default allows none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Rules {
-    /// Programs, by their whole path; `*` stands for anything but a `/`.
+    /// Absolute paths of the allowed programs. `*` matches anything except `/`.
     pub programs: Vec<String>,
-    /// Users that commands may ask for. Where the node runs as root, those that ask for none run as the first.
+    /// The users that commands may run as. If the node runs as root, commands that name no user run as the first.
     pub users: Vec<String>,
-    /// Commands may be for the shell, which can do whatever its user can.
+    /// Allows shell commands, which can do anything that their user can.
     pub shell: bool,
 }
 
 impl Rules {
-    /// What is wrong with a pattern for programs. One that cannot be read allows nothing, and says so to nobody.
+    /// Validates a pattern for `programs`. At run time, an invalid pattern silently matches nothing.
     pub fn check_pattern(pattern: &str) -> Result<(), String> {
         Pattern::new(pattern).map(drop).map_err(|error| format!("{pattern}: {}", error.msg))
     }
 }
 
-/// By what a node limits its commands.
+/// How a node limits and kills its commands.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Isolation {
-    /// The cgroup in which each has its own, if the node may make any. With that they end.
+    /// The parent of the per-command cgroups, if the node may create cgroups. A command is killed through its cgroup.
     pub cgroup: Option<String>,
-    /// These limit memory and processes, too.
+    /// Whether the cgroups also limit memory and the number of processes.
     pub enforces_limits: bool,
-    /// What else there is to say of it.
+    /// Why cgroups are unavailable, or only partly used.
     pub caveat: Option<String>,
 }
 
@@ -47,20 +47,20 @@ impl fmt::Display for Isolation {
     }
 }
 
-/// The variable by which a process is known to be of an attempt: no other has the same.
+/// The environment variable that identifies an attempt's processes. Its value is unique to the attempt.
 pub const ATTEMPT_VAR: &str = "CAMPANILE_FENCING_TOKEN";
 
-/// A program to be run.
+/// A program to run.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Program {
     pub exec: ExecTarget,
-    /// What it reads.
+    /// The program's standard input.
     pub input: Vec<u8>,
-    /// What Campanile says of the run: variables that the task cannot set. [`ATTEMPT_VAR`] is among them.
+    /// Environment variables that describe the run, including [`ATTEMPT_VAR`]. The task cannot override them.
     pub run_env: BTreeMap<String, String>,
-    /// It is asked to end after this time.
+    /// How long the program may run before it gets `SIGTERM`.
     pub timeout: Millis,
-    /// And ended after so much more.
+    /// How long after `SIGTERM` it gets `SIGKILL`.
     pub grace: Millis,
 }
 
@@ -68,21 +68,22 @@ pub struct Program {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum End {
     Exited(i32),
-    /// By this signal, which was not ours.
+    /// Killed by this signal, which the runner did not send.
     Killed(i32),
     TimedOut,
-    /// It was told to.
+    /// Stopped at the node's request.
     Stopped,
-    /// Nobody said in time that it may go on.
+    /// The lease was not renewed in time, or the node exited.
     Abandoned,
-    /// It was not started, the system ended it for what it used, or nobody knows how it ended; another time, or on another node, it
-    /// may be different.
+    /// The program did not start, the system killed it for its resource use, or its result is unknown. A retry,
+    /// possibly on another node, may succeed.
     Failed(String),
-    /// It exited with this code, and left processes that did not end in time. They were killed; the text names them.
+    /// The program exited with this code, but left processes that outlived their grace period. The runner killed them;
+    /// the string names them.
     ExitedLeaving(i32, String),
 }
 
-/// Where a program wrote.
+/// Standard output or standard error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Stream {
     Output,

@@ -1,6 +1,8 @@
-//! Programs under the simulator: each is `sleep`, and takes as many seconds as its first argument says, and exits with its second.
-//! What a real runner would do
-//! is done here by arithmetic, also while the node that started them stands still. What [`Rules`] name is what a machine has.
+//! The simulator's stand-in for the runner. Every program acts like `sleep`: it takes as many seconds as its first
+//! argument says, and exits with its second argument as the code.
+//!
+//! End times are computed, so deadlines hold even while the node is paused, as with a real runner. The programs listed
+//! in [`Rules`] are the ones that exist on the simulated machine.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +15,7 @@ use tokio::sync::Notify;
 use crate::program::{ATTEMPT_VAR, End, Program, Rules, Stream};
 use crate::{IsolationCallback, OutputCallback};
 
-/// So long a program goes on that is asked to end.
+/// How long a program takes to exit after it is asked to stop.
 const STOP_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -22,7 +24,7 @@ pub struct Commands {
     rules: Rules,
 }
 
-/// A program that was started. Dropping it stops the program.
+/// A started program. Dropping it stops the program.
 pub struct Running {
     clock: Clock,
     program: Program,
@@ -52,7 +54,7 @@ impl Commands {
         let times = Mutex::new(Times { until, stopped: None });
         let started_at = self.clock.instant();
         let running = Running { started_at, clock: self.clock.clone(), program, times, changed: Notify::new() };
-        // What comes too late is not begun.
+        // A program whose lease has already expired never starts.
         if started_at < until {
             running.report(None);
         }
@@ -61,6 +63,7 @@ impl Commands {
 }
 
 impl Running {
+    /// Reports to the simulator that the program has started (`None`), or how long ago it ended.
     fn report(&self, ended: Option<Duration>) {
         let run_env = &self.program.run_env;
         let run = run_env.get("CAMPANILE_RUN_ID").and_then(|run| run.parse().ok()).unwrap_or_default();
@@ -79,7 +82,7 @@ impl Running {
         self.changed.notify_one();
     }
 
-    /// It ends a moment after it was asked to, or is killed if it has less.
+    /// Stops the program after `STOP_DELAY`, or at `by` if that is earlier.
     pub fn stop(&self, by: Instant) {
         let ends = by.min(self.clock.instant() + STOP_DELAY);
         let mut times = self.times();
@@ -88,7 +91,7 @@ impl Running {
         self.changed.notify_one();
     }
 
-    /// When it ends if nothing changes, and how.
+    /// Returns when and how the program will end, unless it is renewed or stopped first.
     fn end(&self) -> (Instant, End) {
         let seconds = self.program.exec.argv.get(1).and_then(|text| text.parse().ok()).unwrap_or_default();
         let code = self.program.exec.argv.get(2).and_then(|text| text.parse().ok()).unwrap_or_default();

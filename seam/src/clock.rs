@@ -1,8 +1,8 @@
-//! The one place that reads a clock.
+//! The only module that reads a clock.
 //!
-//! Wall time decides what is due and is stamped into log entries; monotonic time measures leases and deadlines. The two
-//! are never mixed. Under the simulator both are intercepted and virtual, and each machine's may run at a rate of its
-//! own: a part that waits or measures asks here, never tokio or std.
+//! Wall time decides what is due and is stamped into log entries. Monotonic time measures leases and deadlines. The two
+//! are never mixed. Under the simulator both are virtual, and each machine's clocks may run at their own rate. Code
+//! that waits or measures time must therefore use this module, never tokio or std.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use campanile_model::Timestamp;
 
-/// Monotonic time, for what has no node at hand (deadlines, back-off).
+/// Returns monotonic time. For code without access to a node's [`Clock`], such as deadlines and back-off.
 pub fn instant() -> Instant {
     let now = Instant::now();
     #[cfg(madsim)]
@@ -18,27 +18,27 @@ pub fn instant() -> Instant {
     now
 }
 
-/// Waits, for what has no node at hand.
+/// Sleeps for `span`. For code without access to a node's [`Clock`].
 pub async fn sleep(span: Duration) {
     timer(span).await;
 }
 
-/// A timer of the runtime that ends after `span`, as this machine measures it.
+/// Returns a timer that expires after `span`, as measured by this machine's clock.
 pub fn timer(span: Duration) -> tokio::time::Sleep {
     #[cfg(madsim)]
     let span = rates::true_duration(span);
     tokio::time::sleep(span)
 }
 
-/// A timer of the runtime that ends when this machine's [`instant`] is `deadline`.
+/// Returns a timer that expires when this machine's [`instant`] reaches `deadline`.
 pub fn timer_until(deadline: Instant) -> tokio::time::Sleep {
     timer(deadline.saturating_duration_since(instant()))
 }
 
-/// A node's clocks. Clones share the shift of the wall clock.
+/// A node's wall clock and monotonic clock. Clones share the wall clock's shift.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
-    /// Where the wall clock stands still, but for its shift; in tests only.
+    /// The time at which the wall clock is fixed, before the shift is added. Only set in tests.
     fixed_at: Option<Timestamp>,
     /// Milliseconds added to the system's wall clock: zero, unless a test or the simulator sets a node's clock wrong.
     shift_ms: Arc<AtomicI64>,
@@ -47,22 +47,23 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The machine's clocks.
+    /// Returns the system's clocks.
     pub fn system() -> Self {
         Self::default()
     }
 
-    /// A wall clock that shows what it is told, for tests of schedules: this, until it is shifted. Monotonic time goes on.
+    /// Returns a wall clock that stays at `at` until it is shifted, for tests of schedules. Monotonic time still
+    /// advances.
     pub fn fixed(at: Timestamp) -> Self {
         Self { fixed_at: Some(at), ..Self::default() }
     }
 
-    /// Wall time, rounded down to the millisecond. May jump either way.
+    /// Returns wall time, rounded down to the millisecond. It may jump in either direction.
     pub fn now(&self) -> Timestamp {
         Timestamp::from_millis(self.now_us().div_euclid(1000))
     }
 
-    /// Wall time in microseconds since the epoch, for comparing clocks.
+    /// Returns wall time in microseconds since the epoch, for comparing clocks.
     pub fn now_us(&self) -> i64 {
         let micros = match (self.fixed_at, SystemTime::now().duration_since(UNIX_EPOCH)) {
             (Some(at), _) => at.as_millis().saturating_mul(1000),
@@ -75,12 +76,12 @@ impl Clock {
         micros.saturating_add(self.shift_ms.load(Ordering::Relaxed).saturating_mul(1000))
     }
 
-    /// Monotonic time: never goes back, and means nothing on another node.
+    /// Returns monotonic time, which never goes back and is meaningless on another node.
     pub fn instant(&self) -> Instant {
         instant()
     }
 
-    /// Sets the wall clock wrong by `millis`, for every clone; one that stands, to so long after where it stood.
+    /// Sets the wall clock's offset to `millis`, for every clone. Replaces any earlier shift.
     pub fn shift(&self, millis: i64) {
         self.shift_ms.store(millis, Ordering::Relaxed);
     }
@@ -94,8 +95,8 @@ impl Clock {
     }
 }
 
-/// How fast the monotonic clocks of machines run, for the simulator: an oscillator that is off makes a lease longer, or
-/// an election shorter, on its machine alone.
+/// Simulated drift of monotonic clocks. A fast or slow oscillator changes the length of leases and election timeouts on
+/// its machine only.
 #[cfg(madsim)]
 pub mod rates {
     use std::cell::RefCell;
@@ -106,12 +107,12 @@ pub mod rates {
 
     const MILLION: u128 = 1_000_000;
 
-    /// A clock that goes on from `seen` as true time goes on from `truly`.
+    /// A drifting clock, which showed `local_start` at the true time `true_start`.
     #[derive(Clone, Copy)]
     struct Rate {
         true_start: Instant,
         local_start: Instant,
-        /// Microseconds it counts in a true second.
+        /// Microseconds that the clock counts per true second.
         micros: u128,
     }
 
@@ -123,11 +124,12 @@ pub mod rates {
     }
 
     thread_local! {
-        /// Machines whose clock has ever been off.
+        /// The rates of all machines whose clock has ever drifted.
         static RATES: RefCell<BTreeMap<NodeId, Rate>> = const { RefCell::new(BTreeMap::new()) };
     }
 
-    /// From now on a machine's monotonic clock is fast (or slow) by so many of a million; with 0 it is right again.
+    /// Makes a machine's monotonic clock run fast by `ppm` parts per million (slow if negative). 0 restores the true
+    /// rate.
     pub fn set(machine: NodeId, ppm: i32) {
         let true_time = Instant::now();
         RATES.with_borrow_mut(|rates| {
@@ -141,15 +143,15 @@ pub mod rates {
         RATES.with_borrow(|rates| if rates.is_empty() { None } else { rates.get(&madsim::plugin::node()).copied() })
     }
 
-    /// What this machine's clock shows.
-    pub fn to_local(true_time: Instant) -> Instant {
-        current().map_or(true_time, |rate| rate.to_local(true_time))
+    /// Converts true time to the time that this machine's clock shows.
+    pub fn local_time(true_time: Instant) -> Instant {
+        current().map_or(true_time, |rate| rate.local_time(true_time))
     }
 
-    /// How long it truly takes until this machine's clock has gone on by `span`.
+    /// Returns the true time that passes while this machine's clock advances by `span`.
     pub fn true_duration(span: Duration) -> Duration {
         match current() {
-            // A wait of no end stays one.
+            // An effectively infinite wait is not scaled.
             Some(rate) if span < Duration::from_secs(1 << 32) => {
                 let nanos = span.as_nanos() * MILLION / rate.micros;
                 Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -159,19 +161,19 @@ pub mod rates {
     }
 }
 
-/// Clocks that run wrong, for the simulator.
+/// Simulated faults of wall clocks.
 #[cfg(madsim)]
 mod skew {
     use std::sync::{MutexGuard, PoisonError};
 
     use super::Clock;
 
-    /// How a wall clock is off, beside its shift.
+    /// A wall clock's error, in addition to its shift.
     #[derive(Debug, Default)]
     pub struct Skew {
-        /// Stands still at this instant.
+        /// The instant at which the clock is frozen.
         frozen_at_us: Option<i64>,
-        /// Runs fast by so many of a million since an instant.
+        /// Drift in parts per million, counted from `since_us`.
         ppm: i32,
         since_us: i64,
     }
@@ -188,19 +190,19 @@ mod skew {
             self.skew.lock().unwrap_or_else(PoisonError::into_inner)
         }
 
-        /// From now on the wall clock runs fast (or slow) by so many of a million; with 0 it is right again.
+        /// Makes the wall clock run fast by `ppm` parts per million (slow if negative). 0 removes the drift.
         pub fn drift(&self, ppm: i32) {
             let now = true_us();
             let mut skew = self.skew();
             (skew.ppm, skew.since_us) = (ppm, now);
         }
 
-        /// The wall clock stands still.
+        /// Stops the wall clock.
         pub fn freeze(&self) {
             self.skew().frozen_at_us = Some(true_us());
         }
 
-        /// It goes on, at the right time.
+        /// Restarts a frozen wall clock, which jumps to the current time.
         pub fn thaw(&self) {
             self.skew().frozen_at_us = None;
         }

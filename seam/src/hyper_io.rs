@@ -1,4 +1,4 @@
-//! What hyper runs on. (hyper-util's own reaches for a tokio reactor that the simulator does not have.)
+//! The executor and timer for hyper. Those of hyper-util need a tokio reactor, which the simulator does not have.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ where
     }
 }
 
-/// Keeps hyper's time.
+/// Provides hyper's timers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timer;
 

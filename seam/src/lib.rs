@@ -1,8 +1,8 @@
-//! The seam to the world: clocks, tasks under supervision, sockets and randomness, the same for real and in simulation; and
-//! what the simulator may break, wants to have seen, and draws small ([`sim`]).
+//! The runtime abstraction: clocks, supervised tasks, sockets and randomness, with one API for real and simulated
+//! builds. [`sim`] adds the simulator's hooks: planted bugs, coverage marks and randomized bounds.
 //!
-//! Nothing else in a node reads a clock, spawns a thread or task, opens a socket or draws a random number. What differs
-//! under the simulator differs here and nowhere else.
+//! No other code in a node reads a clock, spawns a thread or task, opens a socket or draws a random number. All
+//! differences between the real and the simulated build belong in this crate.
 
 #![cfg_attr(madsim, allow(clippy::useless_conversion, reason = "tokio's instant and std's are one type under madsim"))]
 

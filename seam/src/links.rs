@@ -1,5 +1,5 @@
-//! What madsim's network does not model: a connection that is opened across a cut hangs instead of being refused, the end
-//! of one does not cross a cut, a port may be closed, and a call may arrive twice.
+//! Network behaviour that madsim does not model: connecting across a partition hangs instead of failing, a close does
+//! not cross a partition, a port may be closed, and a call may arrive twice.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use madsim::task::NodeId;
 use rand::RngExt;
 use tokio::net::TcpStream;
 
-/// How often a held connection looks whether it may go on.
+/// How often a blocked connection checks whether the partition has healed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 thread_local! {
@@ -25,21 +25,21 @@ thread_local! {
     static WATCHER: RefCell<Option<Watcher>> = const { RefCell::new(None) };
 }
 
-/// Hears of every peer call that is sent: to which address, what it is, and whether a cut is in the way.
+/// Receives every peer call that is sent: its address, its kind, and whether a partition blocks it.
 type Watcher = Box<dyn FnMut(&str, &'static str, bool)>;
 
-/// Whom to tell of peer calls.
+/// Registers the callback for peer calls.
 pub fn watch(watcher: impl FnMut(&str, &'static str, bool) + 'static) {
     WATCHER.set(Some(Box::new(watcher)));
 }
 
-/// A peer call is sent.
+/// Reports a peer call to the watcher.
 pub fn record_call(address: &str, kind: &'static str) {
     let cut = endpoints(address).is_some_and(|(local, remote)| is_cut(local, remote));
     WATCHER.with_borrow_mut(|watcher| watcher.as_mut().map(|watcher| watcher(address, kind, cut)));
 }
 
-/// The addresses of this machine and of another.
+/// Returns the IP addresses of this machine and of `address`.
 fn endpoints(address: &str) -> Option<(IpAddr, IpAddr)> {
     let machine = madsim::plugin::node();
     let local = MACHINES.with_borrow(|machines| machines.get(&machine).copied())?;
@@ -47,7 +47,7 @@ fn endpoints(address: &str) -> Option<(IpAddr, IpAddr)> {
     Some((local, remote))
 }
 
-/// The address of a machine, so that connections from it can be told.
+/// Registers a machine's address, which identifies the connections that it opens.
 pub fn set_address(machine: NodeId, address: IpAddr) {
     MACHINES.with_borrow_mut(|machines| machines.insert(machine, address));
 }
@@ -56,7 +56,7 @@ pub fn set_cut(from: IpAddr, to: IpAddr, cut: bool) {
     CUT.with_borrow_mut(|links| if cut { links.insert((from, to)) } else { links.remove(&(from, to)) });
 }
 
-/// Closes a listening port for everybody, or opens it again. Who was connected there is not any more.
+/// Closes a listening port to all machines, or reopens it. Closing breaks its existing connections.
 pub fn set_closed(port: SocketAddr, closed: bool) {
     CLOSED.with_borrow_mut(|ports| if closed { ports.insert(port) } else { ports.remove(&port) });
 }
@@ -69,12 +69,12 @@ fn is_cut(first: IpAddr, second: IpAddr) -> bool {
     CUT.with_borrow(|links| links.contains(&(first, second)) || links.contains(&(second, first)))
 }
 
-/// Of a thousand peer calls so many arrive twice.
+/// Sets how many of a thousand peer calls are delivered twice.
 pub fn set_replay(per_mille: u32) {
     REPLAY_PER_MILLE.set(per_mille);
 }
 
-/// Whether this call is one that arrives twice, and how long after the first time.
+/// Decides whether a call is delivered twice. Returns the delay of the duplicate.
 pub fn replay() -> Option<Duration> {
     let per_mille = REPLAY_PER_MILLE.get();
     let mut rng = crate::rng();
@@ -82,7 +82,7 @@ pub fn replay() -> Option<Duration> {
     twice.then(|| Duration::from_millis(rng.random_range(1..5000)))
 }
 
-/// Waits until messages pass between this machine and another, both ways.
+/// Waits until messages pass in both directions between this machine and `address`.
 pub async fn wait_until_reachable(address: &str) {
     let Some((local, remote)) = endpoints(address) else { return };
     while is_cut(local, remote) {
@@ -90,11 +90,11 @@ pub async fn wait_until_reachable(address: &str) {
     }
 }
 
-/// A connection that may have to wait before it notices its end.
+/// The simulated state of one connection. Delays end-of-stream during a partition, and fails once a port is closed.
 #[derive(Debug)]
 pub struct LinkState {
     endpoints: (SocketAddr, SocketAddr),
-    /// It was connected to a port that has been closed since.
+    /// Whether a port of the connection has been closed since it was opened.
     broken: bool,
     wait: Option<Pin<Box<tokio::time::Sleep>>>,
 }
@@ -104,7 +104,7 @@ impl LinkState {
         Ok(Self { endpoints: (stream.local_addr()?, stream.peer_addr()?), broken: false, wait: None })
     }
 
-    /// Fails once the port at either end is closed, and from then on.
+    /// Fails once the port at either end has been closed, even if it reopens.
     pub fn check(&mut self) -> io::Result<()> {
         self.broken |= is_closed(Some(self.endpoints.0)) || is_closed(Some(self.endpoints.1));
         if self.broken { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }

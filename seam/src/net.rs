@@ -1,4 +1,4 @@
-//! TCP, and what the simulator does to it.
+//! TCP streams and listeners, with the simulator's network faults.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -16,15 +16,15 @@ use crate::timeout;
 #[cfg(not(madsim))]
 mod dns;
 
-/// Connections that may wait to be accepted, if the system allows so many. By itself tokio has room for 128, and all
-/// workers may connect at once: a client that finds no room tries again only after a second.
+/// The listen backlog, if the system allows this many. tokio's default is 128, but all workers may connect at once, and
+/// a client that finds the backlog full retries only after a second.
 #[cfg(not(madsim))]
 const BACKLOG: i32 = 4096;
 
-/// A TCP connection that sends at once and flushes only what was written.
+/// A TCP connection with `TCP_NODELAY` that flushes only after a write.
 ///
-/// The simulator's stream sends a message for every flush, even an empty one, and two hyper peers then answer each
-/// other's flushes for ever; hence the flag.
+/// The simulator's stream sends a message for every flush, even an empty one. Without the `unflushed` flag, two hyper
+/// peers would answer each other's flushes forever.
 #[derive(Debug)]
 pub struct Stream {
     inner: Transport,
@@ -33,7 +33,7 @@ pub struct Stream {
     link: links::LinkState,
 }
 
-/// What lies under a stream.
+/// The transport under a [`Stream`].
 #[derive(Debug)]
 enum Transport {
     Plain(TcpStream),
@@ -61,7 +61,7 @@ impl Stream {
         Self { inner: Transport::Tls(Box::new(inner)), unflushed: false }
     }
 
-    /// What TLS is spoken over.
+    /// Returns the TCP stream, for a TLS handshake. Fails if the stream already uses TLS.
     pub(crate) fn into_plain(self) -> io::Result<TcpStream> {
         match self.inner {
             Transport::Plain(inner) => Ok(inner),
@@ -70,7 +70,7 @@ impl Stream {
     }
 }
 
-/// The same call on whatever lies under a stream.
+/// Makes the same call on either kind of transport.
 macro_rules! on_wire {
     ($wire:expr, $inner:ident => $call:expr) => {
         match $wire {
@@ -81,7 +81,7 @@ macro_rules! on_wire {
     };
 }
 
-/// How many files this process may have open. Connections are among them.
+/// Returns this process's limit on open file descriptors, which includes sockets.
 pub fn max_open_files() -> usize {
     #[cfg(madsim)]
     let limit = None;
@@ -90,9 +90,9 @@ pub fn max_open_files() -> usize {
     limit.and_then(|limit: u64| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// The addresses that `host:port` stands for.
+/// Resolves `host:port` to socket addresses, within `deadline`.
 pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<SocketAddr>> {
-    // There are no names in the simulator.
+    // The simulator has no DNS.
     #[cfg(madsim)]
     let resolving = std::future::ready(address.parse().map(|address| vec![address]).map_err(io::Error::other));
     #[cfg(not(madsim))]
@@ -101,7 +101,7 @@ pub async fn resolve(address: &str, deadline: Duration) -> io::Result<Vec<Socket
     timeout(deadline, resolving).await.ok_or_else(timed_out)?
 }
 
-/// Connects to `host:port`, at most `deadline` long.
+/// Connects to `host:port`, within `deadline`.
 pub async fn connect(address: &str, deadline: Duration) -> io::Result<Stream> {
     let connecting = async {
         #[cfg(madsim)]
@@ -132,7 +132,7 @@ pub struct Listener {
 impl Listener {
     pub async fn bind(address: &str) -> io::Result<Self> {
         let inner = TcpListener::bind(address).await?;
-        // It listens already: this changes only how many may wait.
+        // The socket is already listening: this only raises the backlog.
         #[cfg(not(madsim))]
         rustix::net::listen(&inner, BACKLOG)?;
         Ok(Self { inner })
@@ -157,7 +157,7 @@ impl AsyncRead for Stream {
         let read = on_wire!(&mut self.inner, inner => Pin::new(inner).poll_read(cx, buf));
         #[cfg(madsim)]
         if matches!(read, Poll::Ready(Ok(()))) && buf.filled().len() == before && buf.remaining() > 0 {
-            // The other side has hung up, but the news of it does not cross a cut either.
+            // The peer has closed the connection, but the close must not cross a partition either.
             ready!(self.link.poll_reachable(cx));
         }
         read
@@ -185,8 +185,8 @@ impl AsyncWrite for Stream {
         Poll::Ready(Ok(written))
     }
 
-    /// HTTP/2 writes a large frame in one go then. In two, each is a packet and a record of TLS, and wakes the other
-    /// side.
+    /// Lets HTTP/2 send a large frame in one write. Two writes would cost two packets, two TLS records and two wake-ups
+    /// of the peer.
     fn is_write_vectored(&self) -> bool {
         on_wire!(&self.inner, inner => inner.is_write_vectored())
     }
@@ -228,7 +228,7 @@ mod tests {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (address, mut waiting) = (listener.local_addr().unwrap().to_string(), Vec::new());
         while waiting.len() < 200 {
-            // Where there is no room it takes a second at least.
+            // With a full backlog, connecting takes at least a second.
             waiting.push(connect(&address, Duration::from_millis(900)).await.expect("there is room for it"));
         }
     }

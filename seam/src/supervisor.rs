@@ -1,8 +1,9 @@
-//! What ends a node that must not go on, and the one way to start a part of it.
+//! Starts a node's components (its background tasks), and stops the node when one fails.
 //!
-//! Half a node is worse than none. A leader without its conductor fires nothing, and no other node takes over.
-//! So each part runs under the [`Supervisor`]. One that panics, or ends though the node goes on, ends the node; so does a
-//! disk that fails. The owner of the node waits for that, and gets a value: nothing here exits or aborts a process.
+//! A partly working node is worse than a stopped one: a leader without its scheduler fires nothing, and no other node
+//! takes over. Every component therefore runs under the [`Supervisor`]. A component that panics or ends early fails the
+//! node, as does a disk error. The node's owner receives the failure as a value: this module never exits or aborts the
+//! process.
 
 use std::any::Any;
 use std::future::Future;
@@ -15,23 +16,23 @@ use tokio::sync::watch;
 
 use crate::{Threads, planted, tasks};
 
-/// Why a node must not go on.
+/// The reason why a node must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The disk failed or lied, or this node has no place in its cluster.
+    /// The disk failed or lost data, or this node does not belong to its cluster.
     #[error("{0}")]
     Fatal(String),
-    /// A part of the node ended that must not: a bug.
+    /// A component panicked or ended early, which is a bug.
     #[error("{part} {how}")]
     Part { part: &'static str, how: String },
 }
 
-/// Watches over the parts of one node. Clones are the same.
+/// Supervises the components of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
-    /// The first failure stands.
+    /// The first failure. Later ones are ignored.
     failure: watch::Sender<Option<Failure>>,
-    /// The node is about to end, and so are its parts.
+    /// Whether the node is shutting down, so that components may end.
     shutting_down: Arc<AtomicBool>,
 }
 
@@ -42,12 +43,12 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// Starts a part that lives as long as the node, on the caller's threads.
+    /// Starts a component that must run as long as the node, on the caller's runtime.
     pub fn start(&self, component: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         self.start_on(&Threads::current(), component, future);
     }
 
-    /// The same on others.
+    /// Like [`Self::start`], but on the given threads.
     pub fn start_on(
         &self,
         threads: &Threads,
@@ -57,7 +58,8 @@ impl Supervisor {
         threads.spawn(self.watch(component, future));
     }
 
-    /// Starts work of a part that ends by itself. A part that waits for it would wait for ever if it panicked.
+    /// Spawns a task of a component that may end by itself. A panic fails the node, because the component would
+    /// otherwise wait for the task forever.
     pub fn spawn(&self, component: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let supervisor = self.clone();
         tasks::spawn(async move {
@@ -71,7 +73,7 @@ impl Supervisor {
         });
     }
 
-    /// The same for a part that is to run elsewhere: in a thread of its own.
+    /// Wraps a component in supervision without spawning it, so that it can run on a dedicated thread.
     pub fn watch(
         &self,
         component: &'static str,
@@ -81,7 +83,8 @@ impl Supervisor {
         #[cfg(madsim)]
         let future = breaks::with_injected_panic(component, future);
         async move {
-            // Not dropped before it is told: others would find its channels closed, and say that instead.
+            // Keep the future alive until the failure is recorded. Otherwise other components would find its channels
+            // closed and report that instead.
             let mut future = std::pin::pin!(AssertUnwindSafe(future).catch_unwind());
             let how = match future.as_mut().await {
                 Ok(()) if supervisor.shutting_down.load(Ordering::Acquire) => return,
@@ -95,12 +98,12 @@ impl Supervisor {
         }
     }
 
-    /// From here on parts may end.
+    /// Allows components to end from now on.
     pub fn begin_shutdown(&self) {
         self.shutting_down.store(true, Ordering::Release);
     }
 
-    /// The node must not go on.
+    /// Reports a fatal error, which stops the node.
     pub fn raise(&self, reason: String) {
         self.fail(Failure::Fatal(reason));
     }
@@ -116,7 +119,7 @@ impl Supervisor {
         });
     }
 
-    /// Waits until the node must stop, and says why.
+    /// Waits until the node must stop, and returns the reason.
     pub async fn failed(&self) -> Failure {
         let mut receiver = self.failure.subscribe();
         // The sender is held by `self`, so this waits until there is a reason.
@@ -125,13 +128,13 @@ impl Supervisor {
     }
 }
 
-/// What a panic said.
+/// Returns the message of a panic.
 pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a message")
 }
 
-/// Parts that panic because the simulator says so.
+/// Lets the simulator inject a panic into a component.
 #[cfg(madsim)]
 pub mod breaks {
     use std::cell::RefCell;
@@ -141,7 +144,7 @@ pub mod breaks {
     use madsim::task::NodeId;
     use tokio::sync::oneshot;
 
-    /// What such a panic says after the name of its part.
+    /// The text of an injected panic, after the component's name.
     pub const INJECTED_PANIC: &str = " panics on purpose";
 
     thread_local! {
@@ -159,7 +162,7 @@ pub mod breaks {
         }
     }
 
-    /// The parts that run on a machine.
+    /// Returns the names of the components that run on a machine.
     pub fn components(machine: NodeId) -> Vec<&'static str> {
         COMPONENTS.with_borrow(|components| {
             let alive = components.iter().filter(|((node, _), sender)| *node == machine && !sender.is_closed());
@@ -167,10 +170,10 @@ pub mod breaks {
         })
     }
 
-    /// Makes a part panic.
+    /// Makes a component panic.
     pub fn panic_in(machine: NodeId, component: &'static str) {
         if let Some(sender) = COMPONENTS.with_borrow_mut(|components| components.remove(&(machine, component))) {
-            // It may have ended meanwhile.
+            // The component may have ended already.
             let _ = sender.send(());
         }
     }

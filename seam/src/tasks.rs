@@ -1,5 +1,5 @@
-//! Tasks, threads, time-outs and randomness, the same for real and in simulation: there are no threads there, and blocking
-//! work runs in place.
+//! Tasks, threads, timeouts and randomness, with one API for real and simulated builds. The simulator has no threads,
+//! and runs blocking work inline.
 
 use std::future::Future;
 use std::io;
@@ -9,12 +9,12 @@ use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock;
 
-/// Runs a task on the caller's threads. It ends by itself or with them; nobody waits for it.
+/// Spawns a detached task on the caller's runtime. The task ends by itself or with the runtime.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(future);
 }
 
-/// The threads that some tasks share. Clones are the same.
+/// A handle to a runtime's thread pool. Clones refer to the same pool.
 #[derive(Clone, Debug)]
 pub struct Threads {
     #[cfg(not(madsim))]
@@ -23,23 +23,23 @@ pub struct Threads {
 
 #[cfg(not(madsim))]
 impl Threads {
-    /// The caller's.
+    /// Returns the caller's runtime.
     pub fn current() -> Self {
         Self { runtime: tokio::runtime::Handle::current() }
     }
 
-    /// Runs a task there.
+    /// Spawns a detached task on these threads.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(future);
     }
 
-    /// Runs a future there, and waits for it. An error says that it panicked, or that the threads have ended.
+    /// Runs a future on these threads and waits for it. Fails if the future panics or the runtime has shut down.
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         self.runtime.spawn(future).await.map_err(io::Error::other)
     }
 }
 
-/// In simulation there is one thread for all.
+/// A simulation runs everything on one thread.
 #[cfg(madsim)]
 impl Threads {
     pub fn current() -> Self {
@@ -55,10 +55,10 @@ impl Threads {
     }
 }
 
-/// Threads of their own for tasks that others' work must not hold up. Dropping it ends whatever runs on them.
+/// A separate thread pool for tasks that other work must not delay. Dropping it ends all its tasks.
 pub struct ThreadPool {
     threads: Threads,
-    /// Nothing is sent: its end ends the threads. Dropped before they are waited for.
+    /// Dropping this sender stops the runtime. It must be dropped before `_ended`, which waits for the threads.
     #[cfg(not(madsim))]
     _running: tokio::sync::oneshot::Sender<()>,
     #[cfg(not(madsim))]
@@ -66,13 +66,13 @@ pub struct ThreadPool {
 }
 
 impl ThreadPool {
-    /// One thread for each processor, at most so many.
+    /// Starts one thread per processor, up to `max_threads`.
     #[cfg(not(madsim))]
     pub fn start(name: &str, max_threads: usize) -> io::Result<Self> {
         Self::start_with(name, max_threads, || {})
     }
 
-    /// The same for long work that is in no hurry: it has what others leave of the processors. It may block.
+    /// Like [`Self::start`], but at low priority, for long work that is not urgent. Its tasks may block.
     #[cfg(not(madsim))]
     pub fn start_low_priority(name: &str, max_threads: usize) -> io::Result<Self> {
         Self::start_with(name, max_threads, lower_priority)
@@ -104,7 +104,7 @@ impl ThreadPool {
     }
 }
 
-/// Has the system prefer other threads to the caller's. Linux counts this by thread, others by process.
+/// Lowers the calling thread's priority. Only on Linux, because other systems set it per process.
 #[cfg(not(madsim))]
 fn lower_priority() {
     #[cfg(target_os = "linux")]
@@ -121,23 +121,23 @@ impl std::ops::Deref for ThreadPool {
     }
 }
 
-/// How long a thread's end is waited for. A disk that hangs must not keep a process from exiting.
+/// How long to wait for a thread to end. A hanging disk must not keep the process from exiting.
 #[cfg(not(madsim))]
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A thread of its own. Dropping it waits for its end, so that no thread is still closing a
-/// database when the process exits, which RocksDB answers with an abort. Drop what keeps its future going first.
+/// A dedicated thread. Dropping it joins the thread, because RocksDB aborts if the process exits while a thread is
+/// still closing a database. Drop whatever keeps its future running first.
 #[must_use]
 pub struct Dedicated {
     #[cfg(not(madsim))]
     thread: Option<std::thread::JoinHandle<()>>,
-    /// Nothing is sent: it closes with the thread.
+    /// Carries no messages: it disconnects when the thread ends.
     #[cfg(not(madsim))]
     ended: std::sync::Mutex<std::sync::mpsc::Receiver<()>>,
 }
 
 impl Dedicated {
-    /// Lets it end by itself: it tells its end in another way.
+    /// Lets the thread end without being joined, for callers that learn of its end in another way.
     #[cfg(not(madsim))]
     pub fn detach(mut self) {
         self.thread = None;
@@ -159,15 +159,15 @@ impl Drop for Dedicated {
             tracing::warn!(thread = thread.thread().name(), "still busy; not waited for any longer");
             return;
         }
-        // A panic over there has been printed, and those who waited for its answers have an error.
+        // A panic on that thread has been printed already, and its callers have received errors.
         drop(thread.join());
     }
 }
 
-/// Runs a future that may block (an fsync, an apply) where blocking harms nobody else: a thread of its own.
+/// Runs a future that may block (an fsync, an apply) on a dedicated thread.
 #[cfg(not(madsim))]
 pub fn spawn_dedicated(name: &str, future: impl Future<Output = ()> + Send + 'static) -> io::Result<Dedicated> {
-    // Without sockets: it then waits on a condition variable instead of in epoll.
+    // Without the I/O driver, the runtime waits on a condition variable instead of in epoll.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     spawn_thread(name, move || runtime.block_on(future))
 }
@@ -182,7 +182,7 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
     Ok(Dedicated { thread: Some(thread), ended: std::sync::Mutex::new(ended) })
 }
 
-/// In simulation everything shares the one thread, and the simulated disk waits in virtual time.
+/// In simulation all tasks share one thread, and the simulated disk waits in virtual time.
 #[cfg(madsim)]
 pub fn spawn_dedicated(_name: &str, future: impl Future<Output = ()> + Send + 'static) -> io::Result<Dedicated> {
     tokio::spawn(future);
@@ -201,27 +201,27 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     Ok(work())
 }
 
-/// Called by each list before it reads. Lists take so long that others are asked for meanwhile: in simulation, where reading takes no
-/// time, they wait for as long as a bound says.
+/// Simulates the time that a list request takes, so that list requests overlap. Every list calls this before it reads.
+/// Sleeps for the `list_takes_ms` bound in simulation, and does nothing in a real build.
 pub async fn simulate_list_latency() {
     #[cfg(madsim)]
     clock::sleep(crate::sim::bound(crate::sim::Bound::ListLatency, Duration::ZERO)).await;
 }
 
-/// A fresh generator seeded by the operating system, or by the simulator.
+/// Returns a new generator, seeded by the operating system or by the simulator.
 pub fn rng() -> SmallRng {
     rand::make_rng()
 }
 
-/// One whose draws nobody can guess, seeded in the same way: for secrets.
+/// Returns a cryptographically secure generator for secrets, seeded like [`rng`].
 pub fn secure_rng() -> StdRng {
     rand::make_rng()
 }
 
-/// Waits for a future, at most `span`. `None` when the time is up.
+/// Waits for a future for at most `span`. Returns `None` on timeout.
 pub async fn timeout<F: Future>(span: Duration, future: F) -> Option<F::Output> {
-    // A peer that sends without end uses up the budget that tokio gives a task at a time, and the clock would never be
-    // looked at.
+    // A peer that never stops sending exhausts the task's cooperative budget in tokio, and the timer would never be
+    // polled.
     #[cfg(not(madsim))]
     let expired = tokio::task::unconstrained(clock::sleep(span));
     #[cfg(madsim)]

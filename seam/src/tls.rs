@@ -1,5 +1,5 @@
-//! TLS: what a node shows of itself, and whom it believes. The files are read again while it runs; connections that are open stay as
-//! they are.
+//! TLS: a node's certificate and the CAs that it trusts. The files can be reloaded at run time, without affecting open
+//! connections.
 //!
 //! The simulated build checks certificates but does not encrypt.
 
@@ -7,15 +7,16 @@ use std::path::PathBuf;
 
 use campanile_model::Timestamp;
 
-/// Files in PEM form.
+/// The PEM files of a TLS endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate, and behind it those between it and the CA.
+    /// The certificate, followed by its intermediates.
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// Who vouches for the other side. More than one, while they are changed.
+    /// The CAs that are trusted for the other side. The file may hold several during a rotation.
     pub ca: Option<PathBuf>,
-    /// Between peers: the other side has to show a certificate. Else it may, if somebody vouches for it.
+    /// Whether the other side must present a certificate, as peers do. If false, a client may still present one that
+    /// `ca` trusts.
     pub are_mutual: bool,
 }
 
@@ -27,12 +28,12 @@ pub enum TlsError {
     Unusable { path: PathBuf, why: String },
 }
 
-/// The name that the certificate of a node has among its peers.
+/// Returns the name that a node's peer certificate must have.
 pub fn node_name(node: u64) -> String {
     format!("node-{node}.campanile")
 }
 
-/// How long a certificate chain is valid: as long as all of its certificates are.
+/// The validity of a certificate chain, which ends when any of its certificates expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub expires_at: Timestamp,
@@ -40,7 +41,7 @@ pub struct Validity {
     pub renew_at: Timestamp,
 }
 
-/// A PEM text without byte order marks. Files that were concatenated may each have brought their own.
+/// Removes byte order marks from PEM text. Concatenated files may each contain one.
 pub fn without_boms(pem: &[u8]) -> Vec<u8> {
     String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
 }
@@ -66,16 +67,18 @@ mod simulated {
 
     use crate::Stream;
 
-    /// What somebody shows, and whom he believes. Nothing is encrypted, and nobody can forge it: only who is let in by what is tried.
+    /// A simulated certificate and trust list. Nothing is encrypted and nothing can be forged: only the admission logic
+    /// is tested.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Identity {
         pub name: String,
-        /// Who vouches for that.
+        /// The CA that issued the certificate.
         pub issuer: String,
+        /// The CAs that are trusted for the other side.
         pub trusted_cas: Vec<String>,
     }
 
-    /// One end of connections. Clones are the same.
+    /// A simulated TLS endpoint. Clones share their state.
     #[derive(Clone, Debug)]
     pub struct Tls(Arc<RwLock<Identity>>);
 
@@ -92,7 +95,7 @@ mod simulated {
             self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
         }
 
-        /// The name on the other side's certificate, if it is one that is believed.
+        /// Returns the name on the peer's certificate, if its issuer is trusted.
         fn check(&self, (name, issuer): (String, String)) -> io::Result<String> {
             let is_trusted = self.identity().trusted_cas.contains(&issuer);
             if is_trusted { Ok(name) } else { Err(untrusted(format!("it shows {name}, made by {issuer}"))) }
@@ -110,7 +113,7 @@ mod simulated {
             if peer_name == name { Ok(stream) } else { Err(untrusted(format!("its certificate is for {peer_name}"))) }
         }
 
-        /// The same: the other side looks first here, and shows nothing to a caller whom it refuses.
+        /// Same as [`Self::connect`]: the simulated server checks first, and sends nothing to a client that it rejects.
         pub async fn connect_and_listen(&self, name: &str, stream: Stream) -> io::Result<Stream> {
             self.connect(name, stream).await
         }
@@ -142,7 +145,7 @@ mod simulated {
         String::from_utf8(text).map_err(io::Error::other)
     }
 
-    /// The name on the certificate that the other side has shown, if it had to.
+    /// The name on the peer's certificate, if one was required.
     #[derive(Clone, Debug, Default)]
     pub struct PeerCertificate(Option<String>);
 
@@ -155,7 +158,7 @@ mod simulated {
             self.0.is_some() && self.is_valid_for(name)
         }
 
-        /// Whom it is for.
+        /// Returns the name on the certificate.
         pub fn names(&self) -> String {
             self.0.clone().unwrap_or_default()
         }
@@ -193,7 +196,7 @@ mod with_rustls {
     use super::{TlsError, TlsFiles, Validity, without_boms};
     use crate::Stream;
 
-    /// One end of connections, or both. Clones are the same.
+    /// A TLS endpoint: a server, and with mutual TLS also a client. Clones share their state.
     #[derive(Clone)]
     pub struct Tls(Arc<Inner>);
 
@@ -203,10 +206,10 @@ mod with_rustls {
     }
 
     struct Current {
-        /// What the files held.
+        /// The contents of the certificate file, the key file and the CA file (if any), in that order.
         pems: Vec<Vec<u8>>,
         server: Arc<ServerConfig>,
-        /// Only between those who show each other certificates.
+        /// Only set for mutual TLS.
         client: Option<Arc<ClientConfig>>,
     }
 
@@ -222,7 +225,7 @@ mod with_rustls {
             Ok(Self(Arc::new(Inner { files, current })))
         }
 
-        /// Reads the files again. Whether they had changed; if they cannot be used, all stays as it was.
+        /// Reloads the files, and returns whether they changed. On an error the old configuration stays in use.
         pub fn reload(&self) -> Result<bool, TlsError> {
             let pems = read_files(&self.0.files)?;
             if self.0.current.read().unwrap_or_else(PoisonError::into_inner).pems == pems {
@@ -233,7 +236,7 @@ mod with_rustls {
             Ok(true)
         }
 
-        /// The validity of its certificate, the intermediates and the CA that issued them.
+        /// Returns the validity of the certificate, its intermediates and the CA that issued them.
         pub fn validity(&self) -> Option<Validity> {
             let current = self.0.current.read().unwrap_or_else(PoisonError::into_inner);
             let parse = |pem: &Vec<u8>| -> Vec<Certificate> {
@@ -241,7 +244,7 @@ mod with_rustls {
             };
             let chain = parse(&current.pems[0]);
             let issuer = &chain.last()?.tbs_certificate.issuer;
-            // While a CA is replaced, the file has two of one name.
+            // During a CA rotation the file has two CAs with the same name.
             let authorities = current.pems.get(2).map(parse).unwrap_or_default();
             let authority =
                 authorities.iter().filter(|ca| ca.tbs_certificate.subject == *issuer).max_by_key(|ca| not_after(ca));
@@ -255,7 +258,8 @@ mod with_rustls {
             Certificate::from_der(&der).ok()
         }
 
-        /// The other side says no more than that it refuses. What this one has shown it, this one knows.
+        /// Adds this side's certificate to the error when the peer rejects it, because the peer's alert carries no
+        /// details.
         fn explain(&self, error: io::Error) -> io::Error {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
             let is_refused = matches!(inner, Some(Error::AlertReceived(_)));
@@ -268,7 +272,7 @@ mod with_rustls {
             }
         }
 
-        /// As the one who was called. Answers also what the caller has shown of itself.
+        /// Performs the server side of the handshake. Also returns the client's certificate.
         pub async fn accept(&self, stream: Stream) -> io::Result<(Stream, PeerCertificate)> {
             let server = self.0.current.read().unwrap_or_else(PoisonError::into_inner).server.clone();
             let accepted = TlsAcceptor::from(server).accept(stream.into_plain()?).await;
@@ -279,13 +283,14 @@ mod with_rustls {
             Ok((Stream::secure(TlsStream::Server(stream)), certificate))
         }
 
-        /// As the caller of somebody whose certificate has this name.
+        /// Performs the client side of the handshake, with a server whose certificate must be valid for `name`.
         pub async fn connect(&self, name: &str, stream: Stream) -> io::Result<Stream> {
             Ok(Stream::secure(TlsStream::Client(self.handshake(name, stream).await?)))
         }
 
-        /// The same, where the other side speaks first, as nodes do: waits until it has said something, and leaves that
-        /// to be read. In TLS 1.3 nothing earlier tells a caller whether its own certificate is believed.
+        /// Like [`Self::connect`], but also waits for the server's first bytes, and leaves them unread. For servers
+        /// that send first, as nodes do. In TLS 1.3 a client cannot learn any earlier whether its certificate was
+        /// accepted.
         pub async fn connect_and_listen(&self, name: &str, stream: Stream) -> io::Result<Stream> {
             let mut stream = self.handshake(name, stream).await?;
             if stream.fill_buf().await.map_err(|error| self.explain(error))?.is_empty() {
@@ -384,21 +389,21 @@ mod with_rustls {
         to_timestamp(cert.tbs_certificate.validity.not_after)
     }
 
-    /// Whom it is for (the subject's alternative names), and which of those are hosts.
+    /// Returns the subject alternative names, each with a flag that says whether it is a DNS name.
     pub fn alt_names(cert: &Certificate) -> Vec<(bool, String)> {
         let names = cert.tbs_certificate.get::<SubjectAltName>().ok().flatten();
         let names = names.into_iter().flat_map(|(_, SubjectAltName(names))| names);
         names.filter_map(|name| Some((matches!(name, GeneralName::DnsName(_)), name_to_string(&name)?))).collect()
     }
 
-    /// The certificate that the other side has shown, if it had to.
+    /// The peer's certificate, if it presented one.
     #[derive(Clone, Debug, Default)]
     pub struct PeerCertificate(Option<Arc<ParsedPeer>>);
 
     #[derive(Debug)]
     struct ParsedPeer {
         cert: CertificateDer<'static>,
-        /// See [`names`].
+        /// See [`alt_names`].
         names: Vec<(bool, String)>,
         expires_at: Option<Timestamp>,
     }
@@ -425,27 +430,28 @@ mod with_rustls {
     }
 
     impl PeerCertificate {
-        /// Whether it is for this host. A caller who did not have to show one is believed.
+        /// Returns whether the certificate is valid for this host. True if the peer did not have to present one.
         pub fn is_valid_for(&self, name: &str) -> bool {
             let Some(peer) = &self.0 else { return true };
             let Ok(name) = ServerName::try_from(name) else { return false };
             ParsedCertificate::try_from(&peer.cert).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
         }
 
-        /// Whether one was shown, and this name stands in it. One for all hosts of a domain says of nobody who he is.
+        /// Returns whether the peer presented a certificate with exactly this name. A wildcard does not match, because
+        /// it identifies no one caller.
         pub fn has_name(&self, name: &str) -> bool {
             let matches_name =
                 |(is_host, text): &(bool, String)| text == name || (*is_host && text.eq_ignore_ascii_case(name));
             self.0.as_ref().is_some_and(|peer| peer.names.iter().any(matches_name))
         }
 
-        /// Whom it is for.
+        /// Returns the subject alternative names, separated by commas.
         pub fn names(&self) -> String {
             let names = self.0.iter().flat_map(|peer| &peer.names).map(|(_, name)| name.as_str());
             names.collect::<Vec<_>>().join(", ")
         }
 
-        /// Until when it holds. A connection may be open for longer.
+        /// Returns when the certificate expires. A connection may stay open for longer.
         pub fn expires_at(&self) -> Option<Timestamp> {
             self.0.as_ref()?.expires_at
         }

@@ -1,18 +1,18 @@
-//! Whether other machines reach a node that asks nobody who he is, or on whose connections others can listen in. No such node
-//! starts unless somebody says that it is meant so.
+//! Checks whether other machines can reach a node that lacks authentication or TLS. Such a node does not start unless
+//! the operator explicitly allows it.
 
 use std::net::IpAddr;
 
 use crate::delivery::Networks;
 
-/// Where a node listens, and what it asks for there.
+/// A node's listen addresses and their security settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports<'a> {
-    /// Of the HTTP API, if it has a port of its own.
+    /// The HTTP API's address, if the API listens on a port.
     pub api: Option<&'a str>,
     pub has_tokens: bool,
     pub has_tls: bool,
-    /// Of the other nodes.
+    /// The address for connections from other nodes.
     pub peer: &'a str,
     pub peers_have_tls: bool,
 }
@@ -23,7 +23,7 @@ pub enum Port {
     Peer,
 }
 
-/// A port that is open to more than it should be.
+/// The error for a port that other machines can reach without authentication or TLS.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{address} can be reached from other machines, and anyone who does {risk}")]
 pub struct Exposed {
@@ -33,7 +33,7 @@ pub struct Exposed {
 }
 
 impl Ports<'_> {
-    /// A caller from another machine has to say who he is, and nobody is to listen in.
+    /// Requires authentication and TLS on every port that is not bound to loopback.
     pub fn check(self) -> Result<(), Exposed> {
         let exposed = |port, address: &str, risk| Err(Exposed { port, address: address.to_owned(), risk });
         match self.api.filter(|address| !is_loopback(address)) {
@@ -47,7 +47,7 @@ impl Ports<'_> {
         exposed(Port::Peer, self.peer, "is taken for a node")
     }
 
-    /// What it asks for, and where its webhooks may not go, in words.
+    /// Describes the authentication, TLS and webhook network settings.
     pub fn describe(self, networks: &Networks) -> String {
         let auth = if self.has_tokens { "asks callers who they are" } else { "asks no caller who he is" };
         let tls = match (self.has_tls, self.peers_have_tls) {
@@ -60,7 +60,7 @@ impl Ports<'_> {
     }
 }
 
-/// Whether only this machine reaches an address.
+/// Returns whether only this machine can reach an address.
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -1,4 +1,4 @@
-//! Until when the certificates hold that this node shows: a metric, and a warning while there is still time.
+//! Monitors the expiry of this node's certificates, with a metric and an early warning.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::metrics::Metrics;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const WARN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Those that are in use, by what they are for: they are replaced while the node runs.
+/// The TLS endpoints in use, by purpose. Their certificates can be replaced while the node runs.
 #[derive(Clone)]
 pub struct Certificates(Vec<(&'static str, Tls)>);
 
@@ -20,7 +20,7 @@ impl Certificates {
         Self(all.into_iter().filter_map(|(name, tls)| Some((name, tls?))).collect())
     }
 
-    /// For who reads the metrics just now: somebody may have replaced one a moment ago, and want to see it.
+    /// Updates the expiry metrics. Called on each scrape, so that a replaced certificate shows immediately.
     pub fn update_metrics(&self, metrics: &Metrics) {
         for (certificate, tls) in &self.0 {
             if let Some(validity) = tls.validity() {
@@ -29,7 +29,7 @@ impl Certificates {
         }
     }
 
-    /// Warns of those that do not hold for long. Never ends.
+    /// Logs a daily warning for certificates that are due for renewal. Never returns.
     pub async fn watch(self, clock: Clock) -> ! {
         let mut warned_at = None;
         loop {

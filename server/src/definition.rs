@@ -1,5 +1,4 @@
-//! From a request's bytes to a definition that every limit and rule holds for, or to the reason why not: which field,
-//! which rule, which limit.
+//! Parses and validates task definitions. An error names the field, and the rule or limit that it breaks.
 
 mod policies;
 mod warnings;
@@ -27,25 +26,25 @@ pub use webhook::{check_url, unify_urls};
 #[derive(Debug)]
 pub struct Definition {
     pub name: Option<String>,
-    /// The id that a read has shown, if it is one.
+    /// The `id` field, which a definition has if it was read back from a cluster.
     pub id: Option<TaskId>,
     pub spec: TaskSpec,
-    /// The state that a task begins in: that of one which is read back.
+    /// The task's initial status, taken from the `state` field of a definition that was read back.
     pub initial_status: TaskStatus,
-    /// Until when that one had decided its occurrences: a new task does not decide them again.
+    /// The schedule watermark of a definition that was read back. The new task skips the occurrences up to it.
     pub decided_until: Option<Timestamp>,
     pub warnings: Vec<Warning>,
 }
 
-/// A list of tasks shows a definition two levels further down.
+/// Maximum nesting of a definition. A task list wraps it in two more levels.
 const MAX_DEFINITION_DEPTH: usize = MAX_DEPTH - 2;
 
-/// Reads and checks a definition, but for whether it has an occurrence.
+/// Parses and validates a definition. Does not check that it has a future occurrence.
 pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     let Some(mut fields) = check_json(body, MAX_DEFINITION_DEPTH).map_err(invalid_json)?.fields() else {
         return Err(Rejection::new(Code::InvalidField, "a task's definition is a JSON object"));
     };
-    // A task without a name is shown under its id. Whatever else is sent as an id is passed over, and says nothing of the name.
+    // An unnamed task is read back with its id as its name, so drop such a name. Ignore an `id` that is not a task id.
     let id = fields.get("id").and_then(|id| id.read::<TaskId>().ok());
     let name = take_name(&mut fields)?.filter(|name| id.is_none() || name.parse::<TaskId>().ok() != id);
     let state: Option<String> = fields.get("state").map(|state| state.read().unwrap_or_default());
@@ -63,17 +62,18 @@ pub fn read(body: &[u8], now: Timestamp) -> Result<Definition, Rejection> {
     let mut spec = parse(fields)?;
     check_limits(&spec)?;
     if let Some((field, _)) = spec.secrets_mut(Level::NEWEST).into_iter().find(|(_, text)| is_sealed(text)) {
-        // A node that has no keys would keep it as it is, and others would open what somebody has found in a backup.
+        // A node without keys would store the text unchanged, and other nodes would then decrypt a ciphertext copied
+        // from a backup.
         return Err(invalid(field, "this is how a secret looks that is sealed already: write it as it is"));
     }
-    // Whether an occurrence has to be left of it, the leader knows: of a task that has finished, none has.
+    // The leader checks whether an occurrence must remain: a finished task needs none.
     Plan::compile_existing(&spec, Anchors::new(now, 0))?;
     let mut warnings = warnings(&spec);
     warnings.extend(warnings::overridden_zones(schedules));
     Ok(Definition { name, id, spec, initial_status, decided_until, warnings })
 }
 
-/// A definition alone, without what a read adds. Its limits are not checked.
+/// Parses a definition that has no read-only fields. Does not check limits.
 pub fn parse(fields: Fields<'_>) -> Result<TaskSpec, Rejection> {
     match fields.get("target").map(|target| target.fields().map_or(0, |kinds| kinds.len())) {
         None | Some(1) => {}
@@ -111,7 +111,7 @@ fn limit(field: impl Into<String>, message: impl Into<String>) -> Rejection {
     Rejection::new(Code::LimitExceeded, message).with_field(field)
 }
 
-/// Refuses `length` above `max`, naming both.
+/// Rejects a `length` above `max`, with a message that names both.
 fn check_max(field: &str, value: &str, length: usize, max: usize) -> Result<(), Rejection> {
     if length > max {
         return Err(limit(field, format!("{value} is {length}, the limit is {max}")));
@@ -119,7 +119,7 @@ fn check_max(field: &str, value: &str, length: usize, max: usize) -> Result<(), 
     Ok(())
 }
 
-/// A task's name: it fits a path, a header and a log line, and is not an id.
+/// Validates a task name. It must be safe in a path, a header and a log line, and must not look like an id or a token.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(invalid("name", "a name has at least one character"));
@@ -138,7 +138,7 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
     check_no_token(name).map_err(|rejection| rejection.with_field("name"))
 }
 
-/// A queue's name, or a handler's. `field` says where it stood.
+/// Validates the name of a queue or handler. Errors point to `field`.
 pub fn check_queue_name(field: &str, name: &str) -> Result<(), Rejection> {
     check_max(field, "the name's length in bytes", name.len(), limits::QUEUE_BYTES)?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/".contains(c);
@@ -150,7 +150,7 @@ pub fn check_queue_name(field: &str, name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Whether a definition keeps all limits, and a new task with it would have an occurrence.
+/// Checks that a definition is within all limits, and that a new task with it would have an occurrence.
 pub fn check(spec: &TaskSpec, now: Timestamp) -> Result<(), Rejection> {
     check_limits(spec)?;
     Plan::compile(spec, Anchors::new(now, 0))?;
@@ -195,16 +195,16 @@ fn check_limits(spec: &TaskSpec) -> Result<(), Rejection> {
     check_policies(spec)
 }
 
-/// Of a text in which secrets are put in the places of their names: what is meant as one would stay as it is written.
+/// Rejects a mistyped secret placeholder, which would otherwise be sent literally.
 fn check_secret_placeholders(field: &str, text: &str) -> Result<(), Rejection> {
     if has_malformed_reference(text) {
-        // Not repeated: there may be a password beside it.
+        // Do not echo the text: it may contain a password.
         return Err(invalid(field, "what is in braces names no secret: one is written as {{ secrets.NAME }}"));
     }
     Ok(())
 }
 
-/// What can be said of a command without a look at the node that will run it.
+/// Validates a command, as far as that is possible without knowing the node that will run it.
 fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     let Some(program) = exec.argv.first().filter(|program| !program.is_empty()) else {
         return Err(invalid("target.exec.argv", "there is no program to run"));
@@ -272,7 +272,7 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// What a node may be called for tasks to find it by.
+/// Validates the labels by which tasks select a node.
 pub fn check_node_labels(labels: &Labels) -> Result<(), Rejection> {
     check_labels("labels", labels)?;
     if labels.contains_key(NODE_LABEL) {

@@ -1,4 +1,4 @@
-//! The signal that a node is to drain: parts that serve start nothing more, finish what they have, and end.
+//! The signal that tells a node's components to drain: start no new work, finish the current work, and return.
 
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use tokio::sync::watch;
 enum Stage {
     Serving,
     Draining,
-    /// What has not ended by itself is to end within this time.
+    /// Remaining work must stop within this time.
     Stopping(Duration),
 }
 
+/// Receives the signal.
 #[derive(Clone)]
 pub(crate) struct Drain(watch::Receiver<Stage>);
 
-/// Gives the signal. Dropping it does too, since then nobody is left who could.
+/// Sends the signal. Dropping it also starts the drain.
 pub(crate) struct Drainer(watch::Sender<Stage>);
 
 pub(crate) fn channel() -> (Drainer, Drain) {
@@ -34,18 +35,18 @@ impl Drainer {
 }
 
 impl Drain {
-    /// Ends once the node drains.
+    /// Waits until the node drains.
     pub async fn requested(&mut self) {
-        // An error says that the drainer is gone, which means the same.
+        // An error means that the sender was dropped, which also starts the drain.
         let _ = self.0.wait_for(|stage| !matches!(stage, Stage::Serving)).await;
     }
 
-    /// Ends when the node waits no longer for what has not ended by itself, and says how long that still has.
+    /// Waits until the node stops waiting for work to finish by itself, and returns the grace period that remains.
     pub async fn stop_requested(&mut self) -> Duration {
         let result = self.0.wait_for(|stage| matches!(stage, Stage::Stopping(_))).await.map(|stage| *stage);
         match result {
             Ok(Stage::Stopping(within)) => within,
-            // Nobody is left to say so.
+            // The sender was dropped, so the request can never come.
             _ => std::future::pending().await,
         }
     }

@@ -1,12 +1,13 @@
-//! Why something was not done: a stable code with its message, whatever went wrong where.
+//! The error type of service operations: a stable code and a message, whichever layer failed.
 
 use campanile_model::{Code, Rejection};
 use campanile_raft::{MembershipError, ProposeError, ReadError};
 use campanile_store::StoreError;
 
+/// The result of a service operation.
 pub type ServiceResult<T> = Result<T, ServiceError>;
 
-/// A refused or failed request.
+/// A rejected or failed request.
 #[derive(Clone, Debug)]
 pub struct ServiceError(pub Rejection);
 
@@ -19,7 +20,7 @@ impl ServiceError {
         Self(Rejection::new(code, message).with_field(field))
     }
 
-    /// What is wrong and with which field, for answers to a part of a request.
+    /// Formats the field and message as one string, for the response to one item of a batch.
     pub fn detail(self) -> String {
         let Rejection { message, field, .. } = self.0;
         match field {

@@ -1,11 +1,11 @@
-//! The pages of `docs/errors/`, built in so that every node can serve them.
+//! The Markdown pages that explain error codes, embedded so that every node can serve them.
 
 use campanile_model::Code;
 
 /// Maps each code to its page; a code without a page does not compile.
 macro_rules! pages {
     ($($code:ident => $file:literal),* $(,)?) => {
-        /// The Markdown page that explains a code.
+        /// Returns the Markdown page that explains a code.
         pub fn page(code: Code) -> &'static str {
             match code {
                 $(Code::$code => include_str!(concat!("../../docs/errors/", $file, ".md")),)*

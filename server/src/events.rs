@@ -1,7 +1,7 @@
-//! What has happened to runs lately, in the order of the log, for those who follow it.
+//! A buffer of recent run events in log order, for subscribers to the event stream.
 //!
-//! Every node has the same events under the same ids, as far back as it remembers. It keeps them in memory only: who asks for
-//! more has to read the runs themselves, and follow from there.
+//! Every node has the same events under the same ids, as far back as its buffer goes. Events are kept in memory only: a
+//! subscriber that needs older ones must list the runs, and subscribe from there.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,42 +12,43 @@ use campanile_seam::{knob, probe_fill};
 use campanile_store::{Effect, RunChange};
 use tokio::sync::watch;
 
-/// Batches of effects that may wait; beyond that there is a gap.
+/// Batches of effects that may be queued. An overflow causes a gap in the events.
 pub const EFFECTS: usize = 4096;
-/// Events kept: some 48 bytes each.
+/// Maximum buffered events, of about 48 bytes each.
 const MAX_EVENTS: usize = 65_536;
 
-/// What of the log they are made of.
+/// Returns whether an effect produces an event.
 pub fn is_relevant(effect: &Effect) -> bool {
     matches!(effect, Effect::RunChanged(_))
 }
 
-/// The latest events of this node. Clones are the same.
+/// This node's recent run events. Clones share the buffer.
 #[derive(Clone)]
 pub struct RunEvents {
     buffer: Arc<Mutex<Buffer>>,
-    /// The index of the log up to which they were taken in: they go further if there were none since.
+    /// The log index of the last effects that were processed. The buffer is current beyond it if no event has happened
+    /// since.
     processed_index: Arc<watch::Sender<u64>>,
 }
 
 struct Buffer {
     events: VecDeque<(EventId, RunChange)>,
-    /// Every event after this one is known.
+    /// The buffer has every event after this id.
     complete_after: EventId,
-    /// How far those who follow the log were told of them.
+    /// The position of the effect subscription in the log.
     cursor: Cursor,
     closed: bool,
 }
 
-/// Events are asked for that this node does not have any more.
+/// The error for a request for events that are no longer buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventsGone {
-    /// It has those after this one.
+    /// The buffer has every event after this id.
     pub complete_after: EventId,
 }
 
 impl RunEvents {
-    /// Knows nothing of what was before `index`.
+    /// Creates an empty buffer that starts after the log index `index`.
     pub fn new(index: u64) -> Self {
         let complete_after = EventId::last_of(index);
         let buffer = Buffer { events: VecDeque::new(), complete_after, cursor: Cursor::default(), closed: false };
@@ -58,7 +59,7 @@ impl RunEvents {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the log for as long as the node runs.
+    /// Fills the buffer from the log's effects for as long as the node runs.
     pub async fn run(self, mut effects: EffectStream) {
         self.buffer().cursor = effects.cursor().clone();
         self.processed_index.send_modify(|_| {});
@@ -80,7 +81,7 @@ impl RunEvents {
         }
     }
 
-    /// The last event there is, or the place before the first one.
+    /// Returns the id up to which the buffer is current. A subscriber that starts there gets only new events.
     pub fn last(&self) -> EventId {
         let processed = *self.processed_index.borrow();
         EventId::last_of(self.current_index(processed))
@@ -90,7 +91,7 @@ impl RunEvents {
         self.buffer().cursor.current_index(processed)
     }
 
-    /// Events after one, at most so many.
+    /// Returns up to `max` events after `id`.
     pub fn after(&self, id: EventId, max: usize) -> Result<Vec<(EventId, RunChange)>, EventsGone> {
         let buffer = self.buffer();
         if id < buffer.complete_after {
@@ -100,13 +101,13 @@ impl RunEvents {
         Ok(buffer.events.range(from..).take(max).copied().collect())
     }
 
-    /// Waits until there may be something new.
+    /// Waits until there may be events after the log index `since`, or the buffer is closed.
     pub async fn changed(&self, since: u64) {
         let mut processed = self.processed_index.subscribe();
         let _ = processed.wait_for(|index| self.current_index(*index) > since || self.is_closed()).await;
     }
 
-    /// Those who wait go, for good.
+    /// Closes the buffer permanently, and wakes all subscribers.
     pub fn close(&self) {
         self.buffer().closed = true;
         self.processed_index.send_modify(|_| {});
@@ -118,7 +119,7 @@ impl RunEvents {
 }
 
 impl Buffer {
-    /// Some were missed, up to this index.
+    /// Clears the buffer after events up to this index were missed.
     fn reset(&mut self, until: u64) {
         self.events.clear();
         self.complete_after = EventId::last_of(until);

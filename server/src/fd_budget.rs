@@ -1,32 +1,32 @@
-//! How many connections a node has open at most. They are files to the system, and a process may have so many: where callers
-//! or receivers take all of them, a database cannot open its own, and that ends the node.
+//! Divides the process's file descriptors among a node's connections. If callers or webhook receivers used them all, a
+//! database could not open its files, which stops the node.
 //!
-//! It never changes what the process may: that is its owner's affair. `campanile serve` asks the system for more.
+//! This module never changes the process's limit: that is up to the embedding program. `campanile serve` raises it.
 
-/// API connections of one node, where there are files for them. Then those give way that ask for nothing; when there is
-/// none, further ones wait in the listener's backlog.
+/// Maximum API connections per node, if there are enough descriptors. At the limit idle connections are evicted. If
+/// none is idle, new ones wait in the listener's backlog.
 const MAX_API_CONNECTIONS: usize = 16_384;
-/// Files for databases, other nodes, and whatever else a node needs to go on.
+/// Descriptors reserved for the databases, peer connections and other essentials.
 const RESERVED: usize = 1536;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     pub api: usize,
-    /// Webhooks in flight at once, in all and to one host.
+    /// Webhooks in flight, in total and per host.
     pub webhooks: usize,
     pub webhooks_per_host: usize,
-    /// With so many to receivers none is kept for the next webhook.
+    /// Once this many connections to receivers are open, new ones are not kept alive.
     pub webhooks_open: usize,
 }
 
 impl ConnectionLimits {
-    /// What is wanted, or else what so many files have room for.
+    /// Returns the requested limits, reduced if they do not fit in `files` descriptors.
     pub fn within(files: usize, webhooks: usize, webhooks_per_host: usize) -> Self {
         let available = files - RESERVED.min(files / 8 * 5);
         let (requested, webhooks) = (webhooks, webhooks.min(available / 4));
-        // One slow host does not hold up all others then, either.
+        // With a reduced total, one slow host must still not block all others.
         let per_host = if webhooks < requested { webhooks.div_ceil(2) } else { webhooks_per_host };
-        // As many again may be kept after their answers.
+        // Allow for as many idle webhook connections as there are in flight.
         let api = MAX_API_CONNECTIONS.min(available - 2 * webhooks);
         if webhooks < requested || api < MAX_API_CONNECTIONS {
             tracing::warn!(
@@ -53,7 +53,7 @@ mod tests {
     fn connections_leave_files_for_the_rest() {
         let limits_for = |files| {
             let limits = ConnectionLimits::within(files, 1024, 512);
-            // All webhooks in flight may have new connections beside those that are kept.
+            // Every webhook in flight may open a new connection in addition to the idle ones.
             assert!(limits.api + limits.webhooks + limits.webhooks_open + RESERVED.min(files / 2) <= files, "{files}");
             (limits.api, limits.webhooks, limits.webhooks_per_host)
         };

@@ -1,4 +1,4 @@
-//! The gauges of a node, which are set by looking, and the one look that matters to writers: whether the disk has room.
+//! Updates a node's gauges by polling, and tracks whether the disk is too full for writes.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use campanile_store::engine::Disk;
 use crate::metrics::Metrics;
 use crate::service::{TIME_AHEAD_TOLERANCE, time_ahead};
 
-/// Queues that have gauges of their own: a cluster can have more than a collector of metrics should.
+/// Maximum queues with their own gauges. A cluster can have more queues than a metrics collector should store.
 const MAX_QUEUES: usize = 1000;
-/// Of namespaces, those with the most tasks.
+/// Maximum namespaces with their own gauges. Those with the most tasks are chosen.
 const MAX_NAMESPACES: usize = 100;
-/// How often gauges are refreshed and the disk's space is looked at.
+/// How often the gauges and the disk's free space are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps gauges current, and refuses writes while the disk is nearly full.
@@ -38,8 +38,8 @@ pub async fn watch(
         let ahead = time_ahead(&status, view.time(), clock.now());
         metrics.time_ahead_seconds.set(ahead.0 as f64 / 1000.0);
         let is_frozen = ahead > TIME_AHEAD_TOLERANCE;
-        // A leader that has lost its majority conducts until it hears of another, and one whose clock stands does, too. Neither
-        // fires.
+        // A leader keeps its scheduler running after it loses its majority (until it learns of another leader) and
+        // while log time is frozen. It fires nothing in either case.
         let leads = status.leader == Some(node) && replica.leadership().borrow().ready;
         metrics.scheduler_active.set(i64::from(leads && !is_frozen));
         match (was_frozen, is_frozen) {

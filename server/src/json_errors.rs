@@ -1,10 +1,10 @@
-//! Why a body is not taken, in words for people: what is wrong, where, and what would be right. serde says it in those of our
-//! types.
+//! Turns JSON errors into messages for users: what is wrong, where, and what is expected. serde's own messages name
+//! Rust types.
 
 use campanile_model::json::InvalidJson;
 use campanile_model::{Code, Rejection};
 
-/// Why a body is not read at all.
+/// Builds the rejection for a body that is not acceptable JSON.
 pub fn invalid_json(error: InvalidJson) -> Rejection {
     match &error {
         InvalidJson::NotJson(why) => Rejection::new(Code::MalformedJson, format!("body is not JSON: {why}")),
@@ -16,12 +16,12 @@ pub fn invalid_json(error: InvalidJson) -> Rejection {
     }
 }
 
-/// Why a body that is JSON is not what was asked for.
+/// Builds the rejection for valid JSON that does not match the expected type.
 pub fn invalid_body(error: serde_path_to_error::Error<serde_json::Error>) -> Rejection {
     let message = humanize(&error.inner().to_string());
     let code = match message.as_str() {
         text if text.starts_with("unknown field") => Code::UnknownField,
-        // A number that its type cannot have is beyond the limit, too.
+        // A number that overflows its type is also over the limit.
         text if text.starts_with("invalid value: integer") => Code::LimitExceeded,
         _ => Code::InvalidField,
     };
@@ -39,7 +39,7 @@ pub fn invalid_body(error: serde_path_to_error::Error<serde_json::Error>) -> Rej
     }
 }
 
-/// serde's message without the names of our types, and in the words of JSON.
+/// Rewrites a serde message in JSON terms, without the names of Rust types.
 pub fn humanize(message: &str) -> String {
     let message = message.replacen(": map,", ": object,", 1).replacen(": sequence,", ": list,", 1);
     let message = message.replacen("unknown variant", "unknown word", 1);
@@ -61,7 +61,7 @@ pub fn humanize(message: &str) -> String {
         ("struct Retention", "an object with runs and age"),
         ("i8", "a whole number from -100 to 100"),
         ("i32", "a whole number"),
-        // Each field has bounds of its own.
+        // Each field has its own bounds.
         ("u32", "a whole number that is neither negative nor too large"),
         ("u64", "a whole number that is neither negative nor too large"),
         ("f64", "a number"),
@@ -72,7 +72,7 @@ pub fn humanize(message: &str) -> String {
         ("a map", "an object"),
     ];
     let replacement = TYPES.iter().find_map(|(name, words)| Some((message.strip_suffix(name)?, words)));
-    // In other requests than a task's there are other types.
+    // Fall back to "an object" for the types of other requests.
     let replacement = replacement.or_else(|| Some((message.rsplit_once(' ')?.0.strip_suffix("struct")?, &"an object")));
     replacement.map_or_else(|| message.to_owned(), |(before, words)| format!("{before}{words}"))
 }

@@ -1,7 +1,7 @@
-//! A node of Campanile: HTTP API, conductor, dispatcher, and the embeddable [`Node`].
+//! A Campanile node: the HTTP API, the scheduler, the dispatcher, and the embeddable [`Node`].
 //!
-//! This is the only crate that knows HTTP's outside face and what a webhook is. What it writes it proposes to the log
-//! through `raft`; what it reads comes from a `store` view; when anything is due it asks `timer`.
+//! This is the only crate that serves the HTTP API and sends webhooks. It writes by proposing to the log through
+//! `raft`, reads from `store` views, and computes due times with `timer`.
 
 mod api;
 mod auth;
@@ -46,8 +46,7 @@ pub use node::{Node, NodeConfig, NodeError};
 pub use service::run_view;
 pub use vault::{Vault, VaultError, VaultKeys};
 
-/// What the API would refuse about a task's name and definition, without asking a cluster. `now` is when it would be
-/// put.
+/// Validates a task's name and definition as the API would, without a cluster. `now` is the time of the intended write.
 pub fn check_definition(
     name: &str,
     spec: &campanile_model::TaskSpec,
@@ -57,34 +56,34 @@ pub fn check_definition(
     definition::check(spec, now)
 }
 
-/// Hides the secrets of a definition, as answers do.
+/// Redacts a definition's secrets, as API responses do.
 pub fn hide_secrets(spec: &mut campanile_model::TaskSpec) {
     redact::redact(spec, campanile_model::Level::NEWEST);
 }
 
-/// What spreads a task's jitter and the `~` of its cron expressions, for as long as it has its name.
+/// Returns the seed for a task's jitter and for `~` in its cron expressions. It depends only on the task's name.
 pub fn spread_of(task: &campanile_model::TaskName) -> u64 {
     prepare::spread_of(task)
 }
 
-/// A definition from a file's JSON. A refusal names the field; limits are not checked.
+/// Parses a definition from a file's JSON. A rejection names the field. Limits are not checked.
 pub fn parse_definition(
     fields: campanile_model::json::Fields<'_>,
 ) -> Result<campanile_model::TaskSpec, campanile_model::Rejection> {
     definition::parse(fields)
 }
 
-/// Whether a node may say this of itself ([`NodeConfig::labels`]), or why not.
+/// Validates a node's labels ([`NodeConfig::labels`]).
 pub fn check_node_labels(labels: &campanile_model::Labels) -> Result<(), campanile_model::Rejection> {
     definition::check_node_labels(labels)
 }
 
-/// Whether this is a secret to sign webhooks with, or why not.
+/// Validates a webhook signing secret.
 pub fn check_webhook_secret(secret: &str) -> Result<(), &'static str> {
     redact::signing_key(secret).map(drop)
 }
 
-/// The OpenAPI document of this build, as it is served: what there is to ask for.
+/// Returns the OpenAPI document that this build serves.
 pub fn openapi() -> serde_json::Result<serde_json::Value> {
     api::openapi::build_document()
 }

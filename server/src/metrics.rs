@@ -1,4 +1,4 @@
-//! What `/metrics` shows. One registry per node, nothing global, because many nodes may live in one process.
+//! The metrics that `/metrics` exports. Each node has its own registry, because one process may run many nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -57,14 +57,14 @@ impl EncodeLabelValue for Text {
     }
 }
 
-/// Gauges that differ in a single label with any text.
+/// A family of gauges with one free-text label.
 struct TextGauges {
     label: &'static str,
     family: Family<[(&'static str, Text); 1], Gauge>,
 }
 
 impl TextGauges {
-    /// Shows these label values with `value`, and no others.
+    /// Replaces the family with one gauge per label value, each set to `value`.
     fn replace(&self, texts: impl IntoIterator<Item = String>, value: bool) {
         self.family.clear();
         for text in texts {
@@ -294,7 +294,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The OpenMetrics text, with what the replica counts and how each of its databases does.
+    /// Renders the OpenMetrics text, including the Raft counters and each database's statistics.
     pub fn render(
         &self,
         raft: &campanile_raft::metrics::Metrics,
@@ -314,7 +314,7 @@ impl Metrics {
             let _ = writeln!(text, "{name}_bucket{{le=\"{bound}\"}} {below}");
         }
         let _ = writeln!(text, "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {sum}\n{name}_count {count}");
-        // All lines of a name stand together, as the format wants it.
+        // The format requires all samples of a metric to be adjacent.
         let mut statistics: BTreeMap<&str, (&str, String)> = BTreeMap::new();
         for (database, statistic) in
             databases.iter().flat_map(|(name, list)| list.iter().map(move |statistic| (name, statistic)))
@@ -331,7 +331,7 @@ impl Metrics {
         text
     }
 
-    /// What the replica on `node` says of itself, and as leader of the others.
+    /// Sets the Raft gauges from the replica's status. A leader also exports each other node's lag.
     pub fn set_status(&self, node: NodeId, status: &Status) {
         self.leader.set(status.leader.map_or(0, |leader| leader.0 as i64));
         self.term.set(status.term as i64);
@@ -340,7 +340,7 @@ impl Metrics {
         self.applied.set(status.applied as i64);
         self.snapshot.set(status.snapshot as i64);
         self.purged.set(status.purged as i64);
-        // Members come and go, and only a leader knows.
+        // Clear first: membership changes, and only a leader knows the lags.
         self.replication_lag.clear();
         for other in status.nodes.iter().filter(|other| other.id != node) {
             if let Some(lag) = other.lag {
@@ -375,21 +375,21 @@ impl Metrics {
         self.issuer_keys_missing.replace(issuers, true);
     }
 
-    /// What this node asks for and lets through, and whether webhooks are kept from the credentials of machines.
+    /// Exports a summary of the security settings, and whether webhooks are blocked from the cloud metadata service.
     pub fn set_security(&self, summary: String, blocks_metadata: bool) {
         self.egress_protected.replace([summary], blocks_metadata);
     }
 
-    /// By what this node's commands are limited.
+    /// Exports how this node limits its commands' resources.
     pub fn set_command_isolation(&self, isolation: &Isolation) {
         self.commands_in_cgroups.replace([isolation.to_string()], isolation.enforces_limits);
     }
 
-    /// Queues come and go; those that are not among `queues` are not shown.
+    /// Replaces the queue gauges, dropping those of queues that are not in `queues`.
     pub fn set_queues(&self, queues: Vec<(String, String, Queue)>) {
         self.queue_waiting.clear();
         self.queue_claimed.clear();
-        // What waits for one worker alone comes and goes.
+        // Skip the private queues of workers, which are short-lived.
         for (namespace, queue, row) in queues.into_iter().filter(|(_, queue, _)| parse_private_queue(queue).is_none()) {
             let labels = QueueLabels { namespace, queue };
             self.queue_waiting.get_or_create(&labels).set(row.waiting as i64);
@@ -397,7 +397,7 @@ impl Metrics {
         }
     }
 
-    /// How much these have. Those that are not among them are not shown.
+    /// Replaces the namespace gauges, dropping those of namespaces that are not in `namespaces`.
     pub fn set_namespaces(&self, namespaces: impl Iterator<Item = (String, Counts)>) {
         self.namespace_tasks.clear();
         self.namespace_live_runs.clear();

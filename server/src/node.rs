@@ -1,5 +1,5 @@
-//! A node, embeddable: started on a disk and a clock, it replicates, answers, conducts when it leads, and delivers.
-//! Nothing here is global, so many nodes may live in one process.
+//! An embeddable node. Given a disk and a clock, it replicates the log, serves the API, delivers webhooks, and
+//! schedules while it is the leader. It has no global state, so one process may run many nodes.
 
 mod shutdown;
 
@@ -42,62 +42,65 @@ use crate::vault::Vault;
 use crate::waiters::{self, Waiters};
 use shutdown::{await_peer_status, await_peer_work, is_cluster_stopping, transfer_leadership};
 
-/// Threads for consensus, with the wheel, and for deliveries: neither is held up by the other, nor by requests.
+/// Consensus (with the scheduler) and deliveries have separate thread pools, so that neither delays the other, and
+/// requests delay neither.
 const CONSENSUS_THREADS: usize = 4;
 const DELIVERY_THREADS: usize = 16;
-/// For long lists and digests, behind all others: whatever has to be on time goes before them.
+/// Low-priority threads for long lists and digests, so that time-critical work runs first.
 const SCAN_THREADS: usize = 4;
 const INSECURE_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
-/// Between two looks at whether a node that starts can take writes.
+/// How often a starting node checks whether it can accept writes.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Everything a node is told.
+/// A node's configuration.
 #[derive(Clone)]
 pub struct NodeConfig {
-    /// Address the HTTP API listens on. Without one, only this process has it: see [`Node::router`].
+    /// The address that the HTTP API listens on. If `None`, the API is only available in this process: see
+    /// [`Node::router`].
     pub listen: Option<String>,
     pub replica: ReplicaConfig,
     /// Overdue timers handled per second once a leader takes over.
     pub catch_up_rate: u32,
-    /// How much of the webhooks it delivers, beside the other nodes; 100 is usual.
+    /// This node's share of webhook deliveries, relative to the other nodes. The default is 100.
     pub delivery_weight: u16,
-    /// Webhooks in flight at once, in all and to one host.
+    /// Maximum webhooks in flight, in total and per host.
     pub http_connections: usize,
     pub http_connections_per_host: usize,
     /// Signs webhooks whose target has no secret of its own.
     pub webhook_secret: Option<String>,
-    /// What the API shows of itself (HTTPS). Without it, it speaks HTTP.
+    /// The API's TLS certificate. If `None`, the API uses plain HTTP.
     pub tls: Option<Tls>,
-    /// Anyone who reaches it may do everything, and somebody has insisted on that: it says so again and again.
+    /// Whether the operator accepts that the node is reachable without authentication or TLS. The node then logs a
+    /// warning every hour.
     pub insecure: bool,
-    /// Tokens by which callers are known, beside those in the log. Without this nobody is asked who he is, and everybody may do
-    /// everything.
+    /// Tokens that authenticate callers, in addition to those stored in the log. If `None`, authentication is off and
+    /// every caller has full access.
     pub access: Option<FileTokens>,
-    /// Who else vouches for callers.
+    /// The OIDC issuers whose tokens are also accepted.
     pub issuers: Issuers,
-    /// Seals secrets before they are written, and opens them when they are used.
+    /// Encrypts secrets before they are written, and decrypts them for use.
     pub vault: Vault,
-    /// Where webhooks may go, and how.
+    /// The networks that webhooks may reach. `egress` has their proxy and TLS settings.
     pub networks: Networks,
     pub egress: Egress,
-    /// How long it is remembered who has done what.
+    /// How long audit rows are kept.
     pub audit_kept: Millis,
-    /// Requests of one caller that it answers in a second: all, where nothing is said.
+    /// Maximum requests per second from one caller. `None` means no limit.
     pub requests_per_caller: Option<u32>,
-    /// The reverse proxies whose `X-Forwarded-For` is believed.
+    /// The reverse proxies whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// What it is, for tasks that are done by every node with some label. Which one it is, it says by itself.
+    /// The node's labels, which tasks use to select nodes. The label with the node's id is added automatically.
     pub labels: Labels,
-    /// Programs that it runs for tasks. None, by default.
+    /// The commands that this node may run for tasks. By default it runs none.
     pub commands: Option<CommandsConfig>,
-    /// Functions that it calls for tasks.
+    /// The in-process functions that this node calls for tasks.
     pub handlers: Handlers,
-    /// Writes are refused while the disk has less free than this.
+    /// Writes are rejected while the disk has fewer free bytes than this.
     pub min_free_disk_bytes: u64,
 }
 
 impl NodeConfig {
-    /// Who reaches its ports, and how they are guarded.
+    /// Returns the listen addresses and their security settings.
     pub fn ports(&self) -> Ports<'_> {
         Ports {
             api: self.listen.as_deref(),
@@ -108,7 +111,7 @@ impl NodeConfig {
         }
     }
 
-    /// Defaults for everything that has one, as `campanile serve` has them.
+    /// Returns a configuration with the same defaults as `campanile serve`.
     pub fn new(replica: ReplicaConfig) -> Self {
         Self {
             listen: None,
@@ -146,7 +149,7 @@ pub enum NodeError {
     Threads(std::io::Error),
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The node must not go on: its disk failed, or a part of it did.
+    /// The node must stop, because its disk or one of its components failed.
     #[error(transparent)]
     Failed(#[from] Failure),
     #[error("this node was removed from the cluster, for good; start another one under a new id")]
@@ -160,7 +163,7 @@ pub struct Node {
     access: Auth,
     metrics: Arc<Metrics>,
     local_router: LocalRouter,
-    /// Of the dispatcher, and then of the API.
+    /// The drain signals. The executor and the dispatcher drain first, then the API.
     drain_dispatcher: Drainer,
     drain_executor: Drainer,
     drain_api: Drainer,
@@ -171,15 +174,16 @@ pub struct Node {
     dispatcher_ended: oneshot::Receiver<()>,
     executor_ended: oneshot::Receiver<()>,
     server_ended: Option<oneshot::Receiver<()>>,
-    /// Dropped last, when nothing else of the node is left.
+    /// Declared last, so that it is dropped after the rest of the node.
     _threads: [ThreadPool; 3],
 }
 
 impl Node {
-    /// Starts a node on its disk. Returns once it listens; it may still have no leader. Requests are answered on the
-    /// caller's threads.
+    /// Starts a node on its disk. Returns once the node listens, possibly before there is a leader. Requests are served
+    /// on the caller's threads.
     ///
-    /// Boxed, like [`Node::shutdown`]: each crate that awaits an `async fn` compiles it again, with all that it starts.
+    /// The future is boxed, like that of [`Node::shutdown`]. Otherwise each crate that awaits it would compile it
+    /// again, with everything that it starts.
     pub fn start(config: NodeConfig, disk: Arc<dyn Disk>, clock: Clock) -> BoxFuture<'static, Result<Self, NodeError>> {
         Box::pin(Self::start_components(config, disk, clock))
     }
@@ -232,12 +236,13 @@ impl Node {
                 };
                 tokio::select! {
                     biased;
-                    // Nobody waits here any more: who follows it would ask again and again.
+                    // Fail instead of returning no output, or a client that follows the output would poll in a tight
+                    // loop.
                     () = logs.closed() => Err("it is shutting down".to_owned()),
                     log = read_local_output(node, &logs, run, attempt, from, wait) => Ok(RunQueryReply { log, blocked_by: None }),
                 }
             };
-            // It may be much: consensus is not to wait until it is put together.
+            // The reply may be large, so build it off the consensus threads.
             Box::pin(async move { api_threads.run(reply).await.unwrap_or_else(|error| Err(error.to_string())) })
         });
 
@@ -293,7 +298,7 @@ impl Node {
             });
         }
 
-        // Subscribed before the service looks how far the log has come: so no event falls between the two.
+        // Subscribe before the service reads the applied index, so that no event is missed in between.
         let changes =
             replica.subscribe("the events of runs", knob!(EventEffects, events::EFFECTS), events::is_relevant);
         let service = Service::new(
@@ -345,7 +350,7 @@ impl Node {
         });
         let ReplicaConfig { api_advertise, cluster, .. } = &config.replica;
         let own_names = config.listen.iter().chain([api_advertise]).chain(cluster.get(&node));
-        // A machine on its network reaches one that listens there, with any name.
+        // Only a loopback listener restricts host names. Other machines may reach a public one under any name.
         let names = address.is_some_and(|address| address.ip().is_loopback()).then(|| own_names.cloned().collect());
         let state = ApiState {
             service,
@@ -388,28 +393,30 @@ impl Node {
         })
     }
 
-    /// Returns a function that tells the node which of its files cannot be used, for its metrics.
+    /// Returns a function with which the caller reports unusable configuration files, for the node's metrics.
     pub fn unusable_files_reporter(&self) -> impl Fn(Vec<String>) + Send + use<> {
         let metrics = self.metrics.clone();
         move |files| metrics.set_unusable_files(files)
     }
 
-    /// The address the API listens on, if it does, with the port the system chose.
+    /// Returns the address that the API listens on, if any, with the port that the system chose.
     pub fn api_address(&self) -> Option<SocketAddr> {
         self.api
     }
 
-    /// The HTTP API for this process. It may outlive the node, and answers then that the node has shut down.
+    /// Returns the HTTP API as an in-process router. It may outlive the node, and then responds that the node has shut
+    /// down.
     pub fn router(&self) -> Router {
         self.local_router.router()
     }
 
-    /// The same for the node's owner: he is not asked who he is.
+    /// Like [`Node::router`], but without authentication, for the program that embeds the node.
     pub fn own_router(&self) -> Router {
         self.local_router.router().layer(Extension(Principal::cluster()))
     }
 
-    /// Ends when the node can take writes and the cluster counts on it, or when that will never be.
+    /// Waits until the node can accept writes and is registered in the cluster. Fails if the node fails or has been
+    /// removed.
     pub async fn ready(&self) -> Result<(), NodeError> {
         let mut leadership = self.replica.leadership();
         let ready = async {
@@ -435,17 +442,17 @@ impl Node {
         &self.replica
     }
 
-    /// Ends when the node cannot go on.
+    /// Waits until the node fails, and returns the reason.
     pub async fn failed(&self) -> NodeError {
         self.replica.failed().await.into()
     }
 
-    /// Drains and stops: leadership and shards go to other nodes, what this one has been given to do gets `within` to end.
-    /// Commands and handlers that still run in the last part of that are asked to.
-    /// Requests are answered until then, so that clients have time to notice that the node is not ready.
+    /// Drains and stops the node. Leadership and shards move to other nodes, and current work gets `within` to finish.
+    /// Commands and handlers that still run in the last part of that time are asked to stop. Requests are served until
+    /// then, so that clients have time to notice that the node is not ready.
     ///
-    /// Ends at once with what is fatal, if anything is meanwhile: a node without consensus neither votes nor records
-    /// outcomes, and the sooner it is started again the sooner there may be a majority.
+    /// Returns immediately if a fatal error occurs meanwhile. A node without consensus can neither vote nor record
+    /// outcomes, and a quick restart may restore the majority sooner.
     pub fn shutdown(self, within: Duration) -> BoxFuture<'static, Result<(), NodeError>> {
         Box::pin(self.stop_components(within))
     }
@@ -458,12 +465,12 @@ impl Node {
         let (server_ended, access) = (self.server_ended, self.access);
         replica.supervisor().begin_shutdown();
         draining.store(true, Ordering::Relaxed);
-        // Workers ask elsewhere.
+        // Send waiting workers to other nodes.
         waiters.close();
         events.close();
         replica.drain();
         let drained = async {
-            // Before anything else, so that what it runs has the longest time to end.
+            // First, so that running commands and handlers get the most time to finish.
             drain_executor.drain();
             await_peer_status(&replica).await;
             transfer_leadership(&replica).await;
@@ -474,20 +481,20 @@ impl Node {
             });
             let grace = (within / 3).min(limits::STOP_WITHIN.to_std());
             if seam::timeout(within - grace, ended.as_mut()).await.is_none() {
-                // The log has to hear of it, too.
+                // Leave a tenth of the grace period for committing the outcomes.
                 drain_executor.stop_within(grace / 10 * 9);
                 if seam::timeout(grace, ended).await.is_none() {
                     tracing::warn!(after = ?within, "attempts were left behind; they will be repeated");
                 }
             }
-            // Who follows what a command prints would keep this node, and the command, for as long as it waits.
+            // Otherwise a client that follows a command's output would delay the shutdown for as long as it waits.
             logs.close();
             drain_api.drain();
             if let Some(ended) = server_ended {
                 let _ = ended.await;
             }
             access.flush_on_shutdown(&replica).await;
-            // It may have been elected while it drained.
+            // The node may have been elected while it drained.
             if !is_cluster_stopping(&replica) {
                 transfer_leadership(&replica).await;
             }
@@ -511,7 +518,7 @@ async fn listen(address: &str) -> Result<(seam::Listener, SocketAddr), NodeError
     Ok((listener, address))
 }
 
-/// Where others reach an API that listens there. One on all addresses is on the host by which the other nodes know this one.
+/// Returns the API address to advertise. An API on the unspecified address uses the host by which peers know this node.
 fn advertised_address(address: SocketAddr, config: &NodeConfig) -> String {
     let replica = &config.replica;
     let peer = replica.cluster.get(&replica.node).unwrap_or(&replica.peer_listen);
@@ -523,7 +530,7 @@ fn advertised_address(address: SocketAddr, config: &NodeConfig) -> String {
     }
 }
 
-/// Starts a part of the node; its error ends the whole. What is returned is over when the part is.
+/// Starts a component whose error stops the node. The returned channel completes when the component ends.
 fn start(
     threads: &Threads,
     supervisor: &Supervisor,

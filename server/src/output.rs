@@ -1,7 +1,8 @@
-//! What commands print: kept by the node that ran them, the beginning and the end of it, in the order in which it came.
+//! Captured output of commands. The node that ran a command keeps the beginning and the end of its output, in order of
+//! arrival.
 //!
-//! It is no part of the replicated state. While a command runs it can be followed; then it is a file, until newer ones need
-//! its room.
+//! Output is not part of the replicated state. It can be followed while the command runs. Afterwards it is a file,
+//! until newer files evict it.
 
 mod files;
 mod redact;
@@ -23,25 +24,25 @@ use tokio::sync::watch;
 use files::OutputFiles;
 use redact::Redactor;
 
-/// Pieces of one stream that follow each other are joined up to this length.
+/// Consecutive chunks of one stream are merged up to this length.
 const MAX_MERGED_BYTES: usize = 4 << 10;
 
-/// A piece of what was printed.
+/// A chunk of output.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Chunk {
-    /// Counts all that came, from 0; a gap says that something was left out.
+    /// Sequence number, starting at 0. A gap means that chunks were dropped.
     pub number: u64,
     pub stream: Stream,
     pub bytes: Vec<u8>,
 }
 
-/// What an attempt has printed so far.
+/// The output of an attempt so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Log {
     pub attempt: u32,
     pub ended: bool,
     chunks: VecDeque<Chunk>,
-    /// Of these the first are never left out.
+    /// Chunks numbered below this are never dropped.
     head: u64,
     bytes: usize,
     next: u64,
@@ -52,7 +53,7 @@ impl Versioned for Log {
 }
 
 impl Log {
-    /// Pieces before `read` stay as they are: somebody has read them.
+    /// Appends output. Chunks numbered below `read` have been read, so they are never extended.
     fn add(&mut self, stream: Stream, bytes: &[u8], read: u64) {
         let fits = |last: &&mut Chunk| {
             last.number >= read && last.stream == stream && last.bytes.len() + bytes.len() <= MAX_MERGED_BYTES
@@ -72,7 +73,7 @@ impl Log {
         }
     }
 
-    /// Whole pieces go: the last bytes are all there, and a little more.
+    /// Drops whole chunks between the head and the tail. The tail may stay slightly above its limit.
     fn drop_middle(&mut self) {
         let head = self.chunks.iter().take_while(|chunk| chunk.number < self.head);
         let (index, head_bytes) = head.fold((0, 0), |(count, bytes), chunk| (count + 1, bytes + chunk.bytes.len()));
@@ -84,7 +85,7 @@ impl Log {
         }
     }
 
-    /// From this piece on.
+    /// Iterates over the chunks from `number` on.
     pub fn chunks_from(&self, number: u64) -> impl Iterator<Item = &Chunk> {
         self.chunks.iter().filter(move |chunk| chunk.number >= number)
     }
@@ -94,13 +95,13 @@ impl Log {
     }
 }
 
-/// A log that grows.
+/// The output of a command that is still running.
 pub struct LiveLog {
     log: Mutex<Log>,
     redactor: Mutex<Redactor>,
-    /// Pieces before this one have been read.
+    /// Chunks numbered below this have been read.
     read: AtomicU64,
-    /// How much has come.
+    /// Incremented on every change, to wake readers.
     updates: watch::Sender<u64>,
 }
 
@@ -109,7 +110,7 @@ impl LiveLog {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does not keep these, wherever they are printed from now on.
+    /// Redacts these secrets from all further output.
     pub fn redact(&self, secrets: Vec<String>) {
         *lock(&self.redactor) = Redactor::new(secrets);
     }
@@ -133,13 +134,13 @@ impl LiveLog {
     }
 }
 
-/// The logs of a node. Clones are the same.
+/// The command output stored on a node. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Logs(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Those of commands that have ended. None, where nobody has said where to keep them.
+    /// The output of finished commands. `None` if no directory is configured.
     files: Option<Arc<OutputFiles>>,
     live: Mutex<BTreeMap<RunId, Arc<LiveLog>>>,
     closed: watch::Sender<bool>,
@@ -150,7 +151,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Logs {
-    /// Those of commands that have ended are kept there.
+    /// Opens the store. The output of finished commands is kept in `dir`.
     pub fn open(dir: PathBuf, levels: Levels) -> Self {
         Self(Arc::new(Shared { files: Some(OutputFiles::open(dir, levels)), ..Shared::default() }))
     }
@@ -162,7 +163,7 @@ impl Logs {
         live
     }
 
-    /// Nothing more comes.
+    /// Ends an attempt's output and writes it to its file.
     pub async fn end(&self, run: RunId, live: &LiveLog) {
         [Stream::Output, Stream::Error].into_iter().for_each(|stream| live.append_redacted(stream, b"", true));
         let log = {
@@ -171,25 +172,25 @@ impl Logs {
             log.clone()
         };
         if let Some(files) = self.0.files.clone() {
-            // A disk that is full costs the log, and not the run.
+            // A full disk loses the output, but does not fail the run.
             let _ = seam::run_blocking(move || files.write(run, &log)).await;
         }
         lock(&self.0.live).remove(&run);
         live.updates.send_modify(|updates| *updates += 1);
     }
 
-    /// From now on nobody waits for something new: the node is about to end, and its commands with it.
+    /// Stops all waiting for new output, now and later, because the node and its commands are shutting down.
     pub fn close(&self) {
         self.0.closed.send_replace(true);
     }
 
-    /// Ends when nobody is to wait any more.
+    /// Resolves once [`Self::close`] has been called.
     pub async fn closed(&self) {
         drop(self.0.closed.subscribe().wait_for(|closed| *closed).await);
     }
 
-    /// What an attempt has printed; by default the last that ran here. Waits for something new, if `from` is all that
-    /// there is.
+    /// Returns the output of an attempt, by default the last one that ran on this node. If a running command has no
+    /// chunk numbered `from` or higher yet, waits up to `wait` for one.
     pub async fn read(&self, run: RunId, attempt: Option<u32>, from: u64, wait: Duration) -> Option<Log> {
         let live = lock(&self.0.live).get(&run).cloned();
         if let Some(live) = live.filter(|live| attempt.is_none_or(|attempt| attempt == live.log().attempt)) {

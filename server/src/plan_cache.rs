@@ -1,5 +1,6 @@
-//! Compiled schedules, so that firing a recurring task parses nothing. A bounded cache over the store: version rows are
-//! immutable, but for what is sealed in them, so an entry is never wrong, only absent. Who wants the secrets reads the row.
+//! A bounded cache of compiled schedules, so that firing a recurring task parses nothing. Version rows are immutable
+//! except for their sealed secrets, so an entry is never wrong, only absent. Callers that need the secrets must read
+//! the row.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,7 +17,7 @@ pub struct CompiledTask {
     pub plan: Plan,
 }
 
-/// Plans at hand; then the one that was not asked for for longest makes room.
+/// Maximum cached plans. Beyond that the least recently used one is evicted.
 const MAX_ENTRIES: usize = 32_768;
 
 #[derive(Default)]
@@ -28,7 +29,7 @@ pub struct PlanCache {
 pub enum PlanError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The row was written by a build whose rules this one does not share.
+    /// The row was written by a build with different validation rules.
     #[error("stored definition of task {task} version {version} does not compile: {source}")]
     Compile { task: TaskId, version: u32, source: Rejection },
     #[error("task {task} has no version {version}")]
@@ -36,7 +37,7 @@ pub enum PlanError {
 }
 
 impl PlanCache {
-    /// The plan, if it is at hand.
+    /// Returns the plan if it is cached.
     pub fn cached(&self, task: TaskId, version: u32) -> Option<Arc<CompiledTask>> {
         self.entries().get((task, version))
     }
@@ -45,8 +46,8 @@ impl PlanCache {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts the plans of these tasks' current versions at hand, which costs less together. One that cannot be used is
-    /// left to the caller that asks for it alone.
+    /// Loads the plans of these tasks' current versions in one batch, which is cheaper than one by one. Unusable
+    /// definitions are skipped: [`Self::get`] reports them.
     pub fn load(&self, view: &View, tasks: &[TaskId]) -> Result<(), StoreError> {
         let states: Vec<TaskState> = view.tasks(tasks)?.into_iter().flatten().collect();
         let versions: Vec<(TaskId, u32)> = states.iter().map(|state| (state.id, state.version)).collect();
@@ -60,7 +61,7 @@ impl PlanCache {
         Ok(())
     }
 
-    /// The plan of the task's current version.
+    /// Returns the plan of the task's current version, compiling it if needed.
     pub fn get(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
         if let Some(compiled) = self.cached(state.id, state.version) {
             return Ok(compiled);
@@ -71,7 +72,7 @@ impl PlanCache {
         Ok(self.insert(state, compiled))
     }
 
-    /// Whether the task's definition is one that this build can use.
+    /// Returns whether this build can use the task's definition.
     pub fn can_use(&self, view: &View, state: &TaskState) -> Result<bool, StoreError> {
         match self.get(view, state) {
             Ok(_) => Ok(true),
@@ -80,8 +81,8 @@ impl PlanCache {
         }
     }
 
-    /// The plan to replace. A definition that this build cannot use has no occurrence after the one that is known: so it
-    /// can be changed, and deleted.
+    /// Returns the plan of a version that is about to be replaced. A definition that does not compile gets an empty
+    /// plan, with no occurrence after the stored next one, so that the task can still be updated and deleted.
     pub fn get_or_empty(&self, view: &View, state: &TaskState) -> Result<Arc<CompiledTask>, PlanError> {
         match self.get(view, state) {
             Err(PlanError::Compile { task, version, source }) => {

@@ -1,9 +1,9 @@
-//! The last step before a command is written to the log, on the leader only: everything that needs a clock, a schedule
-//! or a random draw is computed here and travels in the entry, because `apply` may use none of these.
+//! The last step before a command is written to the log, on the leader only. Everything that needs a clock, a schedule
+//! or a random number is computed here and travels in the entry, because `apply` may use none of these.
 //!
-//! Before a definition changes (update, pause, resume, delete) the occurrences that are already due are *settled*:
-//! decided by the old definition in the same entry, in front of the change. So none is lost, and none fires under the
-//! old definition after the change is acknowledged (P7).
+//! Before a definition changes (update, pause, resume, delete), the occurrences that are already due are *settled*:
+//! decided by the old definition in the same entry, ahead of the change. So none is lost, and none fires under the old
+//! definition after the change is acknowledged (P7).
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -39,8 +39,8 @@ impl Preparer {
         Self { plans, access, vault, rng: Mutex::new(rng) }
     }
 
-    /// Whether a definition says what the task's does, whichever keys have sealed what is secret in them.
-    /// Earlier builds kept URLs and zones as they came.
+    /// Returns whether two definitions are equal, whichever keys sealed their secrets. It normalizes the stored one
+    /// first, because earlier builds stored URLs and time zones as submitted.
     fn is_equivalent(&self, new: &TaskSpec, stored: &TaskSpec, level: Level) -> bool {
         let mut stored = stored.clone();
         self.vault.renew(&mut stored, level);
@@ -65,7 +65,7 @@ impl Preparer {
         resolve_task_keys(put, level)?;
         let Some(current) = current else {
             redact::restore(&mut put.spec, None)?;
-            // As with a named secret below.
+            // Seal again under the active key: the receiving node may not know that key yet.
             self.vault.renew(&mut put.spec, level);
             let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
             let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
@@ -80,7 +80,7 @@ impl Preparer {
             return Ok(());
         };
         if put.mode == PutMode::Create {
-            // The name is taken: `apply` says so, and nothing of that task has to be decided for it.
+            // The name is taken. `apply` rejects the command, so nothing needs settling.
             return Ok(());
         }
         let expected = Some((current.id, current.version));
@@ -89,7 +89,7 @@ impl Preparer {
         let stored = row.as_ref().unwrap_or(&compiled.spec);
         redact::restore(&mut put.spec, Some(stored))?;
         self.vault.renew(&mut put.spec, level);
-        // Who submitted it is no part of what it says.
+        // The trace context is not part of the definition, so compare without it.
         let trace_of = |spec: &TaskSpec| spec.carried.as_ref().and_then(|carried| carried.trace.clone());
         let trace = trace_of(&put.spec);
         set_trace(&mut put.spec, trace_of(&compiled.spec));
@@ -114,7 +114,7 @@ impl Preparer {
         let TaskState { created_at, spread, .. } = current;
         let since = delay_start.or_else(|| jittered.map(|jittered| jittered.saturating_sub(Millis(1)))).unwrap_or(time);
         let anchors = Anchors { created_at, version_at: time, since, spread };
-        // Of schedules that stay as they were, nothing may be left.
+        // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
         let plan = if same_schedules {
             Plan::compile_existing(&put.spec, anchors)
@@ -146,7 +146,7 @@ impl Preparer {
             Command::TriggerTask(trigger) => self.check_keys(proposal, &trigger.task, trigger.idempotency.as_ref()),
             Command::RetryRun(retry) => self.check_retry(proposal, retry),
             Command::PutSecret { secret, .. } => {
-                // The node that was asked may not have heard of the new key yet, and the old one may go soon.
+                // The receiving node may not know the new key yet, and the old key may be removed soon.
                 self.vault.renew_secret(secret);
                 Ok(())
             }
@@ -155,7 +155,7 @@ impl Preparer {
         }
     }
 
-    /// The keys of a run that is given a payload, or has that of its task.
+    /// Resolves the keys of a manual run, from its own payload or from its task's.
     fn prepare_start(&self, proposal: &Preparation<'_>, start: &mut StartRun) -> Result<(), Rejection> {
         if is_replay(proposal, &start.namespace, start.idempotency.as_ref())? {
             return Ok(());
@@ -164,10 +164,10 @@ impl Preparer {
             RunSource::Task(name) => name.clone(),
             RunSource::Again(run) | RunSource::Letter(run) => {
                 let run = proposal.view.run(*run).map_err(storage_error)?;
-                // Where it gets the payload that the other one had of its own, `apply` makes the keys.
+                // If the run inherits the original run's own payload, `apply` resolves the keys.
                 let run = run.filter(|run| start.payload.is_some() || !run.own_payload);
                 let task = run.map_or(Ok(None), |run| proposal.view.task(run.task)).map_err(storage_error)?;
-                // If there is none, `apply` answers that.
+                // `apply` rejects the command if the task does not exist.
                 let Some(task) = task else { return Ok(()) };
                 task.id.to_string()
             }
@@ -179,7 +179,7 @@ impl Preparer {
         Ok(())
     }
 
-    /// Refuses a run without a payload of its own if its task makes keys of one and has none either.
+    /// Rejects a run without a payload if its task's key templates need one and the task has none either.
     fn check_keys(
         &self,
         proposal: &Preparation<'_>,
@@ -192,8 +192,8 @@ impl Preparer {
         self.resolve_keys(proposal, task, None).map(drop)
     }
 
-    /// A run that had the payload of its task gets that again, and its task may say something else by now. Where a run had
-    /// its own, `apply` makes the keys.
+    /// Checks the keys of a retry that uses its task's payload, which may have changed since. If the run had its own
+    /// payload, `apply` resolves the keys.
     fn check_retry(&self, proposal: &Preparation<'_>, retry: &RetryRun) -> Result<(), Rejection> {
         let run = proposal.view.run(retry.run).map_err(storage_error)?;
         let Some(run) = run.filter(|run| !run.own_payload && retry.payload.is_none()) else { return Ok(()) };
@@ -201,7 +201,7 @@ impl Preparer {
         self.check_keys(proposal, &task, retry.idempotency.as_ref())
     }
 
-    /// What the templates of a task come to for a run that is started by hand; nothing, if it is not there.
+    /// Resolves a task's key templates for a manual run. Returns `None` if the task does not exist.
     fn resolve_keys(
         &self,
         proposal: &Preparation<'_>,
@@ -214,7 +214,7 @@ impl Preparer {
         templates::keys(&compiled.spec, &name, payload, proposal.view.level()).map(Some)
     }
 
-    /// What follows the attempts that workers say have failed.
+    /// Computes the outcome, retry or final, of each attempt that a worker reports as failed.
     fn prepare_complete(&self, proposal: &Preparation<'_>, complete: &mut Complete) -> Result<(), Rejection> {
         for CompleteItem { run, token, result } in &mut complete.lines {
             let Completion::Failed { error, retry, prepared } = result else { continue };
@@ -226,7 +226,7 @@ impl Preparer {
             let Some(run) = run else { continue };
             let Some(spec) = proposal.view.spec(run.task, run.version).map_err(storage_error)? else { continue };
             let kind = match retry {
-                // If no other node may do it, it has failed like any other.
+                // If no other node can take the run, this is an ordinary failure.
                 RetryAsked::Auto | RetryAsked::Elsewhere => ResultKind::Failed { wait: None },
                 RetryAsked::Never => ResultKind::Permanent,
                 RetryAsked::After(wait) => ResultKind::RetryAfter { wait: *wait },
@@ -239,9 +239,10 @@ impl Preparer {
         Ok(())
     }
 
+    /// Settles the due occurrences of a task that is about to be paused, resumed or deleted.
     fn settle_named(&self, proposal: &mut Preparation<'_>, task: &TaskName, is_delete: bool) -> Result<(), Rejection> {
         let current = proposal.view.find_task(task).map_err(storage_error)?.filter(|current| proposal.is_due(current));
-        // If there is none, `apply` answers that.
+        // `apply` rejects the command if the task does not exist.
         let Some(current) = current else { return Ok(()) };
         let compiled = if is_delete {
             self.plans.get_or_empty(proposal.view, &current)
@@ -264,7 +265,7 @@ impl Prepare for Preparer {
             match prepared {
                 Ok(()) => ready.push(command),
                 Err(rejection) if is_single => return Err(rejection),
-                // The others of a batch stand for themselves.
+                // The other commands of a batch are independent.
                 Err(rejection) => rejected.push((index, rejection)),
             }
         }
@@ -277,7 +278,8 @@ impl Prepare for Preparer {
     }
 }
 
-/// Whether a request was answered before: then `apply` does it again, whatever would be said of the request by now.
+/// Returns whether the idempotency key has a stored response. `apply` then replays it, even if the request is no longer
+/// valid.
 fn is_replay(
     proposal: &Preparation<'_>,
     namespace: &str,
@@ -294,7 +296,8 @@ fn set_trace(spec: &mut TaskSpec, trace: Option<String>) {
     spec.carried = (carried != RunContext::default()).then(|| Box::new(carried));
 }
 
-/// What a definition's templates come to. One without a payload may get that with each of its runs.
+/// Resolves a definition's key templates and stores the keys in it. A task without a payload or schedules may leave
+/// them unresolved, because each run can bring its own payload.
 fn resolve_task_keys(put: &mut PutTask, level: Level) -> Result<(), Rejection> {
     let trace = put.spec.carried.take().and_then(|carried| carried.trace);
     let keys = match templates::keys(&put.spec, &put.task, None, level) {
@@ -309,8 +312,8 @@ fn resolve_task_keys(put: &mut PutTask, level: Level) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Where a delete cancels runs, they are looked for in the whole ledger. One that is much too long has to be shortened first: see
-/// [`crate::service::Service::delete_task`].
+/// Rejects a delete that cancels runs while the ledger is far too long, because `apply` scans the whole ledger for
+/// them. The ledger must be shortened first: see [`crate::service::Service::delete_task`].
 fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<(), Rejection> {
     let entries = proposal.view.find_task(task).map_err(storage_error)?.map_or(0, |task| task.lines);
     if entries > 2 * limits::LEDGER_LINES {
@@ -320,7 +323,7 @@ fn check_ledger_length(proposal: &Preparation<'_>, task: &TaskName) -> Result<()
     Ok(())
 }
 
-/// A claim that would get nothing is not written: the log would else grow with the number of workers that wait.
+/// Rejects a claim that would return nothing. Otherwise the log would grow with the number of waiting workers.
 fn reject_empty_claim(proposal: &Preparation<'_>, claim: &Claim) -> Result<(), Rejection> {
     let Claim { worker, id, queues, about, .. } = claim;
     let worker_row = proposal.view.worker(worker).map_err(storage_error)?;
@@ -330,7 +333,7 @@ fn reject_empty_claim(proposal: &Preparation<'_>, claim: &Claim) -> Result<(), R
     let may_work = worker_row.is_none_or(|row| row.order == WorkerOrder::Work);
     for queue in queues.iter().filter(|_| may_work) {
         let row = proposal.view.queue_for_claim(&worker.namespace, queue).map_err(storage_error)?;
-        // Of one that is not there, `apply` says so.
+        // `apply` rejects the claim if the queue does not exist.
         let has_claimable = |row: Queue| {
             let waiting = row.waiting_for(&about.labels);
             waiting > 0 && row.allows(proposal.time) > 0
@@ -342,9 +345,9 @@ fn reject_empty_claim(proposal: &Preparation<'_>, claim: &Claim) -> Result<(), R
     Err(Rejection::new(Code::Conflict, "there is nothing to claim"))
 }
 
-/// The first occurrence that has come by the old definition and is not due yet, because of its jitter: it stays an
-/// occurrence of an update that leaves the schedules as they are. Otherwise a task that is updated again and again would
-/// never fire. By other schedules nothing of it is left, as of all that was to come.
+/// Returns the old definition's first undecided occurrence, if the update leaves the schedules unchanged. Jitter can
+/// delay an occurrence past its scheduled time, and it must survive the update, or a task that is updated repeatedly
+/// would never fire. New schedules drop it, like all future occurrences.
 fn pending_occurrence(
     task: &TaskState,
     old: &CompiledTask,
@@ -356,8 +359,8 @@ fn pending_occurrence(
     if has_next && same { old.plan.next_after(decided_until) } else { None }
 }
 
-/// Since when a task's delays run, if an update leaves them alone: they begin anew with other schedules, and not because of a label. Of a
-/// task that was finished although more was to come, all begins anew.
+/// Returns when the task's delay schedules started, if the update keeps them running. They restart when the schedules
+/// change, but not for other changes such as a label. They also restart if the task was finished with occurrences left.
 fn delay_anchor(task: &TaskState, old: &CompiledTask, new: &TaskSpec, decided_until: Timestamp) -> Option<Timestamp> {
     let has_delay = new.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_)));
     if !has_delay || !old.spec.has_same_times(new) {
@@ -367,9 +370,9 @@ fn delay_anchor(task: &TaskState, old: &CompiledTask, new: &TaskSpec, decided_un
     continues.then_some(task.since)
 }
 
-/// Whether all has come that a task was due by once, and an update leaves it at that.
+/// Returns whether all of a task's one-time occurrences have passed, and the update keeps its schedules.
 fn stays_finished(task: &TaskState, old: &TaskSpec, new: &TaskSpec, settled: &[FireItem]) -> bool {
-    // It may have come just now.
+    // The last occurrence may have been settled in this very entry.
     let last = settled.iter().rfind(|line| line.task == task.id);
     old.has_same_times(new) && old.has_only_one_time_schedules() && last.map_or(task.next, |line| line.next).is_none()
 }
@@ -378,7 +381,7 @@ fn stays_finished(task: &TaskState, old: &TaskSpec, new: &TaskSpec, settled: &[F
 struct Preparation<'a> {
     view: &'a View,
     time: Timestamp,
-    /// Decisions to be written in front of the commands.
+    /// Settled occurrences, written ahead of the commands.
     settled: Vec<FireItem>,
 }
 
@@ -406,7 +409,7 @@ impl Preparation<'_> {
     }
 }
 
-/// The task's stable hash: it spreads jitter and cron's `~`, and is the same wherever the name is the same.
+/// Returns the task's stable hash, which spreads jitter and cron's `~`. It depends only on the namespace and the name.
 pub(crate) fn spread_of(task: &TaskName) -> u64 {
     let mut text = Vec::with_capacity(task.namespace.len() + 1 + task.name.len());
     text.extend_from_slice(task.namespace.as_bytes());
@@ -415,7 +418,8 @@ pub(crate) fn spread_of(task: &TaskName) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&text)
 }
 
-/// A definition with secrets of its own as its row has it. The plan may be at hand for longer than the key that has sealed them.
+/// Reads the stored definition if it may contain secrets. A cached plan can outlive the key that sealed its copy of
+/// them.
 fn reload_if_has_secrets(view: &View, current: &TaskState, spec: &TaskSpec) -> Result<Option<TaskSpec>, Rejection> {
     let may_hold_secret = |http: &HttpTarget| http.signing_secret.is_some() || !http.headers.is_empty();
     let has_variables = matches!(&spec.target, Target::Exec(exec) if !exec.env.is_empty());

@@ -1,4 +1,4 @@
-//! Commands as the leader completes them before they go into the log.
+//! Tests of how the leader prepares commands before it writes them to the log.
 
 use std::collections::BTreeMap;
 
@@ -159,7 +159,7 @@ fn secrets_are_resealed_under_the_active_key() {
     let Command::PutTask(put) = &mut command else { unreachable!("it creates") };
     let Target::Http(http) = &mut put.spec.target else { unreachable!("it is a webhook") };
     http.signing_secret = Some("hush".into());
-    // As a node does that has not heard of the new key.
+    // Seal like a node that does not know the new key yet.
     old.seal_command(&mut command, Level::NEWEST);
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
@@ -231,7 +231,7 @@ fn warnings_about_past_instants_match_the_fires() {
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
     let (mut applier, mut index) = (store.applier(), 0);
-    // The warnings of an update, and the occurrences that fire as soon as it is written.
+    // Returns the number of warnings of an update, and of occurrences that fire as soon as it is written.
     let mut put = |secs, schedules: Vec<Schedule>, remaining| {
         let Command::PutTask(mut put) = create("a", Schedule::Delay(Millis(1))) else { panic!("a put") };
         (put.mode, put.spec.schedules, put.spec.remaining) = (PutMode::Upsert, schedules, remaining);
@@ -285,7 +285,7 @@ fn restored_task_does_not_repeat_decided_occurrences() {
 fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
-    // Another build took it.
+    // Another build accepted this definition.
     let cron = |expression: &str| Schedule::Cron {
         expression: expression.into(),
         time_zone: "UTC".into(),

@@ -1,5 +1,7 @@
-//! Secrets of a definition are written, never read back: answers show [`REDACTED`], and a client that sends that back means
-//! "as it is". A definition may name a secret of its namespace instead: a name is none.
+//! Redacts the secrets in task definitions, which can be written but never read back.
+//!
+//! Responses show [`REDACTED`], and a client that sends that back keeps the stored secret. A reference to a namespace's
+//! secret is not itself secret, and is shown as written.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +10,22 @@ use campanile_model::secrets::has_only_references;
 use campanile_model::{Code, ExecTarget, Level, Rejection, Target, TaskSpec};
 use http::Uri;
 
-/// What a secret reads as.
+/// The text shown in place of a secret.
 pub const REDACTED: &str = "whsec_***";
-/// What a Standard Webhooks secret starts with; base64 follows.
+/// The prefix of a Standard Webhooks secret. Base64 follows.
 const PREFIX: &str = "whsec_";
 
-/// Hides the secrets of a definition that is about to be shown: those that leaders of this level put back.
+/// Redacts a definition for a response. Covers only the secrets that a leader at `level` can restore.
 pub fn redact(spec: &mut TaskSpec, level: Level) {
     for (_, text) in spec.secrets_mut(level).into_iter().filter(|(_, text)| !has_only_references(text)) {
         *text = REDACTED.into();
     }
 }
 
-/// Puts the current secrets where the client sent the redacted ones back. They stay with whom they were given to: who may write a task
-/// may not read them, and could have them sent to himself.
+/// Replaces each [`REDACTED`] in `spec` with the secret from the `current` definition.
+///
+/// Fails if the secret's destination has changed. Otherwise a caller who may write the task, but not read its secrets,
+/// could have them sent to its own server.
 pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Rejection> {
     if !spec.secrets_mut(Level::NEWEST).into_iter().any(|(_, text)| *text == REDACTED) {
         return Ok(());
@@ -39,7 +43,7 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
         text.clone_from(stored_text);
         restored.push(field);
     }
-    // Only now does a command whose secrets all stay look as it did.
+    // Compare after restoring, because a command's variables are part of its destination.
     let new_destinations = destinations(spec);
     let is_redirected = |field: &String| {
         let index = usize::from(field.starts_with("callback."));
@@ -55,12 +59,12 @@ pub fn restore(spec: &mut TaskSpec, current: Option<&TaskSpec>) -> Result<(), Re
     }
 }
 
-/// Who is given the secrets of a definition: those of its target, and those of its callback.
+/// Returns where a definition's secrets go: those of its target, and those of its callback.
 fn destinations(spec: &TaskSpec) -> [Option<String>; 2] {
     let [target, callback] = spec.receivers().map(|http| http.and_then(|http| origin(&http.url)));
     let command = match &spec.target {
-        // A program may show what it has, or send it somewhere, if its arguments or any of its variables say so; and another user, folder
-        // or node may have another program. What it may use, and what its exit codes mean, is nothing to it.
+        // Arguments and variables can make a program leak a secret, and another user, directory or node may have a
+        // different program. Resource limits and exit codes have no such effect.
         Target::Exec(exec) => {
             let ExecTarget { argv, shell, env, cwd, user, umask, labels, limits: _, success: _, retry: _ } = exec;
             Some(format!("{:?}", (argv, shell, env, cwd, user, umask, labels)))
@@ -70,20 +74,20 @@ fn destinations(spec: &TaskSpec) -> [Option<String>; 2] {
     [target.or(command), callback]
 }
 
-/// Scheme, host and port, however the URL is written: earlier builds kept it as it came.
+/// Returns a URL's normalized scheme, host and port. Earlier builds stored URLs without normalizing them.
 fn origin(url: &str) -> Option<String> {
     let (host, port) = host_and_port(url)?;
     Some(format!("{}://{host}:{port}", url.parse::<Uri>().ok()?.scheme_str()?))
 }
 
-/// The host of a URL in lower case, and its port.
+/// Returns the host of a URL in lower case, and its port.
 pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     let uri: Uri = url.parse().ok()?;
     let port = uri.port_u16().unwrap_or(if uri.scheme_str()? == "https" { 443 } else { 80 });
     Some((uri.host()?.to_ascii_lowercase(), port))
 }
 
-/// The key bytes of a secret: Standard Webhooks asks for 24 to 64 of them, base64 behind `whsec_`.
+/// Decodes a signing secret. Standard Webhooks requires `whsec_` followed by 24 to 64 bytes in base64.
 pub fn signing_key(secret: &str) -> Result<Vec<u8>, &'static str> {
     let encoded = secret.strip_prefix(PREFIX).ok_or("a signing secret starts with whsec_")?;
     let key = base64::engine::general_purpose::STANDARD

@@ -1,5 +1,5 @@
-//! Looks for what has rotted on the disk before somebody needs it: all of the state is read once a day, slowly. Its rows have
-//! checksums, and a row that cannot be read ends the node, no matter who reads it.
+//! Scrubs the state to find disk corruption before a request does: it slowly reads all rows once a day. Rows have
+//! checksums, and any unreadable row stops the node.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock};
 use campanile_store::{ScrubCursor, StoreError};
 
-/// So much is read at one time, and then nothing for a while: a gigabyte takes half an hour, and a hundredth of a processor.
+/// Bytes read between two pauses. A gigabyte takes about half an hour, at about 1% of a processor.
 const BYTES_PER_STEP: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_secs(2);
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Never ends by itself.
+/// Scrubs forever. Returns only on an error.
 pub async fn run(replica: Replica, clock: Clock) -> Result<(), StoreError> {
     let mut cursor: Option<ScrubCursor> = None;
     loop {

@@ -1,9 +1,9 @@
-//! What is kept of definitions that were used lately, as far as there is room: by their number, and by their bytes.
+//! An LRU cache of values derived from task definitions, bounded by count and by the definitions' size in bytes.
 
 use campanile_model::{TaskId, TaskSpec, limits};
 use lru::LruCache;
 
-/// By task and version.
+/// An LRU cache keyed by task and version.
 pub struct SpecCache<T> {
     entries: LruCache<(TaskId, u32), (T, usize)>,
     bytes: usize,
@@ -11,7 +11,7 @@ pub struct SpecCache<T> {
 
 impl<T> Default for SpecCache<T> {
     fn default() -> Self {
-        // It grows as it is filled.
+        // `put` enforces the bounds. An unbounded cache allocates only as it fills.
         Self { entries: LruCache::unbounded(), bytes: 0 }
     }
 }
@@ -21,8 +21,8 @@ impl<T: Clone> SpecCache<T> {
         self.entries.get(&version).map(|(value, _)| value.clone())
     }
 
-    /// Keeps what was made of a definition, as one of so many at most. Whether any had to make room: those that were not asked for
-    /// for longest.
+    /// Caches a value derived from `spec`, and evicts the least recently used entries beyond `max_entries` or the byte
+    /// limit. Returns whether any entry was evicted.
     pub fn put(&mut self, version: (TaskId, u32), value: T, spec: &TaskSpec, max_entries: usize) -> bool {
         let bytes = spec.bytes();
         self.bytes += bytes;
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
     use crate::testing::webhook;
 
-    /// The versions at hand, of so many tasks.
+    /// Returns the cached values of the first `tasks` tasks.
     fn cached(cache: &mut SpecCache<u64>, tasks: u64) -> Vec<u64> {
         (0..tasks).filter_map(|task| cache.get((TaskId(task), 1))).collect()
     }

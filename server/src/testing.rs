@@ -1,5 +1,5 @@
-//! A cluster of one to play with. Its wall clock stands until it is shifted, and nobody conducts or delivers: so what a part of
-//! the node makes of a state can be seen by itself.
+//! A single-node cluster for unit tests. Its wall clock is fixed until a test shifts it, and no scheduler or dispatcher
+//! runs, so a test can observe one component in isolation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::plan_cache::PlanCache;
 use crate::prepare::Preparer;
 use crate::vault::{Vault, VaultKeys};
 
-/// Seconds after the instant at which the clock stands at first. That is a whole minute.
+/// Returns the time `secs` seconds after the clock's initial value, which is a whole minute.
 pub fn at(secs: i64) -> Timestamp {
     Timestamp::from_millis(1_000_000_020_000 + secs * 1000)
 }
@@ -29,18 +29,18 @@ pub fn webhook(schedules: Vec<Schedule>) -> TaskSpec {
     TaskSpec::new(schedules, Target::Http(HttpTarget::new("http://127.0.0.1:9/")))
 }
 
-/// Fires by hand, and waits in the queue `mail`.
+/// Returns a task without schedules whose runs wait in the queue `mail`.
 pub fn queue_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
 
-/// Keys to seal with, each made of one byte.
+/// Returns encryption keys that each consist of one repeated byte.
 pub fn vault_keys(active: &str, ids: &[(&str, u8)]) -> VaultKeys {
     let keys = ids.iter().map(|(id, byte)| ((*id).to_owned(), STANDARD.encode([*byte; 32])));
     VaultKeys { active: active.into(), keys: keys.collect() }
 }
 
-/// A run whose first attempt has begun.
+/// Returns a run whose first attempt has started.
 pub fn running_run() -> Run {
     Run {
         id: RunId(1),
@@ -72,25 +72,25 @@ pub struct OneNode {
 }
 
 impl OneNode {
-    /// It leads, owns all shards, and knows all that there is.
+    /// Starts a leader at the newest feature level that owns all shards.
     pub async fn start() -> Self {
         let node = Self::unregistered().await;
         node.write(Command::NodeUp { node: NodeId(1), incarnation: 1, shards: Vec::new() }).await;
         node
     }
 
-    /// It leads, and no shard has an owner yet.
+    /// Starts a leader that is not registered yet, so no shard has an owner.
     pub async fn unregistered() -> Self {
         Self::at_level(Level::NEWEST).await
     }
 
-    /// The same in a cluster that has come to this feature level.
+    /// Like [`Self::unregistered`], but at the given feature level.
     pub async fn at_level(level: Level) -> Self {
-        // Whatever the clock does is right.
+        // Allow any clock skew, so that shifts are never distrusted.
         Self::with(level, Clock::fixed(at(0)), Duration::from_secs(1 << 40)).await
     }
 
-    /// It leads, and no shard has an owner yet. Its clock goes on, and is distrusted for a while when it is shifted.
+    /// Like [`Self::unregistered`], but with a running clock, which the node distrusts for a while after a shift.
     pub async fn with_clock_guard() -> Self {
         Self::with(Level::NEWEST, Clock::system(), Duration::from_millis(500)).await
     }
@@ -137,7 +137,7 @@ impl OneNode {
         self.replica.store().view().run(id).expect("a disk").expect("the run is there")
     }
 
-    /// The run's attempt has ended so.
+    /// Commits this outcome for the run's current attempt.
     pub async fn end(&self, run: RunId, result: Outcome) {
         let item = OutcomeItem { run, token: self.run(run).token, result, status: None, error: String::new() };
         let reply = self.write(Command::Outcomes { lines: vec![item] }).await;

@@ -1,4 +1,4 @@
-//! When a part of a node looks at what nothing announces: often, and seldom while nothing goes on.
+//! A poll timer that slows down while its component is idle.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use campanile_seam::clock;
 use tokio::time::Sleep;
 
-/// At rest it is so many times as long until the next look.
+/// While idle, the interval is this many times longer.
 const IDLE_FACTOR: u32 = 5;
 
 pub(crate) struct AdaptiveTicker {
@@ -17,7 +17,7 @@ pub(crate) struct AdaptiveTicker {
 }
 
 impl AdaptiveTicker {
-    /// The first one is now.
+    /// Creates a ticker whose first tick is due at once.
     pub fn new(interval: Duration) -> Self {
         Self {
             interval,
@@ -27,22 +27,23 @@ impl AdaptiveTicker {
         }
     }
 
-    /// Ends when it is time for one.
+    /// Resolves when a tick is due.
     pub async fn due(&mut self) {
         self.next.as_mut().await;
     }
 
-    /// When the next one is due, or was.
+    /// Returns when the next tick is or was due.
     pub fn due_at(&self) -> Instant {
         self.due_at
     }
 
-    /// Looked: whether the part is at rest says when the next one is due.
+    /// Schedules the next tick after one was handled: later if the component is idle.
     pub fn ticked(&mut self, is_idle: bool) {
         self.schedule(if is_idle { self.interval * IDLE_FACTOR } else { self.interval });
     }
 
-    /// Something has happened, and what comes of it may have to be looked at: that does not wait for the end of a rest.
+    /// Returns to the normal interval after activity. Does nothing unless the ticker is idle, so activity cannot starve
+    /// ticks.
     pub fn reset(&mut self) {
         if self.current_interval > self.interval {
             self.schedule(self.interval);

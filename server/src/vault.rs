@@ -1,10 +1,10 @@
-//! Secrets: sealed before they come into the log, and opened just before they are used.
+//! Seals (encrypts) secrets before they enter the log, and opens (decrypts) them just before use.
 //!
-//! Anyone who has a node's disk, a snapshot or a backup finds nothing that he can read without the keys, which lie in a file of each
-//! node. The cipher is AES-256-GCM-SIV (RFC 8452) without a nonce: the same secret is sealed to the same text, so that a definition
-//! that is put again is seen to be the same. That is all that the text tells.
+//! A node's disk, a snapshot or a backup reveals no secret without the keys, which each node reads from a file. The
+//! cipher is AES-256-GCM-SIV (RFC 8452) with a fixed nonce, so equal secrets have equal ciphertexts and an unchanged
+//! definition is recognized. A ciphertext reveals only that equality and the secret's length.
 //!
-//! Nothing that was opened here is ever written down, logged or answered.
+//! An opened secret must never be stored, logged or returned in a response.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,26 +23,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::redact::{REDACTED, host_and_port};
 
-/// What a sealed text begins with; the key's id, a `:` and base64 follow.
+/// The prefix of a sealed text. The key id, a `:` and base64 follow.
 const SEALED_PREFIX: &str = "sealed:";
-/// Missing keys that are remembered, and bytes of their ids: builds before this one let in texts that only look sealed.
+/// Limits on the number and length of the missing key ids recorded. Earlier builds accepted texts that only look
+/// sealed.
 const MAX_MISSING: usize = 20;
 const ID_BYTES: usize = 64;
-/// From this length on a word may be a password.
+/// A word of at least this length may be a password.
 const MIN_PASSWORD_BYTES: usize = 8;
 
-/// Whether a text looks like one that was sealed.
+/// Returns whether a text looks sealed.
 pub fn is_sealed(text: &str) -> bool {
     text.starts_with(SEALED_PREFIX)
 }
 
-/// Keys as a file has them.
+/// The contents of a key file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VaultKeys {
-    /// The id of the one that seals.
+    /// The id of the key that seals new secrets.
     pub active: String,
-    /// All that open, by id: 32 bytes each, in base64.
+    /// All keys that can open secrets, by id: 32 bytes each, in base64.
     pub keys: BTreeMap<String, String>,
 }
 
@@ -54,16 +55,16 @@ pub enum VaultError {
     NoActive(String),
 }
 
-/// Seals and opens. Clones are the same; its keys are replaced while the node runs, when their file has changed.
+/// Seals and opens secrets. Clones share state. The keys are replaced when their file changes.
 #[derive(Clone, Default)]
 pub struct Vault {
     ciphers: Arc<RwLock<Option<Ciphers>>>,
-    /// Ids of keys that were not here when they were looked for.
+    /// Ids of keys that were needed but not found.
     missing: Arc<Mutex<BTreeSet<String>>>,
 }
 
 struct Ciphers {
-    /// Counts the sets of keys that there were.
+    /// Incremented each time the keys are replaced.
     generation: u64,
     active: String,
     by_id: BTreeMap<String, Aes256GcmSiv>,
@@ -71,14 +72,14 @@ struct Ciphers {
 }
 
 impl Vault {
-    /// One that seals. Without keys (the default) all stays as it is.
+    /// Creates a vault with these keys. The default vault has none, and leaves secrets unsealed.
     pub fn new(keys: VaultKeys) -> Result<Self, VaultError> {
         let vault = Self::default();
         vault.replace(keys)?;
         Ok(vault)
     }
 
-    /// Whether they were others before.
+    /// Replaces the keys. Returns whether they changed.
     pub fn replace(&self, keys: VaultKeys) -> Result<bool, VaultError> {
         if self.ciphers().as_ref().is_some_and(|current| current.source == keys) {
             return Ok(false);
@@ -105,31 +106,33 @@ impl Vault {
         self.active().is_some()
     }
 
-    /// Another number whenever there are other keys.
+    /// Returns a number that changes whenever the keys do.
     pub fn generation(&self) -> u64 {
         let ciphers = self.ciphers();
         ciphers.as_ref().map_or(0, |ciphers| ciphers.generation)
     }
 
-    /// The id of the key that seals.
+    /// Returns the id of the key that seals new secrets.
     pub fn active(&self) -> Option<String> {
         let ciphers = self.ciphers();
         ciphers.as_ref().map(|ciphers| ciphers.active.clone())
     }
 
-    /// The text as it may be kept; one that looks sealed is sealed like any other. Anyone who has a backup could else have what is in it
-    /// opened, by giving it as a secret of his own.
+    /// Seals a text with the active key, or returns it unchanged if there are no keys.
+    ///
+    /// A text that already looks sealed is sealed again. Otherwise someone with a backup could have its ciphertexts
+    /// opened by submitting them as their own secrets.
     pub fn seal(&self, text: &str) -> String {
         let ciphers = self.ciphers();
         let Some(Ciphers { active, by_id, .. }) = ciphers.as_ref().filter(|_| !planted!(SecretUnencrypted)) else {
             return text.to_owned();
         };
-        // It fails only for texts of many gigabytes.
+        // Encryption fails only for texts of many gigabytes.
         let sealed = by_id[active].encrypt(&Nonce::default(), text.as_bytes()).unwrap_or_default();
         format!("{SEALED_PREFIX}{active}:{}", STANDARD.encode(sealed))
     }
 
-    /// The text that was sealed. One that never was is given back as it is.
+    /// Opens a sealed text. Returns an unsealed text unchanged.
     pub fn open(&self, text: &str) -> Result<String, String> {
         let Some((id, sealed)) = split(text) else {
             return Ok(text.to_owned());
@@ -146,7 +149,7 @@ impl Vault {
             .ok_or_else(|| format!("a secret does not open with key {id:?}: it is damaged, or the key is another one"))
     }
 
-    /// Adds the id of the key that has sealed a text, if it is not here.
+    /// Adds the id of the key that sealed `text` to `missing`, if this vault lacks that key.
     pub fn find_missing(&self, text: &str, missing: &mut BTreeSet<String>) {
         if let Some((id, _)) = split(text)
             && !self.has_key(id)
@@ -160,13 +163,13 @@ impl Vault {
         ciphers.as_ref().is_some_and(|ciphers| ciphers.by_id.contains_key(id))
     }
 
-    /// Ids of the keys that are missing: those that the last search has found, and those that something needed since.
+    /// Returns the ids of the missing keys: those found by the last scan, and those needed since.
     pub fn missing(&self) -> BTreeSet<String> {
         let recorded = self.missing_ids().clone();
         recorded.into_iter().filter(|id| !self.has_key(id)).collect()
     }
 
-    /// Takes over what a search through all secrets has found.
+    /// Replaces the missing key ids with the result of a full scan.
     pub fn know_missing(&self, ids: BTreeSet<String>) {
         *self.missing_ids() = ids;
     }
@@ -175,18 +178,18 @@ impl Vault {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it was sealed with another key than the one that seals now.
+    /// Returns whether the vault has keys, and the text is not sealed with the active one.
     pub fn is_outdated(&self, text: &str) -> bool {
         let ciphers = self.ciphers();
         ciphers.as_ref().is_some_and(|ciphers| !text.starts_with(&format!("{SEALED_PREFIX}{}:", ciphers.active)))
     }
 
-    /// The text under the key that seals now. What that has sealed already is given back as it is.
+    /// Returns the text sealed with the active key. A text that already is comes back unchanged.
     pub fn reseal(&self, text: &str) -> Result<String, String> {
         if self.is_outdated(text) { self.open(text).map(|open| self.seal(&open)) } else { Ok(text.to_owned()) }
     }
 
-    /// Seals a secret anew that another key has sealed. What does not open stays as it is.
+    /// Reseals a secret's current and previous values with the active key. Leaves a value that does not open unchanged.
     pub fn renew_secret(&self, secret: &mut Secret) {
         let before = secret.before.as_mut().map(|(value, _)| value);
         for text in [Some(&mut secret.value), before].into_iter().flatten() {
@@ -194,7 +197,8 @@ impl Vault {
         }
     }
 
-    /// The same for the secrets of a definition, which another key may have sealed, or none. Answers what has come in whose place.
+    /// Reseals the secrets of a definition, including unsealed ones, with the active key. Returns pairs of old and new
+    /// text.
     pub fn renew(&self, spec: &mut TaskSpec, level: Level) -> Vec<(String, String)> {
         let mut renewed = Vec::new();
         for text in literal_secrets(spec, level).filter(|text| self.is_outdated(text)) {
@@ -205,31 +209,31 @@ impl Vault {
         renewed
     }
 
-    /// Why a secret of a definition is not sealed with the key that seals now, and cannot be.
+    /// Returns why a secret of the definition cannot be resealed with the active key, if there is such a secret.
     pub fn lost(&self, spec: &mut TaskSpec, level: Level) -> Option<String> {
         literal_secrets(spec, level).find_map(|text| self.reseal(text).err())
     }
 
-    /// Whether there is anything in it to be sealed.
+    /// Returns whether the command has a secret that this vault would seal.
     pub fn seals(&self, command: &mut Command) -> bool {
         let Command::PutTask(put) = command else { return false };
         self.has_keys() && literal_secrets(&mut put.spec, Level::NEWEST).next().is_some()
     }
 
-    /// Seals what a definition says in the clear.
+    /// Seals the secrets in a command's definition.
     pub fn seal_command(&self, command: &mut Command, level: Level) {
         let Command::PutTask(put) = command else { return };
         literal_secrets(&mut put.spec, level).for_each(|text| *text = self.seal(text));
     }
 }
 
-/// The id of the key that has sealed a text, and what it has made of it; nothing if the text does not look sealed.
+/// Splits a sealed text into its key id and ciphertext. Returns `None` if it does not look sealed.
 fn split(text: &str) -> Option<(&str, &str)> {
     text.strip_prefix(SEALED_PREFIX)?.split_once(':')
 }
 
-/// Keeps the id of a missing key, unless there are many or it cannot be one: metrics show it as it is, and in a text
-/// that only looks sealed anything may stand there.
+/// Records the id of a missing key, unless the set is full or the id is implausible. Metrics show ids unescaped, and a
+/// text that only looks sealed can contain anything.
 fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
     let is_id = id.len() <= ID_BYTES && !id.contains(|letter: char| letter.is_control() || "\"\\".contains(letter));
     if is_id && missing.len() < MAX_MISSING {
@@ -237,13 +241,13 @@ fn record_missing(missing: &mut BTreeSet<String>, id: &str) {
     }
 }
 
-/// Those of a definition that are its own: not what stands for the one that it has already, nor the name of one.
+/// Returns a definition's literal secrets: neither [`REDACTED`] nor references to named secrets.
 fn literal_secrets(spec: &mut TaskSpec, level: Level) -> impl Iterator<Item = &mut String> {
     let secrets = spec.secrets_mut(level).into_iter().map(|(_, text)| text);
     secrets.filter(|text| *text != REDACTED && !has_only_references(text))
 }
 
-/// The secrets that definitions name, and what is sealed in them. Clones are the same.
+/// Resolves a definition's secrets: opens sealed texts and fills in placeholders. Cheap to clone.
 #[derive(Clone)]
 pub struct Secrets {
     vault: Vault,
@@ -255,7 +259,7 @@ impl Secrets {
         Self { vault, replica }
     }
 
-    /// The headers of a webhook, as they are to be sent.
+    /// Returns a webhook's headers with their secrets resolved.
     pub fn fill_in_headers<'t>(
         &self,
         namespace: &str,
@@ -264,7 +268,7 @@ impl Secrets {
         self.fill_in((namespace, Some(&http.url)), &http.headers, |name| is_secret_header(name, Level::NEWEST))
     }
 
-    /// The variables of a command, as it is to get them.
+    /// Returns a command's variables with their secrets resolved.
     pub fn fill_in_variables<'t>(
         &self,
         namespace: &str,
@@ -273,8 +277,8 @@ impl Secrets {
         self.fill_in((namespace, None), variables, is_secret_variable)
     }
 
-    /// Opens the texts that are secrets themselves, as their names tell, and puts in the secrets that they name
-    /// (`{{ secrets.NAME }}`).
+    /// Opens the values whose names satisfy `is_secret`, and fills in the `{{ secrets.NAME }}` placeholders of all
+    /// values.
     fn fill_in<'t>(
         &self,
         (namespace, url): (&str, Option<&str>),
@@ -293,8 +297,8 @@ impl Secrets {
         filled.collect::<Result<_, String>>().map(Cow::Owned)
     }
 
-    /// What nobody is to read in what comes of such texts: the secrets that they name, as far as there are any, and what
-    /// stands in those that are secrets themselves.
+    /// Returns the strings to redact from output: the existing secrets that `texts` refer to, and the literal parts of
+    /// values that are themselves secret.
     pub fn values_to_redact(
         &self,
         namespace: &str,
@@ -321,7 +325,7 @@ impl Secrets {
         values
     }
 
-    /// A URL with the secrets that it names in their places, written as they can stand there.
+    /// Fills in a URL's secret placeholders, percent-encoding the values.
     pub fn fill_in_url(&self, namespace: &str, url: &str) -> Result<String, String> {
         let bare: String = parts(url).into_iter().filter(|(_, name)| name.is_none()).map(|(part, _)| part).collect();
         self.fill((&self.replica.store().view(), namespace, Some(&bare)), url, |secret| percent_encode(&secret))
@@ -340,13 +344,14 @@ impl Secrets {
         filled.collect()
     }
 
-    /// With what a webhook is signed: its receiver may know the new secret already, or only the one before.
+    /// Returns the secrets that sign a webhook: the current one, and the previous one while it is kept. The receiver
+    /// may know either.
     pub fn signing_secrets(&self, namespace: &str, http: &HttpTarget, now: Timestamp) -> Result<Vec<String>, String> {
         let Some(text) = &http.signing_secret else { return Ok(Vec::new()) };
         let Some(name) = reference(text) else { return Ok(vec![self.vault.open(text)?]) };
         let Secret { value, before, .. } =
             find_secret_for(&self.replica.store().view(), namespace, name, Some(&http.url))?;
-        // One whose key has gone signs nothing, and holds up nothing.
+        // A previous secret whose key is missing is skipped, and does not block delivery.
         let before = before.filter(|(_, until)| *until > now).and_then(|(value, _)| self.vault.open(&value).ok());
         Ok([self.vault.open(&value)?].into_iter().chain(before).collect())
     }
@@ -357,7 +362,7 @@ fn find_secret(view: &View, namespace: &str, name: &str) -> Result<Secret, Strin
     stored.ok_or_else(|| format!("there is no secret {name:?} in namespace {namespace:?}"))
 }
 
-/// A secret that is about to go to `url`, or without a URL to a command.
+/// Finds a secret, and checks that it may be sent to `url`, or to a command if that is `None`.
 fn find_secret_for(view: &View, namespace: &str, name: &str, url: Option<&str>) -> Result<Secret, String> {
     let secret = find_secret(view, namespace, name)?;
     let destination = url.and_then(host_and_port);
@@ -368,13 +373,14 @@ fn find_secret_for(view: &View, namespace: &str, name: &str, url: Option<&str>) 
     Err(format!("secret {name:?} may only go to {}, not to {to}", secret.hosts.join(", ")))
 }
 
-/// Whether it is a short word or a number, such as `debug` or `8080`. Those stand in all that is printed.
+/// Returns whether the text is a short word or number, such as `debug` or `8080`. These are too common in output to
+/// redact.
 fn is_common_word(text: &str) -> bool {
     let is_plain = |is: fn(&u8) -> bool| text.as_bytes().iter().all(is);
     text.len() < MIN_PASSWORD_BYTES && (is_plain(u8::is_ascii_alphabetic) || is_plain(u8::is_ascii_digit))
 }
 
-/// Whatever a URL may have a use for is percent-encoded (RFC 3986, section 2.3).
+/// Percent-encodes everything but unreserved characters (RFC 3986, section 2.3).
 fn percent_encode(text: &str) -> String {
     let write = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),

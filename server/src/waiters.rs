@@ -1,11 +1,12 @@
-//! The waiting room: workers whose claims have found nothing yet.
+//! Long-polling claims: the workers on this node that are waiting for runs.
 //!
-//! Every node follows the log, so it knows when a run may be claimed, and calls one worker for each. A worker that is called asks
-//! the log, which decides. A worker that waits costs its connection and a place here, and nothing else.
+//! Every node applies the log, so it knows when a run becomes claimable, and wakes one waiter for each run. The woken
+//! waiter proposes a claim; only the log decides who gets the run. A waiter costs a connection and an entry here,
+//! nothing else.
 //!
-//! A claim that finds nothing costs as much as another. So a worker that comes by himself leaves those runs alone that others here
-//! are just claiming. And where workers of other nodes were faster lately, they have the first word: the leader's are called at
-//! once, and those here a little later if a run waits still.
+//! An empty claim costs as much as a successful one, so two rules avoid races. A waiter that was not woken ignores the
+//! runs that others on this node are already claiming. And a follower whose last claim on a queue came back empty wakes
+//! its waiters slightly later, so that the leader's waiters claim first.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,58 +19,61 @@ use campanile_seam::Clock;
 use campanile_store::Effect;
 use tokio::sync::{Notify, watch};
 
-/// Batches of effects that may wait; beyond that everybody is called.
+/// Batches of effects that may be buffered. On overflow, all waiters are woken.
 pub const EFFECT_BUFFER: usize = 4096;
-/// So much later are those called who were too late lately: as long as a claim takes.
+/// How long a follower delays a wake-up after losing a race for the queue: about the duration of a claim.
 const FOLLOWER_CLAIM_DELAY: Duration = Duration::from_millis(10);
-/// Of one namespace no more wait than so many times the places that are left: five sixths, where it is the only one.
+/// A namespace's waiters are capped at this many times the free slots. A lone namespace can thus take five sixths of
+/// all slots.
 const NAMESPACE_CAP_FACTOR: usize = 5;
-/// How long to sleep when no queue is to open.
+/// How long to sleep when no wake-up is scheduled.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
 /// A namespace and a queue in it.
 type QueueName = (String, String);
 
-/// What workers say of themselves: one may claim from each of its queues by itself, and says something each time.
+/// The metadata that workers have sent. A worker may claim from each of its queues separately, so it can have several
+/// entries.
 type Registrations = BTreeMap<WorkerName, Vec<AboutWorker>>;
 
-/// All who wait on this node. Clones are the same room.
+/// The claims waiting on this node. Clones share state.
 #[derive(Clone, Default)]
 pub struct Waiters {
     state: Arc<Mutex<State>>,
-    /// A queue opens earlier than was known.
+    /// Notified when a wake-up is scheduled, or moved earlier.
     wakeup_changed: Arc<Notify>,
+    /// Notified when a registration is queued.
     registration_queued: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Counts those who came.
+    /// The arrival number of the latest waiter.
     last_number: u64,
     queues: BTreeMap<QueueName, QueueWaiters>,
     workers: BTreeMap<WorkerName, BTreeMap<u64, Arc<Waiter>>>,
-    /// How many are here, by namespace.
+    /// The number of waiters in each namespace.
     per_namespace: BTreeMap<String, usize>,
-    /// Queues into which somebody is to look then: their rate allows nothing before, or others may not get what they claim.
+    /// Scheduled wake-ups: when a queue's rate limit allows more, or when to retry after a race with other claims.
     wakeups: BTreeMap<QueueName, Instant>,
-    /// Who is to be written down at once.
+    /// Workers to register in the log at once.
     pending: Registrations,
-    /// Who was here since the last roll call.
+    /// Workers that have waited here since the last call of [`Waiters::take_seen`].
     seen: Registrations,
-    /// The node stops: nobody waits any longer.
+    /// The node is stopping, so claims no longer wait.
     closed: bool,
 }
 
-/// Who waits for runs of a queue, in the order in which they came.
+/// The waiters of one queue, by arrival number.
 #[derive(Default)]
 struct QueueWaiters {
-    /// They have looked, and can be called.
+    /// Waiters that have checked the queue and can be woken.
     idle: BTreeMap<u64, Arc<Waiter>>,
-    /// They are looking just now, and may have missed what came last.
+    /// Waiters that are checking the queue now, and may have missed the latest run.
     checking: BTreeMap<u64, Arc<Waiter>>,
-    /// How many runs they ask the log for just now.
+    /// How many runs the claims in flight ask for.
     in_flight: u64,
-    /// The last claim found nothing.
+    /// The last claim came back empty.
     lost_race: bool,
 }
 
@@ -79,6 +83,7 @@ impl QueueWaiters {
     }
 }
 
+/// One waiting claim request.
 #[derive(Default)]
 struct Waiter {
     info: AboutWorker,
@@ -86,16 +91,16 @@ struct Waiter {
     state: Mutex<WakeState>,
 }
 
-/// What a guest has been called for.
+/// Why a waiter has been woken.
 #[derive(Default)]
 struct WakeState {
-    /// There may be something to claim, and it has not found out yet whether there is.
+    /// There may be a run to claim, and the waiter has not finished checking.
     woken: bool,
-    /// There was more while it looked.
+    /// Another run arrived while the waiter was checking.
     woken_again: bool,
-    /// How many runs it asks the log for just now.
+    /// How many runs the waiter's claim in flight asks for.
     in_flight: u64,
-    /// Runs of the worker that were cancelled meanwhile.
+    /// The worker's runs that were cancelled during the wait.
     cancelled: Vec<Held>,
 }
 
@@ -106,8 +111,9 @@ impl Waiter {
 }
 
 impl State {
-    /// Calls the one that has waited longest, of those who came after `after` and have the labels of one of these sets, if
-    /// there are any. It can be called again when it has looked. What waits for one worker alone calls that one.
+    /// Wakes the longest-waiting waiter whose arrival number is above `after` and whose labels match one of
+    /// `selectors`, if any are given. That waiter can be woken again once it has checked. For a worker's private queue,
+    /// wakes all waiters of that worker.
     fn wake(&mut self, queue: &QueueName, selectors: &[Labels], after: u64) {
         if let Some((_, name)) = parse_private_queue(&queue.1) {
             let worker = WorkerName { namespace: queue.0.clone(), name: name.to_owned() };
@@ -127,7 +133,7 @@ impl State {
             candidates.range(after + 1..).find(|(_, waiter)| is_eligible(waiter)).map(|(number, _)| *number)
         };
         while let Some(waiter) = first(idle).and_then(|number| idle.remove(&number)) {
-            // Somebody may have called it from another queue already: it has yet to look, into this one too.
+            // Skip a waiter that another queue has already woken: it will check this queue too.
             if !std::mem::replace(&mut waiter.state().woken, true) {
                 waiter.notify.notify_one();
                 return;
@@ -141,7 +147,7 @@ impl State {
         }
     }
 
-    /// The log has answered a guest, or it does not wait for that any longer.
+    /// Ends a waiter's claim in flight, because the log has replied or the request was dropped.
     fn end_claim(&mut self, queues: &[QueueName], waiter: &Waiter, lost_race: bool) {
         let in_flight = std::mem::take(&mut waiter.state().in_flight);
         for queue in queues.iter().filter(|_| in_flight > 0) {
@@ -152,12 +158,12 @@ impl State {
         }
     }
 
-    /// Has everybody look again, into all that concerns him.
+    /// Wakes every waiter to check its queues and its worker's mode again.
     fn wake_all(&self) {
         self.workers.values().flat_map(BTreeMap::values).for_each(|waiter| waiter.notify.notify_one());
     }
 
-    /// Somebody is to look into a queue at an instant. Answers whether that is earlier than was known.
+    /// Schedules a wake-up for a queue. Returns false if one is already scheduled no later.
     fn wake_at(&mut self, queue: QueueName, at: Instant) -> bool {
         let is_earlier = self.wakeups.get(&queue).is_none_or(|scheduled| at < *scheduled);
         if is_earlier {
@@ -166,13 +172,14 @@ impl State {
         is_earlier
     }
 
-    /// `later` is when those are called who leave others the first word; nobody does on the leader.
+    /// Wakes the waiters that an effect concerns. `delayed_until` is the wake-up time for a queue whose last claim lost
+    /// a race; it is `None` on the leader.
     fn on_effect(&mut self, effect: &Effect, delayed_until: Option<Instant>) {
         match effect {
             Effect::QueueReady { namespace, queue, selectors } => {
                 let queue = (namespace.clone(), queue.clone());
                 let lost_race = self.queues.get(&queue).is_some_and(|entry| entry.lost_race);
-                // Who has the labels that a run wants may be here alone.
+                // Never delay a run with a label selector: the only matching worker may be on this node.
                 if let Some(at) = delayed_until.filter(|_| lost_race && selectors.is_empty()) {
                     self.wake_at(queue, at);
                 } else {
@@ -197,12 +204,12 @@ impl State {
     }
 }
 
-/// What of the log those who wait are told.
+/// Returns whether waiters need this effect.
 pub fn is_relevant(effect: &Effect) -> bool {
     matches!(effect, Effect::QueueReady { .. } | Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. })
 }
 
-/// What a worker says counts in the place of what it said of the same queues. The newest is the last.
+/// Records a worker's metadata, replacing an entry for the same queues. The newest entry is last.
 fn record(registrations: &mut Registrations, worker: &WorkerName, info: AboutWorker) {
     let entries = registrations.entry(worker.clone()).or_default();
     entries.retain(|existing| existing.queues != info.queues);
@@ -224,7 +231,7 @@ impl Waiters {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the log, and the rates of queues, and calls whom it concerns, for as long as the node runs.
+    /// Wakes waiters as effects arrive and scheduled wake-ups come due. Runs until the node stops.
     pub async fn run(self, mut effects: EffectStream, leadership: watch::Receiver<Leadership>, clock: Clock) {
         loop {
             let next_wakeup = self.lock().wakeups.values().min().copied();
@@ -237,7 +244,7 @@ impl Waiters {
                         let mut registry = self.lock();
                         effects.list.iter().for_each(|effect| registry.on_effect(effect, delayed_until));
                     }
-                    // Something may have come for one of them alone, or an order.
+                    // A missed effect may have been for one particular worker: a private run, or a mode change.
                     Some(EffectEvent::Lagged { .. }) => self.lock().wake_all(),
                     None => return,
                 },
@@ -252,7 +259,7 @@ impl Waiters {
         }
     }
 
-    /// Takes a place for a worker that looks into these queues.
+    /// Adds a waiter for these queues. It stays until the handle is dropped.
     pub fn add(&self, worker: &WorkerName, queues: &[String], info: AboutWorker) -> WaitHandle {
         let mut registry = self.lock();
         registry.last_number += 1;
@@ -265,13 +272,13 @@ impl Waiters {
         WaitHandle { waiters: self.clone(), number, waiter, worker: worker.clone(), queues }
     }
 
-    /// The log does not know yet that a worker is there, or for what.
+    /// Queues a registration for a worker that the log does not know, or whose metadata has changed.
     pub fn register(&self, worker: WorkerName, info: AboutWorker) {
         record(&mut self.lock().pending, &worker, info);
         self.registration_queued.notify_one();
     }
 
-    /// Those who were introduced since, as soon as there are any.
+    /// Waits until there are queued registrations, and takes them.
     pub async fn pending_registrations(&self) -> Vec<(WorkerName, AboutWorker)> {
         loop {
             let pending = std::mem::take(&mut self.lock().pending);
@@ -282,12 +289,12 @@ impl Waiters {
         }
     }
 
-    /// Somebody is to look into a queue.
+    /// Wakes one waiter of a queue.
     pub fn wake(&self, namespace: &str, queue: &str) {
         self.lock().wake(&(namespace.to_owned(), queue.to_owned()), &[], 0);
     }
 
-    /// The same, at an instant.
+    /// Wakes one waiter of a queue at the given instant.
     pub fn wake_at(&self, namespace: &str, queue: &str, at: Instant) {
         let is_earlier = self.lock().wake_at((namespace.to_owned(), queue.to_owned()), at);
         if is_earlier {
@@ -295,7 +302,8 @@ impl Waiters {
         }
     }
 
-    /// The same, when its rate allows more: as with a run that comes, who was too late lately leaves others the first word.
+    /// Wakes one waiter at `at`, when the queue's rate limit allows more. A follower that lost the last race adds
+    /// [`FOLLOWER_CLAIM_DELAY`].
     pub fn wake_when_rate_allows(&self, namespace: &str, queue: &str, at: Instant, is_leader: bool) {
         let queue = (namespace.to_owned(), queue.to_owned());
         let lost_race = self.lock().queues.get(&queue).is_some_and(|entry| entry.lost_race);
@@ -303,12 +311,12 @@ impl Waiters {
         self.wake_at(&queue.0, &queue.1, at);
     }
 
-    /// How many runs of a queue those who wait here ask the log for just now.
+    /// Returns how many runs of a queue this node's claims in flight ask for.
     pub fn in_flight(&self, namespace: &str, queue: &str) -> u64 {
         self.lock().queues.get(&(namespace.to_owned(), queue.to_owned())).map_or(0, |entry| entry.in_flight)
     }
 
-    /// Workers that have been here since this was asked last, or are still.
+    /// Returns the workers that have waited here since the last call, including those still waiting.
     pub fn take_seen(&self) -> Vec<(WorkerName, AboutWorker)> {
         let (mut registry, mut still_here) = (self.lock(), Registrations::new());
         for (worker, entry) in &registry.workers {
@@ -317,19 +325,19 @@ impl Waiters {
         flatten(std::mem::replace(&mut registry.seen, still_here))
     }
 
-    /// Those that somebody waits for.
+    /// Returns the queues that have waiters.
     pub fn queues(&self) -> Vec<(String, String)> {
         self.lock().queues.keys().cloned().collect()
     }
 
-    /// Whether another worker of a namespace may wait. None takes the last places from the others.
+    /// Returns whether another claim of this namespace may wait. One namespace can never take the last slots.
     pub fn has_capacity(&self, namespace: &str) -> bool {
         let registry = self.lock();
         let left = limits::CLAIMS_WAITING.saturating_sub(registry.per_namespace.values().sum());
         registry.per_namespace.get(namespace).copied().unwrap_or_default() < NAMESPACE_CAP_FACTOR * left
     }
 
-    /// Sends everybody away, for good.
+    /// Wakes all waiters and stops claims from waiting, for shutdown.
     pub fn close(&self) {
         let mut registry = self.lock();
         registry.closed = true;
@@ -341,7 +349,7 @@ impl Waiters {
     }
 }
 
-/// A place in the room. A worker that leaves it called, and without having found out for what, sends the next one.
+/// A claim's entry in [`Waiters`]. If it is dropped with an unhandled wake-up, the wake-up passes to the next waiter.
 pub struct WaitHandle {
     waiters: Waiters,
     number: u64,
@@ -351,8 +359,8 @@ pub struct WaitHandle {
 }
 
 impl WaitHandle {
-    /// It begins to look into its queues. For what comes from here on it is called again, if nobody else can be. Answers whether
-    /// it was called, and does not come by itself.
+    /// Starts a check of the waiter's queues. A run that arrives from now on wakes it again, if no idle waiter can be
+    /// woken. Returns whether the waiter was woken for a run, rather than checking on its own.
     pub fn begin_check(&self) -> bool {
         let mut registry = self.waiters.lock();
         for queue in &self.queues {
@@ -365,7 +373,7 @@ impl WaitHandle {
         state.woken
     }
 
-    /// It asks the log for so many runs.
+    /// Records that the waiter is proposing a claim for up to `max` runs.
     pub fn begin_claim(&self, max: u32) {
         let mut registry = self.waiters.lock();
         for queue in &self.queues {
@@ -374,14 +382,14 @@ impl WaitHandle {
         self.waiter.state().in_flight = max.into();
     }
 
-    /// It has got runs, and knows what is left: nobody else has to come for what it was called for.
+    /// Records that the claim got runs. Clears the pending wake-ups: the caller wakes others if runs remain.
     pub fn claim_succeeded(&self) {
         self.waiters.lock().end_claim(&self.queues, &self.waiter, false);
         let mut state = self.waiter.state();
         (state.woken, state.woken_again) = (false, false);
     }
 
-    /// It has looked: for what it was called until it began to, nobody else has to come.
+    /// Ends a check that got no runs. Clears the wake-ups from before the check, and makes the waiter idle.
     pub fn end_check(&self) {
         let mut registry = self.waiters.lock();
         registry.end_claim(&self.queues, &self.waiter, true);
@@ -394,19 +402,20 @@ impl WaitHandle {
         state.woken = std::mem::take(&mut state.woken_again);
     }
 
-    /// Has somebody look into a queue who came later: what is there is not for this one. So each is called once.
+    /// Passes a wake-up to a later waiter, because the queue's runs do not match this one. Going in arrival order wakes
+    /// each waiter at most once.
     pub fn pass_on(&self, queue: &str) {
         if self.waiter.state().woken {
             self.waiters.lock().wake(&(self.worker.namespace.clone(), queue.to_owned()), &[], self.number);
         }
     }
 
-    /// Waits to be called. It may also be for nothing.
+    /// Waits for a wake-up, which may be spurious.
     pub async fn woken(&self) {
         self.waiter.notify.notified().await;
     }
 
-    /// Runs of the worker that were cancelled since it came.
+    /// Takes the worker's runs that were cancelled during the wait.
     pub fn take_cancelled(&self) -> Vec<Held> {
         std::mem::take(&mut self.waiter.state().cancelled)
     }
@@ -533,7 +542,7 @@ mod tests {
         let own = private_queue("mail", "b");
         waiters.lock().on_effect(&ready(&own), None);
         assert_eq!(handles.each_ref().map(is_woken), [false, true]);
-        // As when its rate allows more.
+        // As when the queue's rate limit allows more.
         waiters.wake("default", &own);
         assert_eq!(handles.each_ref().map(is_woken), [false, true], "each time, though it has not looked yet");
         waiters.wake("other", &own);

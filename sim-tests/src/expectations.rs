@@ -1,4 +1,4 @@
-//! What a scenario expects beside the invariants (`[expect]`).
+//! Checks a scenario's `[expect]` section, which adds to the invariants that always apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::verdict::{Finding, Violation};
 /// The names under which violations are reported.
 pub const NAMES: [&str; 5] = ["max_lateness", "no_missed", "no_repeats", "all_succeed", "marks"];
 
-/// Judges a history by what its scenario expects.
+/// Checks a history against the expectations of its scenario.
 pub fn check(scenario: &Scenario, history: &History) -> Finding {
     let expect = &scenario.expect;
     let mut checker = Checker { history, checked: 0, violations: Vec::new() };
@@ -38,8 +38,8 @@ pub fn check(scenario: &Scenario, history: &History) -> Finding {
     Finding::Violated(violations)
 }
 
-/// What is said of a scenario that asks for a closing round, and whose simulated cluster converged and had none. Where it
-/// did not converge, `liveness` says so.
+/// Returns a violation if the scenario sets `closing` and the simulated cluster converged, but the final phase never
+/// ran. The `liveness` checker reports a cluster that did not converge.
 pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Violation> {
     let last_position =
         |predicate: fn(&Event) -> bool| history.events.iter().rposition(|timed| predicate(&timed.event));
@@ -55,7 +55,8 @@ pub fn missing_final_phase(scenario: &Scenario, history: &History) -> Option<Vio
     })
 }
 
-/// Fires of schedules: when, and the row. The log's where the history has it, else what the converged cluster told.
+/// Returns the time and the run row of every scheduled fire. Uses the log if the history has it, and otherwise the
+/// cluster's final state.
 pub fn fires(history: &History) -> Vec<(u64, RunRow)> {
     let is_fire = |row: &RunRow| row.is_scheduled() && row.index == row.run.place().index();
     let mut seen = BTreeSet::new();
@@ -101,7 +102,7 @@ pub fn fires(history: &History) -> Vec<(u64, RunRow)> {
     from_final_state
 }
 
-/// How late a fire was by the true clock, in milliseconds.
+/// Returns how late a fire was by the true clock, in milliseconds.
 pub fn lateness_ms(history: &History, t: u64, row: &RunRow) -> i64 {
     history.wall_ms(t) - row.due_at.as_millis()
 }
@@ -117,7 +118,7 @@ impl Checker<'_> {
         self.violations.push(Violation { invariant: invariant.into(), t, what });
     }
 
-    /// Judges one of them. What was not put to the test is not met.
+    /// Checks one expectation. It fails with `if_empty` as the reason if the history has nothing to check it against.
     fn expect(&mut self, name: &str, if_empty: &str, check: impl FnOnce(&mut Self)) {
         let before = (self.checked, self.violations.len());
         check(self);
@@ -163,8 +164,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Whatever the receiver saw twice, or the log handed out after an attempt whose outcome was lost. Its rows are asked
-    /// as well as the final state: retention may have removed the run by then.
+    /// Reports attempts that the receiver saw twice, and attempts that were repeated because their outcome was lost.
+    /// Reads the log's rows as well as the final state, because retention may have removed the run by the end.
     fn no_repeats(&mut self) {
         let (mut seen, mut lost) = (BTreeMap::new(), BTreeSet::new());
         for timed in &self.history.events {
@@ -205,7 +206,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Each run that has had its time. One that has just begun may still be on its way when the history ends.
+    /// Checks that every run succeeded. Skips a run that is still in progress when the history ends, unless it is
+    /// overdue.
     fn all_succeed(&mut self) {
         for last in runs_at_end(&Facts::new(self.history)) {
             if matches!(last.state, RunState::Pending | RunState::Running) && !last.is_stuck {

@@ -1,4 +1,4 @@
-//! Each expectation, met and not met.
+//! Tests each expectation against histories that meet it and histories that violate it.
 
 use campanile_model::{
     AttemptRecord, LogPosition, Millis, NodeId, OccurrenceId, Origin, Partition, Reason, RunId, TaskId, Timestamp,
@@ -33,7 +33,8 @@ fn history(events: Vec<(u64, Event)>) -> History {
     }
 }
 
-/// The row of the run that entry `fire` fired, as entry `index` left it; due one second in.
+/// Builds the row that log entry `index` wrote for the run fired by entry `fire`. The run is due one second after the
+/// start.
 fn row(index: u64, fire: u64, state: RunState) -> Event {
     let due_at = Timestamp::from_millis(EPOCH + 1000);
     let run = RunId::at(LogPosition::new(Partition::FIRST, fire, 0));
@@ -55,7 +56,7 @@ fn row(index: u64, fire: u64, state: RunState) -> Event {
     })
 }
 
-/// The same run in its second attempt: what became of the first one is as told.
+/// Builds the row of a run in its second attempt, whose first attempt ended with `result`.
 fn second_attempt(result: AttemptResult) -> Event {
     let Event::Run(mut row) = row(7, 5, RunState::Running) else { unreachable!("a row is one") };
     let (token, node, ended_at) = (row.token, row.owner, row.due_at);
@@ -85,7 +86,7 @@ fn skipped(reason: Reason) -> Event {
     Event::Skipped { index: 9, task: TaskId(1), version: 1, first, last: first, count: 3, reason }
 }
 
-/// The names of what is violated.
+/// Returns the names of the violated expectations.
 fn violated(expect: Expect, events: Vec<(u64, Event)>) -> Vec<String> {
     let scenario = Scenario { expect, ..Scenario::default() };
     match check(&scenario, &history(events)) {
@@ -108,7 +109,7 @@ fn violated_expectations_are_reported_by_name() {
     for (expect, events, expected) in [
         (&lateness, vec![(1100, row(5, 5, Running))], None),
         (&lateness, vec![(1101, row(5, 5, Running))], Some("max_lateness")),
-        // A later row of the run is not its fire.
+        // Only the run's first row counts as its fire.
         (&lateness, vec![(1001, row(5, 5, Running)), (9000, row(7, 5, Succeeded))], None),
         (&no_missed, vec![(1000, skipped(Reason::Paused)), (1000, skipped(Reason::Overlap))], None),
         (&no_missed, vec![(1000, skipped(Reason::Coalesced))], Some("no_missed")),
@@ -117,11 +118,11 @@ fn violated_expectations_are_reported_by_name() {
         (&marks, vec![(1000, mark_hit("lane_full", 2))], None),
         (&marks, vec![(1000, mark_hit("lane_full", 0)), (1000, mark_hit("keys_full", 1))], Some("marks")),
         (&no_repeats, vec![(1000, delivery(1, 1)), (2000, delivery(2, 1))], Some("no_repeats")),
-        // Retention may have removed the run by the end: then only the log tells.
+        // Retention may have removed the run by the end, so only the log shows the repeat.
         (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, second_attempt(OutcomeUnknown))], Some("no_repeats")),
         (&no_repeats, vec![(1000, row(5, 5, Running)), (2000, second_attempt(TimedOut))], None),
         (&all_succeed, vec![(1000, row(5, 5, Running)), (1200, row(6, 5, Succeeded))], None),
-        // One has just begun, and one is still at it after its time.
+        // The second run has just started here. In the next case it is overdue.
         (&all_succeed, vec![(1000, row(5, 5, Succeeded)), (1200, row(6, 6, Running))], None),
         (
             &all_succeed,
@@ -135,7 +136,7 @@ fn violated_expectations_are_reported_by_name() {
         let found = violated(expect.clone(), events.clone());
         assert_eq!(found.first().map(String::as_str), expected, "{expect:?} {events:?}");
     }
-    // What was not put to the test is not met.
+    // An expectation with nothing to check is violated.
     for (expect, name) in [
         (&lateness, "max_lateness"),
         (&no_missed, "no_missed"),
@@ -159,6 +160,6 @@ fn a_requested_final_phase_must_run() {
     assert!(is_missing(true, vec![converged(1), healed(), converged(2000)]));
     assert!(!is_missing(false, vec![converged(1), healed(), converged(2000)]));
     assert!(!is_missing(true, vec![converged(1), healed(), converged(2000), (3000, Event::FinalPhase)]));
-    // It did not come to that, which is what `liveness` finds.
+    // The cluster never converged, which `liveness` reports instead.
     assert!(!is_missing(true, vec![converged(1), healed()]));
 }

@@ -1,5 +1,5 @@
-//! What is asked of the simulator or of real processes, and what they give back. The same in every build; only `world` can
-//! carry out the one, only `real` the other.
+//! The input and output of one simulation, or of one run with real processes. These types exist in every build,
+//! although only `world` can run a simulation and only `real` can run processes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,48 +10,49 @@ use crate::history::{History, Message};
 use crate::plan::Plan;
 use crate::scenario::Scenario;
 
-/// One simulation.
+/// A request to run one simulation.
 #[derive(Clone, Debug)]
 pub struct SimJob {
     pub scenario: Scenario,
     pub seed: u64,
-    /// Sabotage to switch on.
+    /// The name of the planted bug to enable.
     pub planted: Option<String>,
 }
 
+/// The result of one simulation.
 #[derive(Clone, Debug)]
 pub struct SimResult {
     pub history: History,
-    /// Every call between nodes. Pictures show those around a failure.
+    /// Every call between nodes. Timelines show the calls around a violation.
     pub messages: Vec<Message>,
-    /// Over everything that happened, to the byte.
+    /// A hash of all events. Two runs of one seed must have the same hash.
     pub trace_hash: u64,
-    /// Simulated time, settling included.
+    /// Elapsed simulated time, including the wait for convergence.
     pub simulated: Duration,
     pub work: WorkCounts,
 }
 
-/// What a simulation did.
+/// Deterministic counts of the work that a simulation did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkCounts {
     /// Entries of the Raft log.
     pub entries: u64,
     /// Calls between nodes.
     pub calls: u64,
-    /// Packets between machines, clients and receiver included.
+    /// Packets between all machines, including the clients and the receiver.
     pub packets: u64,
-    /// Of all disks together.
+    /// Disk syncs. This and the following disk counts are sums over all nodes.
     pub syncs: u64,
     pub batches: u64,
     pub rows_written: u64,
     pub bytes_written: u64,
     pub rows_read: u64,
-    /// Of memory.
+    /// Memory allocations.
     pub allocations: u64,
 }
 
 impl WorkCounts {
-    /// By name.
+    /// Returns each count with its name.
     pub fn counts(&self) -> [(&'static str, u64); 9] {
         [
             ("entries", self.entries),
@@ -67,21 +68,22 @@ impl WorkCounts {
     }
 }
 
-/// One run of real processes.
+/// A request for one run with real processes.
 #[derive(Clone, Debug)]
 pub struct RealJob {
     pub scenario: Scenario,
-    /// Decides what is asked of the cluster and done to it, and not what comes of it.
+    /// Determines the operations and the faults, but not their outcome.
     pub seed: u64,
-    /// The program `campanile`.
+    /// The path of the `campanile` binary.
     pub binary: PathBuf,
-    /// Where the nodes' logs are left, if anywhere.
+    /// The directory to copy the nodes' logs to, if any.
     pub logs: Option<PathBuf>,
 }
 
+/// The result of one run with real processes.
 #[derive(Clone, Debug)]
 pub struct RealResult {
     pub history: History,
-    /// What was asked and done, without what had to be left out.
+    /// The plan that ran, without the faults and operations that had to be omitted.
     pub plan: Plan,
 }

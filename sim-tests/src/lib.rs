@@ -1,8 +1,8 @@
-//! The simulator: a whole cluster in one process, faults, histories, and the checkers that judge them.
+//! The simulator: runs a whole cluster in one process under faults, records a history, and checks it.
 //!
-//! What judges (`history`, `plan`, `invariants`, `postconditions`, `expectations`) is plain code over data and builds everywhere, so that
-//! the same checkers read what the simulator recorded and what real processes did. What simulates (`world`) builds with
-//! `--cfg madsim` only, what drives real processes (`real`) without it only; what both share is `drive`.
+//! The checkers and their inputs (`history`, `plan`, `invariants`, `postconditions`, `expectations`) are plain code
+//! over data and compile in every build, so they check simulated and real runs alike. The simulation (`world`) compiles
+//! only with `--cfg madsim`, and the driver of real processes (`real`) only without it. Both use the same workloads.
 
 pub mod cli;
 pub mod expectations;

@@ -1,4 +1,4 @@
-//! `campanile-sim`.
+//! The `campanile-sim` executable.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! What is done to a cluster, as values: drawn from a seed, written by hand in a scenario, kept in a history.
+//! Faults and client operations as plain data. A plan is generated from a seed or written in a scenario, and is stored
+//! in the history.
 
 use std::collections::BTreeMap;
 
@@ -7,47 +8,47 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::Action;
 
-/// All that a seed decided to do to a cluster and to ask of it, so that a part of it can be tried alone.
+/// All faults, operations and bounds of one run. They are explicit so that a subset can be run on its own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Plan {
-    /// Those written by hand included.
+    /// Includes the faults that the scenario lists explicitly.
     pub faults: Vec<PlannedFault>,
     pub operations: Vec<PlannedOperation>,
-    /// Bounds of the product that are other than usual, by name.
+    /// The product's limits that differ from their defaults, by name.
     pub bounds: Bounds,
 }
 
-/// Bounds by name, in milliseconds where they are times: those of [`campanile_seam::sim::Bound`].
+/// Values for [`campanile_seam::sim::Bound`], by name. Durations are in milliseconds.
 pub type Bounds = BTreeMap<String, u64>;
 
-/// A request of a client, other than the puts of the scenario's own tasks.
+/// A client request, other than the initial puts of the scenario's own tasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedOperation {
-    /// From the start of the workload.
+    /// The offset from the start of the workload.
     pub at: Millis,
     pub client: u32,
-    /// The node it is sent to; 0 for any.
+    /// The node to send the request to, or 0 for any node.
     #[serde(default)]
     pub node: u32,
     pub action: Action,
 }
 
-/// A fault, when it begins, and for how long. Faults that are over at once (a kill that is followed by a restart) have
-/// their repair at the end of the span: a killed node stays down for it.
+/// A fault with its start time and duration. An instantaneous fault is repaired when the duration ends: for example, a
+/// killed node stays down until then.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlannedFault {
-    /// From the start of the workload.
+    /// The offset from the start of the workload.
     pub at: Millis,
-    /// How long it lasts. Absent: until the faults end.
+    /// How long the fault lasts. If absent, it lasts until all faults end.
     #[serde(rename = "for", default, skip_serializing_if = "Option::is_none")]
     pub duration: Option<Millis>,
     #[serde(flatten)]
     pub fault: Fault,
 }
 
-/// Whom a fault strikes. Roles are looked up when it begins.
+/// Selects the node that a fault affects. A role is resolved when the fault begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum NodeSelector {
@@ -61,78 +62,78 @@ pub enum NodeRole {
     Leader,
     /// The follower with the lowest id.
     Follower,
-    /// Any node, drawn from the seed.
+    /// A random running node.
     Any,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Fault {
-    /// The two sides do not hear each other.
+    /// The nodes of `side` and the other nodes cannot reach each other.
     Partition {
         side: Vec<NodeId>,
     },
-    /// What `from` sends does not reach `to`; the other way works.
+    /// Messages from `from` do not reach `to`. The reverse direction works.
     OneWay {
         from: Vec<NodeId>,
         to: Vec<NodeId>,
     },
-    /// One node hears nobody and is heard by nobody; clients and receivers still reach it.
+    /// One node is cut off from all other nodes. Clients and the webhook receiver stay connected to it.
     Isolate {
         node: NodeSelector,
     },
-    /// What the others send does not reach the node; what it sends arrives.
+    /// Messages from other nodes do not reach the node. Its own messages arrive.
     InboundCut {
         node: NodeSelector,
     },
-    /// What the node sends reaches no other; what they send arrives.
+    /// The node's messages do not reach other nodes. Their messages arrive.
     OutboundCut {
         node: NodeSelector,
     },
-    /// Nobody can connect to the node's peer port; it connects to the others as before.
+    /// Other nodes cannot connect to the node's peer port. It can still connect to them.
     PeerPortClosed {
         node: NodeSelector,
     },
-    /// The node is restarted listening for its peers elsewhere than they look for it; at the end it is put right.
+    /// The node restarts on a peer address that its peers do not know. The address is restored when the fault ends.
     WrongAddress {
         node: NodeSelector,
     },
-    /// The leader with fewer than half of the others, against the rest.
+    /// A partition that leaves the leader in the minority.
     LeaderInMinority,
-    /// The leader with a bare majority, against the rest.
+    /// A partition that leaves the leader with the smallest possible majority.
     LeaderInMajority,
-    /// Isolated and back again, over and over.
+    /// The node is repeatedly isolated and reconnected.
     Flap {
         node: NodeSelector,
         every: Millis,
     },
-    /// Nodes are isolated one after another in a drawn order and come back in another.
+    /// Nodes are isolated one by one in a random order, and reconnect in a different order.
     Swizzle {
         every: Millis,
     },
-    /// A share of messages is lost, of a thousand.
+    /// Drops `per_mille` of every thousand messages.
     Loss {
         per_mille: u32,
     },
-    /// Messages take this long.
+    /// Messages take between `min` and `max`.
     Delay {
         min: Millis,
         max: Millis,
     },
-    /// A share of peer calls, of a thousand, arrives twice, the second time late.
+    /// Delivers `per_mille` of every thousand peer calls a second time, after a delay.
     Replay {
         per_mille: u32,
     },
-    /// A node's messages in both directions are held back and arrive at the end.
+    /// Messages to and from a node are held back, and are delivered when the fault ends.
     Clog {
         node: NodeSelector,
     },
 
-    /// The process dies; its disk keeps what was written. It comes back at the end of the span.
+    /// The process is killed, and its disk keeps all writes. It restarts when the fault ends.
     Kill {
         node: NodeSelector,
     },
-    /// The power goes: what was not synced is lost, kept or cut at random.
+    /// The node loses power. Unsynced writes are lost, kept or truncated at random.
     PowerCut {
         node: NodeSelector,
     },
@@ -141,40 +142,40 @@ pub enum Fault {
     RollingRestart {
         every: Millis,
     },
-    /// The cluster began with the build before this one. Every node is killed and restarted with this one, one after
-    /// another; at the end those that are left. With `back`, half of them are put back once before all of them go on,
-    /// where they [`may_roll_back`].
+    /// The cluster starts on an older build, and the nodes restart on the current build one by one. Any remaining nodes
+    /// are upgraded when the fault ends. With `back`, half of the nodes are first upgraded and rolled back, if
+    /// [`may_roll_back`] allows it.
     RollingUpgrade {
         every: Millis,
         #[serde(default)]
         back: bool,
     },
-    /// One node is killed over and over.
+    /// One node is killed repeatedly.
     RestartStorm {
         node: NodeSelector,
         every: Millis,
     },
-    /// The process stands still, then goes on as if nothing had been.
+    /// The process is suspended, and resumes when the fault ends.
     Pause {
         node: NodeSelector,
     },
-    /// A part of the node panics: the node ends and is started again.
+    /// A component of the node panics. The node exits and is restarted.
     Panic {
         node: NodeSelector,
-        /// By the name that the node's end gives it. Absent: whichever.
+        /// The name of the component. If absent, a random component panics.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         part: Option<String>,
     },
-    /// The node is told to stop, drains and hands over.
+    /// The node shuts down gracefully: it drains and transfers leadership.
     Terminate {
         node: NodeSelector,
     },
-    /// The process dies, if it still runs, and never comes back: not even when the faults end.
+    /// The process is killed and never restarts, not even when all faults end.
     LoseNode {
         node: NodeSelector,
     },
 
-    /// Syncs take this long.
+    /// Every disk sync takes `sync`.
     SlowDisk {
         node: NodeSelector,
         sync: Millis,
@@ -190,26 +191,26 @@ pub enum Fault {
     DiskFull {
         node: NodeSelector,
     },
-    /// A bit of what is on the disk changes; found at the latest when the node starts again.
+    /// A bit on the disk flips. The node detects it at the next start at the latest.
     BitFlip {
         node: NodeSelector,
     },
-    /// The disk is lost; the node comes back under a new id.
+    /// The disk is lost, and a node with a new id replaces the old one.
     WipeDisk {
         node: NodeSelector,
     },
 
-    /// The wall clock jumps by this much, either way, and jumps back at the end.
+    /// The wall clock jumps forward or backward by `by_ms`, and jumps back when the fault ends.
     ClockJump {
         node: NodeSelector,
         by_ms: i64,
     },
-    /// Both clocks run fast (or slow) by so many of a million.
+    /// The wall and monotonic clocks run fast by `ppm` parts per million, or slow if it is negative.
     ClockDrift {
         node: NodeSelector,
         ppm: i32,
     },
-    /// The wall clock stands still.
+    /// The wall clock stops.
     ClockFreeze {
         node: NodeSelector,
     },
@@ -220,30 +221,30 @@ pub enum Fault {
     },
     TransferLeader,
 
-    /// The receiver takes requests and never answers.
+    /// The webhook receiver accepts requests and never responds.
     ReceiverHangs,
-    /// The receiver answers this status.
+    /// The webhook receiver responds with this HTTP status.
     ReceiverAnswers {
         status: u16,
     },
     ReceiverSlow {
         by: Millis,
     },
-    /// Nobody listens.
+    /// The webhook receiver is down.
     ReceiverGone,
-    /// A share of requests, of a thousand, is answered with an error, late, or never.
+    /// The webhook receiver fails, delays or never answers `per_mille` of every thousand requests.
     ReceiverMoody {
         per_mille: u32,
     },
 }
 
 impl Fault {
-    /// Whether the cluster has other members afterwards, or has to be given others.
+    /// Returns whether the fault changes the membership, or forces an operator to change it.
     pub fn changes_members(&self) -> bool {
         matches!(self, Self::BitFlip { .. } | Self::WipeDisk { .. } | Self::AddNode | Self::RemoveNode { .. })
     }
 
-    /// How often a repeating fault strikes.
+    /// Returns the interval of a repeating fault.
     pub fn every(&self) -> Option<Millis> {
         match self {
             Self::Flap { every, .. }
@@ -255,7 +256,7 @@ impl Fault {
         }
     }
 
-    /// The name by which scenarios, reports and switches call it.
+    /// Returns the name that scenarios, reports and flags use for the fault.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Partition { .. } => "partition",
@@ -304,13 +305,13 @@ impl Fault {
     }
 }
 
-/// The links between two sides, each in both directions.
+/// Returns the links between two groups of nodes, in both directions.
 pub fn both_ways(left: &[NodeId], right: &[NodeId]) -> Vec<(NodeId, NodeId)> {
     left.iter().flat_map(|a| right.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
-/// Whether nodes with the newest build may be put on the one before again, as operators are told: only until the
-/// cluster's level is raised. A member that is behind holds it up; a machine that was removed does not.
+/// Returns whether an upgraded node may be rolled back, which is allowed only until the cluster's feature level is
+/// raised. A member on the old build keeps the level down; a removed node does not.
 pub fn may_roll_back(members: &[NodeId], outdated: &[NodeId]) -> bool {
     members.iter().any(|member| outdated.contains(member))
 }
@@ -324,9 +325,9 @@ mod tests {
         let [one, two, three] = [1, 2, 3].map(NodeId);
         assert!(may_roll_back(&[one, two], &[two]));
         assert!(!may_roll_back(&[one, two], &[]));
-        // The second was removed, and its machine runs on; the third came with the newest build.
+        // Node 2 was removed but still runs. Node 3 joined with the newest build.
         assert!(!may_roll_back(&[one, three], &[two]));
-        // Nobody leads: who is a member is not known.
+        // Without a leader, the membership is unknown.
         assert!(!may_roll_back(&[], &[two]));
     }
 }

@@ -1,13 +1,15 @@
-//! Bugs for which too much has to meet before a seed of the default scenario shows them: each has a scenario of its own
-//! that brings it about. They were ours once, most of them, and are to be found again in seconds whatever the default
-//! scenario draws; so what they need is written out, not left to seeds. Without the bug each of them holds.
+//! Regression scenarios for planted bugs that the default scenario rarely exposes, because too many conditions must
+//! coincide.
+//!
+//! Each scenario lists its faults explicitly, so it finds its bug in seconds regardless of what the default scenario
+//! generates. Every scenario passes when its bug is not enabled.
 
-/// A bug and what shows it.
+/// A planted bug and the scenario that exposes it.
 pub struct Regression {
     pub bug: &'static str,
     /// The scenario's text.
     pub text: &'static str,
-    /// Seeds of it, from 1 on, one of which must show the bug.
+    /// At least one seed in `1..=seeds` must expose the bug.
     pub seeds: u64,
 }
 
@@ -21,7 +23,7 @@ macro_rules! regressions {
     };
 }
 
-/// Each under the name of its bug, which is the name of its file.
+/// All regression scenarios. Each file is named after its bug.
 pub const ALL: &[Regression] = regressions! {
     "change_left_half_made": 10,
     "clock_not_compared": 10,

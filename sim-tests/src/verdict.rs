@@ -1,33 +1,33 @@
-//! What a checker says of a history.
+//! The results of checking a history.
 
 use serde::{Deserialize, Serialize};
 
-/// A promise that was broken, with what shows it.
+/// A broken invariant or expectation, with the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// Name of the invariant, or of the expectation.
     pub invariant: String,
-    /// When it shows, in microseconds since the start.
+    /// When the violation appeared, in microseconds since the start.
     pub t: u64,
-    /// One sentence with the ids in it.
+    /// A one-sentence description that includes the relevant ids.
     pub what: String,
 }
 
-/// What one checker found.
+/// The result of one checker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// It held; `checked` things were looked at.
+    /// No violation was found in `checked` checks.
     Held {
         checked: u64,
     },
     Violated(Vec<Violation>),
-    /// The history does not have the facts it needs.
+    /// The history lacks the facts that the checker needs.
     NotApplicable {
         needs: &'static str,
     },
 }
 
-/// The judgement of a whole history.
+/// The findings of all checkers for one history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub findings: Vec<(&'static str, Finding)>,

@@ -1,5 +1,5 @@
-//! Apply: entries become one write batch each, on the simulated disk (what our code costs) and on RocksDB; and the keys
-//! of the time index. Per command or line.
+//! Benchmarks of `apply` and of the timer key codec. Each entry becomes one write batch, on the simulated disk (which
+//! measures this crate's own cost) and on RocksDB. Throughput is per command or batch item.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -16,7 +16,7 @@ use campanile_store::{Applier, Effect, Store};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const BATCH_SIZE: usize = 512;
-/// Recurring tasks that fire in turn.
+/// Number of recurring tasks. They fire round-robin, one batch at a time.
 const TASKS: usize = 20 * BATCH_SIZE;
 const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 const PERIOD: Millis = Millis(60_000);
@@ -26,13 +26,13 @@ struct Harness {
     applier: Applier,
     index: u64,
     now: Timestamp,
-    /// Each with its next occurrence.
+    /// Each recurring task with its next occurrence.
     tasks: Vec<(TaskId, Timestamp)>,
     next_task: usize,
 }
 
 impl Harness {
-    /// One node that owns everything, and the recurring tasks.
+    /// Creates a state with one node that owns all shards, and the recurring tasks.
     fn new(disk: Arc<dyn Disk>) -> Self {
         let store = Store::open(disk, Partition::FIRST).expect("an empty disk");
         let applier = store.applier();
@@ -87,7 +87,7 @@ impl Harness {
         self.run((0..BATCH_SIZE).map(|_| Command::PutTask(Box::new(put.clone()))).collect())
     }
 
-    /// The next tasks in turn fire, and their runs succeed.
+    /// Fires the next batch of tasks and reports their runs as succeeded.
     fn fire(&mut self) {
         let range = self.next_task..self.next_task + BATCH_SIZE;
         self.next_task = (self.next_task + BATCH_SIZE) % TASKS;

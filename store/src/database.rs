@@ -1,4 +1,4 @@
-//! One open database: what its writer and its readers hold on to.
+//! An open state database, shared by its writer and its readers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -11,18 +11,19 @@ use crate::read_errors::ReadErrorReporter;
 use crate::snapshot::Generation;
 use crate::tables;
 
-/// One database, from its opening until a snapshot takes its place and nobody reads it any more.
+/// An open state database. It lives until a snapshot has replaced it and its last reader is gone.
 pub(crate) struct Database {
     pub partition: Partition,
     generation: Arc<Generation>,
-    /// No run below it is live, in the state in which that was found and in every later one. A hint for scans.
+    /// A lower bound on the ids of live runs, where scans can start. It holds in the state that it was found in, and in
+    /// every later one.
     pub live_floor: AtomicU64,
     pub read_errors: ReadErrorReporter,
 }
 
 impl Database {
     pub fn new(partition: Partition, generation: Arc<Generation>, read_errors: ReadErrorReporter) -> Self {
-        // Ids begin with their partition.
+        // An id starts with its partition, so this is the partition's lowest id.
         let live_floor = AtomicU64::new(LogPosition::new(partition, 0, 0).0);
         Self { partition, generation, live_floor, read_errors }
     }
@@ -31,7 +32,7 @@ impl Database {
         self.generation.engine().as_ref()
     }
 
-    /// Index and mark of the last batch; 0 and `None` in an empty state.
+    /// Returns the last applied index and its Raft metadata, or `(0, None)` for an empty state.
     pub fn last_applied(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
         let position = tables::applied_position(self.engine(), self.partition)?;
         Ok(position.map_or((0, None), |position| (position.index, Some(position.applied_meta))))

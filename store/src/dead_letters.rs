@@ -1,5 +1,5 @@
-//! Which runs are dead letters, of which queue, and for how long: one rule for `apply`, which writes their rows, and
-//! for `view`, which reads them.
+//! Decides which runs are dead letters, in which queue, and for how long. `apply`, which writes their rows, and `view`,
+//! which reads them, share these rules.
 
 use campanile_model::{HTTP_QUEUE, Level, QueueSettings, Run, RunState, Timestamp};
 
@@ -7,7 +7,8 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::keys;
 
-/// The queue whose dead letter a run is, if it has failed for good. One that was done in parts is none: they are.
+/// Returns the queue in which the run is a dead letter, if it has failed permanently. A fan-out parent is never a dead
+/// letter; its parts are.
 pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     match &run.work {
         _ if !matches!(run.state, RunState::Failed | RunState::TimedOut) => None,
@@ -16,7 +17,8 @@ pub(crate) fn queue_of(run: &Run, level: Level) -> Option<&str> {
     }
 }
 
-/// Whether a run is a dead letter that its queue, which has this key, keeps at this time although its task may not.
+/// Returns whether the run is a dead letter that its queue still retains at `now`, even if the task's retention would
+/// remove it.
 pub(crate) fn is_retained(
     read: &dyn Read,
     (queue_key, settings): (&[u8], &QueueSettings),
@@ -25,6 +27,6 @@ pub(crate) fn is_retained(
 ) -> StoreResult<bool> {
     let ended = run.finished_at.unwrap_or(Timestamp::MIN);
     let within_retention = settings.retention.is_some_and(|retention| ended.saturating_add(retention) > now);
-    // Somebody may have started it again, or purged it.
+    // The dead letter may have been replayed or purged.
     Ok(within_retention && read.get(keys::NAMES, &keys::dead_letter_key(queue_key, run.id))?.is_some())
 }

@@ -1,4 +1,4 @@
-//! The logical content of a state as one number, to compare replicas at one index.
+//! A hash of the logical content of a state, for comparing replicas at the same index.
 
 use std::fmt;
 use std::ops::Bound;
@@ -9,7 +9,8 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::keys;
 
-/// Hash over every replicated row. Raft's mark is left out: it says how the log was replicated, not what it says.
+/// A hash of every replicated row. The applied position is excluded: its Raft metadata describes how the log was
+/// replicated, not what it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u128);
 
@@ -35,7 +36,7 @@ pub(crate) fn compute(read: &dyn Read) -> StoreResult<Digest> {
     Ok(Digest(hash.digest128()))
 }
 
-/// With its length in front, so that no two sequences of parts run together alike.
+/// Hashes `bytes` with a length prefix, so that different sequences of fields never produce the same input.
 fn hash_field(hash: &mut Xxh3, bytes: &[u8]) {
     hash.update(&(bytes.len() as u64).to_be_bytes());
     hash.update(bytes);

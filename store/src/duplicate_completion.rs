@@ -1,5 +1,5 @@
-//! What a worker says of an attempt that is over: it may have said so before, and not have heard the answer. The log and those who read
-//! the state answer it alike.
+//! The reply to a completion for an attempt that has already ended. The worker may be retrying because it lost the
+//! first reply. `apply` and `view` share this code, so that both reply alike.
 
 use campanile_model::{AttemptResult, CompleteItem, CompleteReply, Completion, Run, RunState};
 use campanile_seam::sometimes;
@@ -9,7 +9,7 @@ use crate::error::StoreResult;
 use crate::keys::RunBlob;
 use crate::tables;
 
-/// What a completion means for an attempt that the worker does not have.
+/// Returns the reply to a completion for an attempt that the worker no longer holds.
 pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreResult<CompleteReply> {
     sometimes!(CompletionRefused);
     let record = run.attempts.iter().find(|record| record.token == item.token);
@@ -18,17 +18,18 @@ pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreRes
         Completion::Failed { .. } => AttemptResult::Failed,
         Completion::Released | Completion::Declined => {
             let was_released = run.work.as_ref().is_some_and(|work| work.released == Some(item.token));
-            // Such an attempt has a record only if its run ended with it: it had been cancelled, or may be begun once only.
+            // A released attempt has a record only if the run ended with it: the run had been cancelled, or may start
+            // only once.
             let state = if record.is_some() { run.state } else { RunState::Pending };
             return Ok(if was_released { CompleteReply::Taken(state) } else { CompleteReply::Lost });
         }
     };
     let Some(record) = record else { return Ok(CompleteReply::Lost) };
-    // What it came to then. A run that has gone on since was to be tried again.
+    // Reply with the state that the attempt led to. If the run has continued since, that state was `Retrying`.
     let is_last = run.state.is_finished() && run.finished_at == Some(record.ended_at);
     let state = if is_last { run.state } else { RunState::Retrying };
     Ok(match record.result {
-        // Whatever else there is, the log has said it and not the worker.
+        // Workers report only these two results. The others are decided by the cluster.
         AttemptResult::Succeeded | AttemptResult::Failed if record.result != reported => {
             CompleteReply::Otherwise(run.state)
         }
@@ -40,7 +41,7 @@ pub(crate) fn reply(read: &dyn Read, run: &Run, item: &CompleteItem) -> StoreRes
     })
 }
 
-/// Whether a completion has another output than the one that was taken in.
+/// Returns whether a completion's output differs from the stored one.
 fn output_differs(read: &dyn Read, item: &CompleteItem) -> StoreResult<bool> {
     let Completion::Succeeded { output } = &item.result else { return Ok(false) };
     let stored = tables::run_blob(read, item.run, RunBlob::Output)?;

@@ -1,5 +1,7 @@
-//! What `apply` would have somebody do: timers to arm, attempts to deliver. Effects are hints, tables are truth: a part that
-//! misses some (a new leader, a restarted node, a full channel) reads the tables instead.
+//! Follow-up work that `apply` requests from other components, such as timers to arm and attempts to deliver.
+//!
+//! Effects are only hints; the tables are authoritative. A component that misses effects (after a leader change, a
+//! restart or a full channel) reads the tables instead.
 
 use bincode::{Decode, Encode};
 use campanile_model::{
@@ -7,7 +9,7 @@ use campanile_model::{
     WorkerName,
 };
 
-/// The effects of the entries up to `index`, in log order. Every committed batch yields one, even if empty.
+/// The effects of the entries up to `index`, in log order. Every committed batch produces one, even if it is empty.
 #[derive(Clone, Debug)]
 pub struct Effects {
     /// Index of the last entry in the batch.
@@ -19,34 +21,36 @@ pub struct Effects {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The task's next occurrence has been set; `wake_at` is its place in the time index.
+    /// The task's next occurrence was set. `wake_at` is its time in the time index.
     TaskArmed { task: TaskId, wake_at: Timestamp, timer: TaskTimer },
-    /// The task has no next occurrence any more (finished or deleted).
+    /// The task has finished or was deleted, so it has no next occurrence.
     TaskDisarmed { task: TaskId },
-    /// The run waits for its next attempt.
+    /// A timer was armed for the run: for a retry, a deadline, a rate slot, or a step that the scheduler has to take.
     RunTimerArmed { run: RunId, token: Token, wake_at: Timestamp },
-    /// A finished or deleted task is to be removed at `wake_at`.
+    /// A finished or deleted task is due for removal at `wake_at`.
     ExpiryArmed { task: TaskId, wake_at: Timestamp },
-    /// An attempt is to be delivered by `run.owner`.
+    /// `run.owner` has an attempt to deliver.
     AttemptReady { run: Box<Run> },
-    /// The run has finished or been cancelled; the node that is delivering it stops.
+    /// The run has finished or was cancelled. The node that is delivering it must stop.
     RunEnded { run: RunId, token: Token, owner: NodeId },
-    /// The task has more ledger lines than its retention wants.
+    /// The task has more ledger entries than its retention allows.
     TrimDue { task: TaskId },
-    /// Attempts of `node` with a token below `fence` are void; those still running must be repeated.
+    /// Attempts of `node` with a token below `fence` are invalid. Those that are still running must be repeated.
     NodeFenced { node: NodeId, fence: Token },
     /// Shards changed owners.
     ShardsMoved,
-    /// Leases of workers end at `wake_at`; which, is in the time index.
+    /// Worker leases expire at `wake_at`. The row in the time index lists their runs.
     LeasesArmed { position: LogPosition, wake_at: Timestamp },
-    /// There may be a run to be claimed from this queue: one has come, or another one may go. Or it is one of the nodes, and has just
-    /// begun. Where only workers with certain labels may have what waits, `wanted` are the sets of which one is enough.
+    /// The queue may have a claimable run: a run was added, or a limit now admits another. A queue that the nodes
+    /// themselves serve also gets this effect when it is created.
+    ///
+    /// If every waiting run requires labels, `selectors` lists the label sets, and a worker has to match one of them.
     QueueReady { namespace: String, queue: String, selectors: Vec<Labels> },
-    /// An operator wants something else of the worker.
+    /// An operator changed the worker's mode.
     WorkerModeChanged { worker: WorkerName },
-    /// The run has come to a state, or to another attempt.
+    /// The run entered a new state or a new attempt.
     RunChanged(RunChange),
-    /// A task's `concurrency` was raised or taken away: some of those who stand in line for it may go.
+    /// A task's `concurrency` limit was raised or removed, so runs in its wait queue may be able to start.
     LimitRaised,
     /// The run was taken from its worker.
     WorkCancelled { worker: WorkerName, run: RunId, token: Token },
@@ -54,7 +58,7 @@ pub enum Effect {
 
 #[cfg(madsim)]
 impl Effect {
-    /// As the simulator is told of it.
+    /// Converts the effect to the form that the simulator records.
     pub(crate) fn hint(&self) -> campanile_seam::sim::Hint {
         use campanile_seam::sim::Hint;
         match self {
@@ -79,7 +83,7 @@ impl Effect {
     }
 }
 
-/// A run, as an entry of the log has left it.
+/// A run's state after a log entry changed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunChange {
     pub index: u64,
@@ -90,18 +94,19 @@ pub struct RunChange {
     pub attempt: u32,
 }
 
-/// What the time index holds of a task's next occurrence, so that firing most tasks reads no other row.
+/// A task's next occurrence as stored in the time index. It holds enough to fire most tasks without reading another
+/// row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TaskTimer {
     pub version: u32,
     pub next: Next,
-    /// One occurrence only: after it the task is finished.
+    /// The task has only this occurrence, and finishes after it.
     pub one_shot: bool,
     /// See [`campanile_model::PreparedPut::period`].
     pub period: Option<Millis>,
-    /// Occurrences lapse instead of firing.
+    /// The task is paused, so its occurrences are skipped.
     pub paused: bool,
-    /// Overdue by at most this it fires, whatever the task's policies say.
+    /// An occurrence that is overdue by at most this much fires regardless of the task's policies.
     pub grace: Millis,
 }
 

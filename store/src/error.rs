@@ -1,5 +1,5 @@
-//! What can go wrong below the state machine. All but [`StoreError::SnapshotRejected`] is fatal to the node: a disk that fails or
-//! lies must not be voted with.
+//! Storage errors. All except [`StoreError::SnapshotRejected`] are fatal to the node: a node whose disk fails or
+//! returns wrong data must not vote.
 
 use std::io;
 
@@ -7,16 +7,16 @@ use campanile_model::codec::CodecError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The disk failed: read, write or fsync.
+    /// A read, write or fsync failed.
     #[error("disk: {0}")]
     Io(#[from] io::Error),
-    /// What was read is not what was written.
+    /// A stored value could not be decoded.
     #[error("corrupt {what}: {source}")]
     Codec { what: &'static str, source: CodecError },
     #[error("corrupt state: {0}")]
     Corrupt(String),
-    /// What a peer sent or asked for does not fit its manifest. The transfer has failed; the node's own state is
-    /// untouched.
+    /// A peer's snapshot data or request does not match the manifest. The transfer has failed, but this node's state is
+    /// unaffected.
     #[error("snapshot refused: {0}")]
     SnapshotRejected(String),
 }

@@ -1,44 +1,45 @@
-//! Where every row lies: the families of the state database and how their keys are made.
+//! The key layout of the state database: its column families, and how their keys are built and parsed.
 //!
-//! Every key begins with its partition: those that are ids do, and the others have it in front.
-//! Keys are big-endian, so that byte order is the order of the values. Ids are places in the log, so that rows keyed by
-//! them are written nearly in sequence, which is what the memtable likes best. Keys in random order cost four times as much.
+//! Every key starts with its partition. Ids already contain it; other keys have it as a prefix byte. Keys are
+//! big-endian, so that byte order matches value order. Ids are log positions, so rows keyed by id are written almost
+//! sequentially, which suits the memtable. Random keys cost four times as much.
 //!
-//! | Family        | Key                              | Value                    | Written |
-//! |---------------|----------------------------------|--------------------------|---------|
-//! | `meta`        | a fixed word                     | position, globals, shards| once per batch |
-//! | `names`       | namespace, 0, name; or 1, id     | `TaskId`                 | create, delete |
-//! | `tasks`       | `TaskId`                         | `TaskState`              | every fire |
-//! | `specs`       | `TaskId`, version                | `TaskSpec`               | create, update |
-//! | `versions`    | `TaskId`, superseded version     | ledger lines that need it| update, trim |
-//! | `time`        | `wake_at`, kind, id              | `TaskTimer`, token, runs | when a timer is armed; removed in ranges only |
-//! | `live`        | `RunId`                          | `Run`, unfinished        | fire, retry, end |
-//! | `runs`        | `RunId`                          | `Run`, finished          | end |
-//! | `ledger`      | `TaskId`, `scheduled_at`, origin | `LedgerRow`              | fire, except of a one-shot |
-//! | `idem`        | namespace, 0, key                | `IdempotencyRow`         | a request with a key |
-//! | `idem_expiry` | `expires_at`, namespace, 0, key  | nothing                  | with `idem` |
-//! | `nodes`       | `NodeId`                         | `NodeState`              | a node comes or goes |
-//! | `namespaces`  | namespace                        | `Namespace`              | what it counts changes |
+//! | Family | Key | Value | Written |
+//! |---|---|---|---|
+//! | `meta` | a fixed name | applied position, globals, shards | once per batch |
+//! | `names` | namespace, 0, name; or namespace, 1, id | `TaskId` | on create and delete |
+//! | `tasks` | `TaskId` | `TaskState` | on every fire |
+//! | `specs` | `TaskId`, version | `TaskSpec` | on create and update |
+//! | `versions` | `TaskId`, superseded version | number of ledger entries that use it | on update and trim |
+//! | `time` | `wake_at`, kind, id | `TaskTimer`, token or runs | when a timer is armed; deleted only in ranges |
+//! | `live` | `RunId` | unfinished `Run` | on fire, retry and end |
+//! | `runs` | `RunId` | finished `Run` | when a run ends |
+//! | `ledger` | `TaskId`, `scheduled_at`, origin | `LedgerRow` | on fire, except for a one-shot |
+//! | `idem` | namespace, 0, key | `IdempotencyRow` | on a request with an idempotency key |
+//! | `idem_expiry` | `expires_at`, namespace, 0, key | empty | with `idem` |
+//! | `nodes` | `NodeId` | `NodeState` | when a node goes up or down |
+//! | `namespaces` | namespace | `Namespace` | when its counts change |
 //!
-//! What came later lies in families that there were, under keys of its own, so that a build before it can open the database
-//! until the feature level is raised:
+//! Newer tables live inside those families, under their own key prefixes (see [`Subspace`]), so that an older build can
+//! still open the database until the feature level is raised:
 //!
-//! | In      | Key                                              | Value                | Written |
-//! |---------|--------------------------------------------------|----------------------|---------|
-//! | `names` | 1, namespace, 0, queue                           | `Queue`              | what it counts changes |
-//! | `names` | 2, namespace, 0, queue, 0, priority, share, `RunId` | since when        | a run waits for a worker |
-//! | `names` | 3, namespace, 0, worker                          | `WorkerState`        | it is heard, now and then |
-//! | `names` | 4, namespace, 0, worker, 0, number               | `ClaimRow`           | a claim is answered |
-//! | `names` | 5, namespace, 0, queue, 0, `RunId`               | nothing              | a run for workers fails for good |
-//! | `names` | 6, namespace, 0, key                             | `WaitQueue`               | a run of a `concurrency` key comes or goes |
-//! | `names` | 7, namespace, 0, key, 0, priority, `RunId`       | nothing              | a run stands in line |
-//! | `names` | 8, 0, token; 9, 0, role                          | `AccessToken`, `Role` | somebody creates one |
-//! | `names` | 11, namespace, 0, name                           | `Secret`             | somebody gives it a value |
-//! | `names` | 10, instant, place in the log                    | `AuditRow`           | somebody does something, or is refused |
-//! | `names` | 12, whose, instant, place in the log             | nothing              | with the row of the audit |
-//! | `names` | 13, whose                                        | how many             | with the row of the audit |
-//! | `idem`  | namespace, 0, 1 or 2, key                        | `IdempotencyRow`     | a run of a `rate_limit` or `dedup` key begins |
-//! | `runs`  | `RunId`, kind                                    | checkpoint, output or payload | a worker leaves something, or a run is wanted again |
+//! | Family | Key | Value | Written |
+//! |---|---|---|---|
+//! | `names` | 1, namespace, 0, queue | `Queue` | when its counts change |
+//! | `names` | 2, namespace, 0, queue, rank, `RunId` | time of enqueueing | when a run waits for a worker |
+//! | `names` | 3, namespace, 0, worker | `WorkerState` | periodically while the worker is seen |
+//! | `names` | 4, namespace, 0, worker, 0, number | `ClaimRow` | when a claim is answered |
+//! | `names` | 5, namespace, 0, queue, 0, `RunId` | empty | when a run becomes a dead letter |
+//! | `names` | 6, namespace, 0, key | `WaitQueue` | when a run enters or leaves a limit |
+//! | `names` | 7, namespace, 0, key, 0, priority, `RunId` | empty | when a run blocks on a limit |
+//! | `names` | 8, 0, token; 9, 0, role | `AccessToken`, `Role` | on create |
+//! | `names` | 10, instant, log position | `AuditRow` | on an audited action or denial |
+//! | `names` | 11, namespace, 0, name | `Secret` | when its value is set |
+//! | `names` | 12, audit bucket, instant, log position | empty | with the audit row |
+//! | `names` | 13, audit bucket | number of audit rows | with the audit row |
+//! | `names` | 14, 0, token | `TokenReplacement` | when a file token's secret is replaced |
+//! | `idem` | namespace, 0, 1 or 2, key | `IdempotencyRow` | when a run with a `rate_limit` or `dedup` key starts |
+//! | `runs` | `RunId`, kind | see [`RunBlob`] | when a worker stores data, or a run is started manually |
 
 mod work;
 
@@ -67,21 +68,21 @@ pub const NAMESPACES: Family = Family("namespaces");
 pub const FAMILIES: [Family; 13] =
     [META, NAMES, TASKS, SPECS, VERSIONS, TIME, LIVE, RUNS, LEDGER, IDEM, IDEM_EXPIRY, NODES, NAMESPACES];
 
-/// `meta`: the last applied index and raft's mark. The only row that is not part of the digest.
+/// The row of `meta` with the last applied index and its Raft metadata. It is the only row that the digest excludes.
 pub const POSITION: &[u8] = b"position";
-/// `meta`: time, counters, watermark.
+/// The row of `meta` with the log time, the global counts, the timer watermark and the feature level.
 pub const GLOBALS: &[u8] = b"globals";
-/// `meta`: the shard table.
+/// The row of `meta` with the shard table.
 pub const SHARDS: &[u8] = b"shards";
-/// `meta`: how many tokens and rows of the audit there are, once there were any.
+/// The row of `meta` with the numbers of tokens and audit rows. It is absent until there are any.
 pub const ACCESS: &[u8] = b"access";
 
-/// `meta`.
+/// Returns the key of a row in `meta`.
 pub fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
     with_partition(partition, name)
 }
 
-/// A key that is no id, behind its partition.
+/// Prefixes a key that is not an id with its partition.
 fn with_partition(partition: Partition, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(partition.0);
@@ -89,7 +90,7 @@ fn with_partition(partition: Partition, rest: &[u8]) -> Vec<u8> {
     key
 }
 
-/// A place in the time index. Ordered as its key is: by instant, then kind, then id.
+/// A position in the time index. It sorts like its encoded key: by instant, then kind, then id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimerKey {
     pub wake_at: Timestamp,
@@ -97,7 +98,7 @@ pub struct TimerKey {
 }
 
 impl TimerKey {
-    /// The last key of a partition before every key of an instant, so that a scan after it starts with that instant.
+    /// Returns the partition's last possible key before `instant`, so that a scan after it starts at that instant.
     pub fn before(partition: Partition, instant: Timestamp) -> Self {
         let last = LogPosition::new(partition, (1 << 40) - 1, LogPosition::POSITIONS_PER_ENTRY - 1);
         Self { wake_at: instant.saturating_sub(Millis(1)), timer: Timer::Leases(last) }
@@ -113,12 +114,12 @@ impl TimerKey {
     }
 }
 
-/// Bytes that sort as the instants do: the sign bit is flipped, so that instants before 1970 come first.
+/// Encodes an instant so that byte order is time order. The sign bit is flipped, so instants before 1970 come first.
 pub fn encode_instant(at: Timestamp) -> [u8; 8] {
     ((at.as_millis() as u64) ^ (1 << 63)).to_be_bytes()
 }
 
-/// Where the rows of an instant begin in `time` and `idem_expiry`.
+/// Returns the prefix of the keys for the instant `at` in `time` and `idem_expiry`.
 pub fn instant_prefix(partition: Partition, at: Timestamp) -> [u8; 9] {
     let mut key = [partition.0; 9];
     key[1..].copy_from_slice(&encode_instant(at));
@@ -133,6 +134,7 @@ pub fn task_key(id: TaskId) -> [u8; 8] {
     id.0.to_be_bytes()
 }
 
+/// Returns a run's key in `live` and `runs`.
 pub fn run_key(id: RunId) -> [u8; 8] {
     id.0.to_be_bytes()
 }
@@ -141,17 +143,17 @@ pub fn node_key(partition: Partition, id: NodeId) -> Vec<u8> {
     with_partition(partition, &id.0.to_be_bytes())
 }
 
-/// `namespaces`.
+/// Returns a namespace's key in `namespaces`.
 pub fn namespace_key(partition: Partition, name: &str) -> Vec<u8> {
     with_partition(partition, name.as_bytes())
 }
 
-/// The name of a key of `namespaces`.
+/// Returns the name in a key of `namespaces`.
 pub fn parse_namespace_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.get(1..)?).ok()
 }
 
-/// `specs` and `versions`.
+/// Returns the key of a task's version in `specs` and `versions`.
 pub fn version_key(id: TaskId, version: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(12);
     key.extend_from_slice(&task_key(id));
@@ -164,7 +166,8 @@ pub fn parse_version_key(key: &[u8]) -> Option<(TaskId, u32)> {
     Some((TaskId(u64::from_be_bytes(id.try_into().ok()?)), u32::from_be_bytes(version.try_into().ok()?)))
 }
 
-/// `names` and `idem`. No namespace has a zero byte in its name, so the first one ends it.
+/// Returns the key of a task name in `names`, or of an idempotency key in `idem`. A zero byte ends the namespace, whose
+/// name cannot contain one.
 pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 2 + name.len());
     key.push(partition.0);
@@ -174,27 +177,31 @@ pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<
     key
 }
 
-/// The namespace of a key of `names` or `idem`, other than that of a task without a name.
+/// Returns the namespace of a key from [`namespaced_key`]. Does not work for the key of an unnamed task.
 pub fn parse_key_namespace(key: &[u8]) -> Option<&str> {
     let end = key.iter().skip(1).position(|byte| *byte == 0)?;
     std::str::from_utf8(&key[1..=end]).ok()
 }
 
-/// What lies in `names` beside names. No namespace begins with such a byte.
+/// The tables that share the `names` family with task names. The discriminant is the key's second byte; no namespace
+/// starts with such a byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subspace {
     Queue = 1,
+    /// Runs that wait in a queue for a worker.
     QueueEntry = 2,
     Worker = 3,
     Claim = 4,
     DeadLetter = 5,
+    /// The state of each concurrency or rate limit key.
     WaitQueue = 6,
+    /// Runs that are blocked on a limit key.
     WaitQueueEntry = 7,
     Token = 8,
     Role = 9,
     Audit = 10,
     Secret = 11,
-    /// The rows of the audit by whose they are: see [`campanile_model::Actor::share`].
+    /// An index of the audit rows by bucket: see [`campanile_model::Actor::share`].
     AuditIndex = 12,
     AuditCount = 13,
     /// See [`campanile_model::TokenReplacement`].
@@ -202,7 +209,7 @@ pub enum Subspace {
 }
 
 impl Subspace {
-    /// What a key of `names` is, if it is not the name of a task.
+    /// Returns the subspace of a key in `names`, or `None` for a task name.
     pub fn of(key: &[u8]) -> Option<Self> {
         let work_kinds = [
             Self::Queue,
@@ -226,12 +233,13 @@ impl Subspace {
     }
 }
 
-/// What the keys of all of a kind begin with.
+/// Returns the prefix of all keys in a subspace.
 pub fn subspace_prefix(partition: Partition, kind: Subspace) -> [u8; 2] {
     [partition.0, kind as u8]
 }
 
-/// A queue or a worker; without a name, what all of the namespace begin with.
+/// Returns the key of a named row in a subspace, such as a queue or a worker. With an empty name, returns the prefix of
+/// all such rows in the namespace.
 pub fn subspace_key(partition: Partition, kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 3 + name.len());
     key.extend_from_slice(&subspace_prefix(partition, kind));
@@ -241,58 +249,60 @@ pub fn subspace_key(partition: Partition, kind: Subspace, namespace: &str, name:
     key
 }
 
-/// Namespace and name of the key of a queue or a worker.
+/// Returns the namespace and name in a key from [`subspace_key`].
 pub fn parse_subspace_key(key: &[u8]) -> Option<(&str, &str)> {
     let text = std::str::from_utf8(key.get(2..)?).ok()?;
     text.split_once('\0')
 }
 
-/// A row of the audit. They are ordered by time.
+/// Returns the key of an audit row. The keys sort by time.
 pub fn audit_key(partition: Partition, at: Timestamp, position: LogPosition) -> Vec<u8> {
     [&subspace_prefix(partition, Subspace::Audit)[..], &encode_instant(at), &run_key(RunId::at(position))].concat()
 }
 
-/// Where the rows of an instant begin.
+/// Returns the prefix of the audit rows written at the instant `at`.
 pub fn audit_prefix(partition: Partition, at: Timestamp) -> Vec<u8> {
     [&subspace_prefix(partition, Subspace::Audit)[..], &encode_instant(at)].concat()
 }
 
-/// When it was written.
+/// Returns the time in an audit row's key.
 pub fn parse_audit_time(key: &[u8]) -> Option<Timestamp> {
     key.get(2..)?.first_chunk::<8>().map(|at| decode_instant(*at))
 }
 
-/// What lies beside the audit for one of those who share its room.
+/// Returns an audit bucket's key: the key of its count in [`Subspace::AuditCount`], or the prefix of its entries in
+/// [`Subspace::AuditIndex`].
 pub fn audit_bucket_key(partition: Partition, kind: Subspace, bucket: u64) -> Vec<u8> {
     [&subspace_prefix(partition, kind)[..], &bucket.to_be_bytes()].concat()
 }
 
-/// Whose it is.
+/// Returns the bucket in a key of an audit count or of the audit index.
 pub fn parse_audit_bucket(key: &[u8]) -> Option<u64> {
     key.get(2..)?.first_chunk::<8>().map(|bucket| u64::from_be_bytes(*bucket))
 }
 
-/// The row of the audit with this key, among those of whose it is.
+/// Returns the key of the index entry that lists an audit row under its bucket.
 pub fn audit_index_key(bucket: u64, row_key: &[u8]) -> Vec<u8> {
     [&subspace_prefix(Partition(row_key[0]), Subspace::AuditIndex)[..], &bucket.to_be_bytes(), &row_key[2..]].concat()
 }
 
-/// The key in the audit of a row that was found among those of whose it is.
+/// Returns the key of the audit row that an index entry points to.
 pub fn audit_key_from_index(key: &[u8]) -> Option<Vec<u8>> {
     let (partition, suffix) = (Partition(*key.first()?), key.get(10..)?);
     Some([&subspace_prefix(partition, Subspace::Audit)[..], suffix].concat())
 }
 
-/// What else is kept for a time among the idempotency keys, which are printable: none begins with such a byte.
+/// The other kinds of expiring keys in `idem`. The discriminant is the key's first byte after the namespace;
+/// idempotency keys are printable, so none starts with such a byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TtlKeyKind {
-    /// When the next attempt of a `rate_limit` key may begin.
+    /// Stores when the next attempt under a `rate_limit` key may start.
     Rate = 1,
-    /// The run that has a `dedup` key.
+    /// Stores the run that holds a `dedup` key.
     Dedup = 2,
 }
 
-/// `idem`, of a key of that kind.
+/// Returns the key in `idem` for a `rate_limit` or `dedup` key.
 pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &str) -> Vec<u8> {
     let mut bytes = namespaced_key(partition, namespace, "");
     bytes.push(kind as u8);
@@ -300,42 +310,42 @@ pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &st
     bytes
 }
 
-/// What kind a key of `idem` is of, if it is no idempotency key.
+/// Returns the kind of a key in `idem`, or `None` for an idempotency key.
 pub fn ttl_key_kind(key: &[u8]) -> Option<TtlKeyKind> {
     let kind = *key.get(parse_key_namespace(key)?.len() + 2)?;
     [TtlKeyKind::Rate, TtlKeyKind::Dedup].into_iter().find(|candidate| *candidate as u8 == kind)
 }
 
-/// What a run leaves.
+/// The kinds of JSON values stored next to a run. The discriminant is part of the key, so the order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunBlob {
-    /// For the next attempt.
+    /// Progress saved for the next attempt.
     Checkpoint,
-    /// For those who ask.
+    /// The result of the run, for clients to read.
     Output,
-    /// What the run was given in the place of its task's payload.
+    /// A payload that overrides the task's.
     Payload,
-    /// The workers that are to do it, each its part.
+    /// The names of the workers that each get one part of the run.
     Workers,
-    /// The run that took its place last, if it had failed for good.
+    /// For a dead letter, the id of the run that last replayed it.
     Replay,
 }
 
-/// In `runs`, behind the run itself.
+/// Returns the key of a run's blob in `runs`. It sorts directly after the run's own key.
 pub fn run_blob_key(id: RunId, kind: RunBlob) -> Vec<u8> {
     let mut key = run_key(id).to_vec();
     key.push(kind as u8);
     key
 }
 
-/// `names`, of a task without a name: after all that have one, in the order of their ids.
+/// Returns the key of an unnamed task in `names`. Unnamed tasks sort by id, after the namespace's named tasks.
 pub fn unnamed_task_key(namespace: &str, id: TaskId) -> Vec<u8> {
     let mut key = unnamed_task_prefix(id.place().partition(), namespace);
     key.extend_from_slice(&task_key(id));
     key
 }
 
-/// What the keys of all tasks without a name begin with.
+/// Returns the key prefix of a namespace's unnamed tasks.
 pub fn unnamed_task_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 10);
     key.push(partition.0);
@@ -344,21 +354,21 @@ pub fn unnamed_task_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
     key
 }
 
-/// `idem_expiry`, of a key of `idem`.
+/// Returns the key in `idem_expiry` for a key of `idem`.
 pub fn expiry_key(expires_at: Timestamp, idem_key: &[u8]) -> Vec<u8> {
     let mut bytes = instant_prefix(Partition(idem_key.first().copied().unwrap_or_default()), expires_at).to_vec();
     bytes.extend_from_slice(idem_key);
     bytes
 }
 
-/// The instant of a key of `idem_expiry` and the key of `idem` it speaks of.
+/// Splits a key of `idem_expiry` into the expiry time and the key of `idem`.
 pub fn parse_expiry_key(key: &[u8]) -> Option<(Timestamp, &[u8])> {
     let (_, rest) = key.split_first()?;
     let (at, idem_key) = rest.split_first_chunk::<8>()?;
     Some((decode_instant(*at), idem_key))
 }
 
-/// `time`.
+/// Encodes a timer's key in `time`.
 pub fn timer_key(key: TimerKey) -> Vec<u8> {
     let (kind, id) = match key.timer {
         Timer::Task(id) => (0, id.0),
@@ -388,7 +398,7 @@ pub fn parse_timer_key(key: &[u8]) -> Option<TimerKey> {
     Some(TimerKey { wake_at: decode_instant(*at), timer })
 }
 
-/// What tells a task's ledger lines apart, in their order.
+/// Identifies a ledger entry. It sorts like its encoded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LedgerKey {
     pub task: TaskId,
@@ -396,7 +406,7 @@ pub struct LedgerKey {
     pub origin: Origin,
 }
 
-/// `ledger`.
+/// Encodes an entry's key in `ledger`.
 pub fn ledger_key(entry: LedgerKey) -> Vec<u8> {
     let mut key = ledger_prefix(entry.task, entry.scheduled_at);
     match entry.origin {
@@ -409,7 +419,7 @@ pub fn ledger_key(entry: LedgerKey) -> Vec<u8> {
     key
 }
 
-/// Before every ledger line of the task at or after `at`, and after every earlier one.
+/// Returns the prefix of the task's ledger entries at `at`. It sorts after all earlier entries and before all others.
 pub fn ledger_prefix(id: TaskId, at: Timestamp) -> Vec<u8> {
     let mut key = Vec::with_capacity(21);
     key.extend_from_slice(&task_key(id));
@@ -428,7 +438,7 @@ pub fn parse_ledger_key(key: &[u8]) -> Option<LedgerKey> {
     Some(LedgerKey { task: TaskId(u64::from_be_bytes(*id)), scheduled_at: decode_instant(*at), origin })
 }
 
-/// The key after every key that starts with `prefix`: where a scan of the prefix ends. `None` if there is none.
+/// Returns the exclusive upper bound for a scan of `prefix`, or `None` if the scan is unbounded.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -436,7 +446,7 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-/// Whether no key can lie between these ends. An ordered map panics when it is asked for such a range.
+/// Returns whether no key can lie between the bounds. An ordered map panics on such a range.
 pub fn is_empty_range(lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> bool {
     match (lower, upper) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

@@ -1,12 +1,12 @@
-//! The replicated state of a node: engine, key layout, tables, `apply`, snapshots.
+//! A node's replicated state: storage engine, key layout, tables, `apply` and snapshots.
 //!
-//! 1. [`engine`] is the seam to the disk: RocksDB for real, an ordered map for simulation.
-//! 2. [`Applier`] turns log entries into one write batch, replies and effects. It is the only writer of state.
+//! 1. [`engine`] abstracts the disk: RocksDB in production, ordered maps in simulation.
+//! 2. [`Applier`] turns log entries into a write batch, replies and effects. It is the only writer of the state.
 //! 3. [`View`] reads one consistent state at a known log index.
 //! 4. [`snapshot`] takes, sends, receives and installs a state as files.
 //!
-//! This crate knows no network, no Raft and no clock: the owner of the log hands in entries in order together with an
-//! opaque *mark* (its own applied position and membership), which is stored in the same batch.
+//! This crate never uses the network, Raft or a clock. The log's owner passes entries in order, together with opaque
+//! *applied metadata* (Raft's applied log id and membership), which is stored in the same batch.
 
 mod apply;
 mod database;

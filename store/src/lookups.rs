@@ -1,4 +1,4 @@
-//! Lookups over several rows that `apply` and `view` both need, so that both get the same answer.
+//! Multi-row lookups that `apply` and `view` share, so that both get the same result.
 
 use campanile_model::json::Text;
 use campanile_model::{Json, LedgerRow, Level, Run, RunId, TaskId, TaskSpec, TaskState, limits};
@@ -8,7 +8,7 @@ use crate::error::StoreResult;
 use crate::keys::RunBlob;
 use crate::tables;
 
-/// A run, live or finished.
+/// Reads a run, whether live or finished.
 pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
     match tables::live_run(read, id)? {
         Some(run) => Ok(Some(run)),
@@ -16,8 +16,10 @@ pub fn run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
     }
 }
 
-/// The newest `max` live runs of a task, in log order. They are found in its ledger, because only a task that tracks its
-/// runs lists them. If there are fewer, the whole ledger is read.
+/// Returns the newest `max` live runs of a task, in log order.
+///
+/// Searches the ledger, because only tasks that track their runs list them. If the task has fewer than `max` live runs,
+/// this reads its whole ledger.
 pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
     let ledger_runs = tables::newest_ledger_rows(read, task.id).filter_map(|row| match row {
         Ok((_, LedgerRow::Fired { run })) => Some(Ok(run)),
@@ -39,15 +41,16 @@ pub fn live_runs_of(read: &dyn Read, task: &TaskState, max: usize) -> StoreResul
     Ok(live)
 }
 
-/// The task and version whose updates concern a run: for a part those of the whole run, otherwise its own.
+/// Returns the task and version whose updates affect a run: the parent's for a part of a fan-out, otherwise the run's
+/// own.
 pub fn definition_of(read: &dyn Read, subject: &Run, level: Level) -> StoreResult<(TaskId, u32)> {
     let part = subject.part().filter(|_| level >= Level::V16);
     let parent = part.map(|part| run(read, part.of)).transpose()?.flatten();
     Ok(parent.map_or((subject.task, subject.version), |parent| (parent.task, parent.version)))
 }
 
-/// The payload that a run passes on to its successors. A run that is itself a successor passes on the payload that it
-/// got in this way, so payloads do not grow along a chain.
+/// Returns the payload that a run passes on to its successors. A run that is itself a successor passes on the payload
+/// that it inherited, so payloads do not grow along a chain.
 pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Level) -> StoreResult<Option<Json>> {
     if level < Level::V16 {
         return Ok(None);
@@ -58,6 +61,6 @@ pub fn original_payload(read: &dyn Read, run: &Run, spec: &TaskSpec, level: Leve
         Some(_) => run_payload.and_then(|outcome| Text::from(&outcome).fields()?.get("payload")?.as_str().parse().ok()),
         None => run_payload,
     };
-    // The replay of a successor has a whole outcome as its payload, which may be larger.
+    // The replay of a successor has a whole outcome as its payload, which may exceed the limit.
     Ok(payload.filter(|payload| payload.len() <= limits::PAYLOAD_BYTES))
 }

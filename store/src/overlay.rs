@@ -1,7 +1,7 @@
-//! The batch being built, readable before it is written.
+//! The pending write batch, which can be read before it is written.
 //!
-//! `apply` reads through [`Layered`]: what the batch has changed first, the engine below for the rest. The overlay is
-//! ordered, so that the batch it becomes is the same on every node and reaches the engine in key order.
+//! `apply` reads through [`Layered`], which returns the batch's changes first and falls back to the engine. The overlay
+//! is ordered, so the resulting batch is the same on every node and reaches the engine in key order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,13 +13,13 @@ use campanile_model::Level;
 use crate::engine::{Batch, Family, KeyValue, Read, Rows};
 use crate::keys::is_empty_range;
 
-/// Rows changed; `None` is a row removed.
+/// Changed rows by key. `None` is a deletion.
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// What a batch does to one family.
+/// A batch's changes to one family.
 #[derive(Default)]
 struct FamilyChanges {
-    /// Ranges `[start, end)` removed, each before the rows in `rows` were changed.
+    /// Deleted ranges `[start, end)`. They take effect before the changes in `rows`.
     removed: Vec<(Vec<u8>, Vec<u8>)>,
     rows: Changes,
 }
@@ -28,7 +28,7 @@ struct FamilyChanges {
 pub(crate) struct Overlay {
     families: BTreeMap<Family, FamilyChanges>,
     bytes: usize,
-    /// Rows are written as this feature level has them.
+    /// The feature level at which rows are encoded.
     pub level: Level,
 }
 
@@ -62,7 +62,7 @@ impl Overlay {
         changes.removed.push((start, end));
     }
 
-    /// What the batch makes of the row: `None` when it leaves it as the engine has it, `Some(None)` when it removes it.
+    /// Returns the batch's change to a row: `None` if it is unchanged, `Some(None)` if it is deleted.
     pub fn change(&self, family: Family, key: &[u8]) -> Option<Option<&[u8]>> {
         let changes = self.families.get(&family)?;
         match changes.rows.get(key) {
@@ -71,12 +71,13 @@ impl Overlay {
         }
     }
 
-    /// Bytes written into the batch, those overwritten in it since included.
+    /// Returns the bytes written to the batch, including those that were later overwritten.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The batch, in order of family and key. Ranges go first: rows put since then lie on top of them.
+    /// Builds the batch, ordered by family and key. Range deletions come first, so that they do not remove rows put
+    /// after them.
     pub fn into_batch(self) -> Batch {
         let mut batch = Batch::default();
         for (family, changes) in self.families {
@@ -94,7 +95,7 @@ impl Overlay {
     }
 }
 
-/// Tells the simulator of a row, unless it hears of those of this family in another way.
+/// Reports a written row to the simulator, unless rows of its family are reported in another way.
 #[cfg(madsim)]
 pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
     use crate::keys::{IDEM, LEDGER, META, NAMES, NAMESPACES, RUNS};
@@ -107,7 +108,7 @@ pub(crate) fn probe_row(family: Family, key: &[u8], value: Option<&[u8]>) {
 }
 
 impl FamilyChanges {
-    /// Whether the row that the engine has under this key is gone.
+    /// Returns whether the batch overwrites or deletes the engine's row with this key.
     fn hides(&self, key: &[u8]) -> bool {
         self.rows.contains_key(key)
             || self.removed.iter().any(|(start, end)| start.as_slice() <= key && key < end.as_slice())
@@ -149,7 +150,7 @@ impl Read for Layered<'_> {
     }
 }
 
-/// Two sorted streams without a common key, as one.
+/// Merges two sorted row streams that have no key in common.
 struct Merged<'a> {
     base: Peekable<Rows<'a>>,
     overlay: Peekable<Box<dyn Iterator<Item = KeyValue> + Send + 'a>>,
@@ -162,7 +163,7 @@ impl Iterator for Merged<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let base_first = match (self.base.peek(), self.overlay.peek()) {
             (Some(Ok((base_key, _))), Some((overlay_key, _))) => (base_key < overlay_key) != self.reverse,
-            // An error comes out at once.
+            // Return an error immediately.
             (Some(_), _) => true,
             (None, _) => false,
         };

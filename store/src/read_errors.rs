@@ -1,5 +1,5 @@
-//! Reads that do not fail quietly. A reader of a view may answer an error, skip a row or try again later; a disk that
-//! cannot be read is the node's end all the same, so the first error is told here, where all reads pass.
+//! Reports every failed read of a view. A reader may return the error, skip the row or retry, but an unreadable disk
+//! must stop the node in any case. All reads pass through this wrapper, so it reports the error.
 
 use std::io;
 use std::ops::Bound;
@@ -7,17 +7,17 @@ use std::sync::{Arc, OnceLock};
 
 use crate::engine::{Family, Read, Rows};
 
-/// Hears of errors.
+/// A callback for read errors.
 type Listener = Box<dyn Fn(&io::Error) + Send + Sync>;
 
-/// Whom to tell of reads that failed; nobody, until somebody listens. Clones are the same.
+/// Forwards read errors to a listener, once one is registered. Clones share the listener.
 #[derive(Clone, Default)]
 pub(crate) struct ReadErrorReporter(Arc<OnceLock<Listener>>);
 
 impl ReadErrorReporter {
-    /// The first listener stays.
+    /// Registers the listener. Only the first one is kept.
     pub fn listen(&self, listener: impl Fn(&io::Error) + Send + Sync + 'static) {
-        // One that comes later is not needed: a node has one supervisor.
+        // A node has only one supervisor, so a second listener is not needed.
         drop(self.0.set(Box::new(listener)));
     }
 
@@ -30,7 +30,7 @@ impl ReadErrorReporter {
     }
 }
 
-/// A state whose failures are told.
+/// A [`Read`] that reports its errors.
 pub(super) struct ReportingRead {
     pub read: Arc<dyn Read>,
     pub reporter: ReadErrorReporter,
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::keys;
 
-    /// A disk of which nothing can be read.
+    /// A disk on which every read fails.
     struct Broken;
 
     impl Read for Broken {

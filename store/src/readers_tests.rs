@@ -1,5 +1,5 @@
-//! Who reads the state waits for nobody who changes it, and who changes it for nobody who copies it, however slow the
-//! disk is.
+//! Tests that readers never wait for the writer, and that the writer never waits for a snapshot, however slow the disk
+//! is.
 
 use std::io;
 use std::ops::Bound;
@@ -17,13 +17,12 @@ use crate::{ReceivedSnapshot, Snapshot, Store, tables};
 
 type Pause = Box<dyn Fn() + Send + Sync>;
 
-/// Looks, whenever the engine is at work, whether a reader would have to wait, and whether what he gets is of one
-/// piece.
+/// Checks, during each slow disk operation, that a reader would not block and would get a consistent view.
 #[derive(Clone, Default)]
 struct ReaderProbe {
     shared: Arc<OnceLock<Weak<Shared>>>,
     count: Arc<AtomicU32>,
-    /// Done before the engine copies its files and again after, while the checkpoint is under way.
+    /// Called during a checkpoint, once before the engine copies its files and once after.
     checkpoint_hook: Arc<OnceLock<Pause>>,
 }
 
@@ -63,7 +62,7 @@ impl Read for ProbedEngine {
 impl Engine for ProbedEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
         self.engine.write(batch)?;
-        // The state is not said to be there yet.
+        // The engine has the new rows, but the new index is not published yet.
         self.probe.check();
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What the store and its one writer share: the database that is open, and where it stands.
+//! State shared by the store and its single writer: the open database and its applied index.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,24 +16,24 @@ use crate::snapshot::{Generation, ReceivedSnapshot, Snapshots};
 use crate::tables::{self, Globals};
 use crate::view::View;
 
-/// What the store, its applier and its views have in common.
+/// State shared by the store, its applier and its views.
 pub(crate) struct Shared {
     pub disk: Arc<dyn Disk>,
     pub snapshots: Snapshots,
-    /// Held while a snapshot is made: only those who want one, too, wait for it.
+    /// Held while a snapshot is taken. Only other snapshot requests wait for it.
     pub snapshot_lock: Mutex<()>,
-    /// Held for moments, and never while the disk is at work.
+    /// Held only briefly, and never during disk I/O.
     pub current: Mutex<Current>,
-    /// There is one writer, or none.
+    /// Whether the single [`crate::Applier`] exists.
     pub applier_taken: AtomicBool,
 }
 
-/// The database that is open, and where it stands. Behind one lock, so that a view's index is that of its rows.
+/// The open database and its applied index. One lock guards both, so that a view's index always matches its rows.
 pub(crate) struct Current {
     pub database: Arc<Database>,
     pub index: u64,
     pub globals: Globals,
-    /// The view of this index, once someone has asked for it.
+    /// The view at this index, created on first use.
     pub view: Option<View>,
 }
 
@@ -56,7 +56,7 @@ impl Current {
         Ok(Self { database, index, globals, view: None })
     }
 
-    /// The state as last committed.
+    /// Returns a view of the last committed state.
     pub fn view(&mut self) -> View {
         let Self { database, index, globals, view } = self;
         view.get_or_insert_with(|| View::new(database, *index, *globals)).clone()
@@ -76,10 +76,12 @@ impl Shared {
         self.applier_taken.store(false, Ordering::Release);
     }
 
-    /// Writes a batch that takes the state to `index`; only the one writer may. Who asks for a view meanwhile gets that
-    /// of before: the engine has new rows by then, which would stand under an old index.
+    /// Writes a batch that advances the state to `index`. Only the applier may call this.
+    ///
+    /// A view of the previous state is created first and served during the write. A view created mid-write would pair
+    /// the new rows with the old index.
     pub fn write(&self, database: &Arc<Database>, batch: Batch, index: u64, globals: Globals) -> StoreResult<()> {
-        // Released behind the lock.
+        // Held so that the old view is dropped outside the lock.
         let _before = {
             let mut current = self.current();
             assert!(Arc::ptr_eq(&current.database, database), "a snapshot was installed while a batch was written");
@@ -93,7 +95,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Goes on from a received state; only the one writer may. Views taken before keep reading the old one.
+    /// Switches to a received snapshot. Only the applier may call this. Existing views keep reading the old state.
     pub fn install(&self, received: ReceivedSnapshot) -> StoreResult<()> {
         let old = self.database();
         let generation = self.snapshots.install(received)?;
@@ -103,7 +105,7 @@ impl Shared {
             generation.engine().write(batch)?;
         }
         let new = Current::open(old.partition, generation, old.read_errors.clone())?;
-        // Dropped when readers have the new one: its files may go with it.
+        // Drop the old state after the lock is released, because dropping it may delete its files.
         let _replaced = std::mem::replace(&mut *self.current(), new);
         Ok(())
     }

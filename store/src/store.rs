@@ -1,4 +1,4 @@
-//! The state of a node, as others have it: opened from a disk, read, written by one, flushed, and sent as a snapshot.
+//! The entry point to a node's state: open it, read views, get its single writer, flush it, and exchange snapshots.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ use crate::snapshot::{IncomingSnapshot, Manifest, Snapshot, Snapshots};
 use crate::tables;
 use crate::view::View;
 
-/// The state on a disk. Clones are the same state.
+/// The state on a disk. Clones refer to the same state.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
@@ -32,7 +32,8 @@ impl Store {
         })
     }
 
-    /// Tells whenever a view cannot be read, whatever its reader makes of that. The first listener stays.
+    /// Registers a listener for every I/O error in a view, however the reader handles the error. Only the first
+    /// listener is kept.
     pub fn on_failed_read(&self, listener: impl Fn(&std::io::Error) + Send + Sync + 'static) {
         self.shared.database().read_errors.listen(listener);
     }
@@ -41,7 +42,7 @@ impl Store {
         self.shared.database().partition
     }
 
-    /// The feature level that counts in the state as last committed.
+    /// Returns the feature level of the last committed state.
     pub fn level(&self) -> Level {
         self.shared.current().globals.level
     }
@@ -50,32 +51,32 @@ impl Store {
         &self.shared.disk
     }
 
-    /// The state as last committed. Cheap, whatever the disk is busy with; every batch committed before the call is in
-    /// it.
+    /// Returns a view that includes every batch committed before the call. Cheap, and never waits for disk I/O.
     pub fn view(&self) -> View {
         self.shared.current().view()
     }
 
-    /// How the open database does.
+    /// Returns the statistics of the open database.
     pub fn statistics(&self) -> Vec<Statistic> {
         self.shared.database().engine().statistics()
     }
 
-    /// The single writer. Panics if there is one already.
+    /// Returns the single writer. Panics if one already exists.
     pub fn applier(&self) -> Applier {
         let taken = self.shared.applier_taken.swap(true, Ordering::AcqRel);
         assert!(!taken, "the state has a writer already");
         Applier::new(self.shared.clone())
     }
 
-    /// Index of the last committed batch and the mark written with it; 0 and `None` in an empty state.
+    /// Returns the last committed index and its Raft metadata, or `(0, None)` for an empty state.
     pub fn last_applied(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
         self.shared.database().last_applied()
     }
 
-    /// Makes the state durable as it is now, and says how far it is, as [`Store::mark`] does: nothing up to there is
-    /// needed of the log any more, neither by this node nor by one that it sends a snapshot to. Blocks for as long as it
-    /// takes to write what was written since the last time; commits go on.
+    /// Makes the current state durable, and returns its position as [`Store::last_applied`] does. Log entries up to
+    /// that index are no longer needed, by this node or by one that receives its snapshot.
+    ///
+    /// Blocks until everything written since the last flush is on disk. Commits continue meanwhile.
     pub fn flush(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
         let database = self.shared.database();
         let applied = database.last_applied()?;
@@ -83,10 +84,12 @@ impl Store {
         Ok(applied)
     }
 
-    /// A snapshot of this index or a later one: the last that was made, or else one of the state as it is now. Blocks
-    /// for as long as it takes to read the whole state; commits go on.
+    /// Returns a snapshot at index `at_least` or later: the latest one if it qualifies, otherwise a new one of the
+    /// current state.
+    ///
+    /// Taking a snapshot blocks while the whole state is read. Commits continue meanwhile.
     pub fn snapshot(&self, at_least: u64) -> StoreResult<Arc<Snapshot>> {
-        // The second caller finds what the first has made.
+        // A concurrent caller waits here, and then reuses the first caller's snapshot.
         let _guard = self.shared.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(latest) = self.shared.snapshots.latest().filter(|latest| latest.manifest().index >= at_least) {
             return Ok(latest);
@@ -98,12 +101,12 @@ impl Store {
         })
     }
 
-    /// Keeps no snapshot of before this index any longer. Blocks while its files are removed.
+    /// Releases any snapshot with an index below `index`. Blocks while its files are removed.
     pub fn release_snapshots_before(&self, index: u64) {
         self.shared.snapshots.release_before(index);
     }
 
-    /// Begins to receive the snapshot that a peer described so.
+    /// Starts receiving the snapshot that a peer's manifest describes.
     pub fn receive_snapshot(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
         let partition = self.partition();
         if manifest.partition != partition {
@@ -124,7 +127,7 @@ mod tests {
     use crate::apply::testing::*;
     use crate::snapshot::ReceivedSnapshot;
 
-    /// Brings a snapshot from one store to another, in small pieces.
+    /// Transfers a snapshot to another store in small chunks.
     fn transfer(from: &Snapshot, to: &Store) -> ReceivedSnapshot {
         let mut receiving = to.receive_snapshot(from.manifest().clone()).unwrap();
         for file in 0..from.manifest().files.len() {

@@ -1,6 +1,6 @@
-//! The rows as types: reading over any consistent state, writing into the batch being built.
+//! Typed access to rows: reads from any consistent state, and writes to the pending batch.
 //!
-//! Nothing here decides anything. A row that does not decode is corruption, which is fatal to the node.
+//! This module makes no decisions. A row that fails to decode is corruption, which is fatal to the node.
 
 mod reading;
 mod writing;
@@ -17,11 +17,11 @@ use crate::overlay::Overlay;
 pub(crate) use reading::*;
 pub(crate) use writing::*;
 
-/// How far the state has been applied.
+/// The last log entry applied to the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct AppliedPosition {
     pub index: u64,
-    /// Raft's own words about that index.
+    /// Raft's opaque metadata for that index.
     pub applied_meta: Vec<u8>,
 }
 
@@ -29,14 +29,14 @@ impl Versioned for AppliedPosition {
     const NAME: &'static str = "applied position";
 }
 
-/// What belongs to no row in particular.
+/// Values that apply to the whole state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Globals {
     /// Time of the last entry.
     pub time: Timestamp,
-    /// Timers before this instant are gone from the time index.
+    /// Timers before this instant have been removed from the time index.
     pub timers_trimmed_until: Timestamp,
-    /// Of all namespaces.
+    /// Totals over all namespaces.
     pub counts: Counts,
     pub level: Level,
 }
@@ -48,7 +48,7 @@ impl Default for Globals {
     }
 }
 
-/// [`Globals`] at the first level, which goes without saying.
+/// The encoding of [`Globals`] at the first feature level, which does not store the level.
 #[derive(Encode, Decode)]
 struct GlobalsV1 {
     time: Timestamp,
@@ -72,11 +72,11 @@ impl Versioned for Globals {
     }
 }
 
-/// How many of these rows there are.
+/// The numbers of tokens and audit rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct AccessCounts {
     pub tokens: u64,
-    /// Of the audit.
+    /// Number of audit rows.
     pub rows: u64,
 }
 
@@ -84,7 +84,7 @@ impl Versioned for AccessCounts {
     const NAME: &'static str = "access counts";
 }
 
-/// How many rows of the audit are somebody's.
+/// The number of audit rows in one bucket.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct AuditCount {
     rows: u64,
@@ -94,7 +94,7 @@ impl Versioned for AuditCount {
     const NAME: &'static str = "count of the audit";
 }
 
-/// What a name stands for.
+/// Maps a task's name to its id.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct NameRow {
     task: TaskId,
@@ -104,10 +104,10 @@ impl Versioned for NameRow {
     const NAME: &'static str = "task name";
 }
 
-/// What keeps a superseded version of a task.
+/// The reference count of a superseded task version.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct VersionRow {
-    /// Ledger lines of this version.
+    /// Number of ledger entries that use this version.
     entries: u32,
 }
 
@@ -115,7 +115,7 @@ impl Versioned for VersionRow {
     const NAME: &'static str = "superseded version";
 }
 
-/// What the time index holds of a retry.
+/// The value of a run's timer in the time index.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct RetryTimer {
     token: Token,
@@ -129,7 +129,7 @@ impl Versioned for TaskTimer {
     const NAME: &'static str = "task timer";
 }
 
-/// What the time index holds of leases that end together.
+/// The value of a lease timer in the time index: the runs whose leases expire together.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct LeaseTimer {
     runs: Vec<RunId>,
@@ -139,7 +139,7 @@ impl Versioned for LeaseTimer {
     const NAME: &'static str = "lease timer";
 }
 
-/// What a queue holds of a run.
+/// The value of a run's entry in a queue.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct QueueEntryRow {
     since: Timestamp,
@@ -149,7 +149,7 @@ impl Versioned for QueueEntryRow {
     const NAME: &'static str = "waiting run";
 }
 
-/// A checkpoint or an output.
+/// A JSON value stored next to a run, such as a checkpoint or an output.
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct RunBlobRow {
     json: Json,
@@ -159,13 +159,13 @@ impl Versioned for RunBlobRow {
     const NAME: &'static str = "what a run left";
 }
 
-/// A row of the time index. It is stale, and to be ignored, if the task or run it speaks of no longer agrees with it.
+/// A row of the time index. If its task or run no longer matches it, the row is stale and must be ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimerRow {
     pub key: TimerKey,
-    /// For [`campanile_model::Timer::Task`].
+    /// Set for [`campanile_model::Timer::Task`].
     pub task: Option<TaskTimer>,
-    /// For [`campanile_model::Timer::Retry`]: the attempt after which the run waits.
+    /// Set for [`campanile_model::Timer::Retry`]: the run's token when the timer was armed.
     pub token: Option<Token>,
 }
 
@@ -177,14 +177,15 @@ fn get<T: Versioned>(read: &dyn Read, family: Family, key: &[u8]) -> StoreResult
     read.get(family, key)?.map(|bytes| decode(&bytes)).transpose()
 }
 
-/// The rows under these keys, in the order of the keys.
+/// Reads several rows, and returns them in the order of `keys`.
 fn get_many<T: Versioned, K: AsRef<[u8]>>(read: &dyn Read, family: Family, keys: &[K]) -> StoreResult<Vec<Option<T>>> {
     let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
     let rows = read.get_many(family, &keys)?;
     rows.into_iter().map(|row| row.map(|bytes| decode(&bytes)).transpose()).collect()
 }
 
-/// The row as a batch leaves it, where `below` is what the engine has: read before, together with others.
+/// Returns a row with the pending batch's change applied. `stored` is the engine's row, which the caller has
+/// prefetched.
 fn overlaid<T: Versioned>(overlay: &Overlay, stored: Option<T>, family: Family, key: &[u8]) -> StoreResult<Option<T>> {
     match overlay.change(family, key) {
         Some(change) => change.map(decode).transpose(),
@@ -196,7 +197,7 @@ fn put<T: Versioned>(overlay: &mut Overlay, family: Family, key: Vec<u8>, row: &
     overlay.put(family, key, codec::encode(row, overlay.level));
 }
 
-/// A key that does not read as its family's keys do.
+/// Returns the corruption error for a key that does not match its family's format.
 pub(crate) fn bad_key(family: Family, key: &[u8]) -> StoreError {
     StoreError::Corrupt(format!("key {key:02x?} in family {}", family.0))
 }

@@ -1,4 +1,4 @@
-//! Reading: one consistent state at a known log index, for as long as the reader likes.
+//! Read access to one consistent state at a known log index. A view stays valid for as long as it is held.
 
 mod history;
 #[cfg(any(test, madsim))]
@@ -34,12 +34,12 @@ use crate::read_errors::ReportingRead;
 use crate::tables::{self, Globals, TimerRow};
 use crate::{duplicate_completion, lookups};
 
-/// A task, and which of its versions.
+/// A task and one of its versions.
 type Version = (TaskId, u32);
-/// Definitions, and the last of them if there are more.
+/// A page of definitions, and the version to continue after if there may be more.
 type SpecPage = (Vec<(Version, TaskSpec)>, Option<Version>);
 
-/// A state. Clones are the same state.
+/// A read-only state at one log index. Clones refer to the same state.
 #[derive(Clone)]
 pub struct View {
     inner: Arc<Inner>,
@@ -50,12 +50,13 @@ struct Inner {
     database: Arc<Database>,
     index: u64,
     globals: Globals,
-    /// No run below this one is live in this state.
+    /// No run with a lower id is live in this state.
     live_floor: RunId,
     cache: Mutex<RowCache>,
 }
 
-/// Rows that nearly every request reads, once one has, by key. Only those that are there: anybody may ask for others.
+/// Caches, by key, the rows that nearly every request reads. Misses are not cached, because any caller could fill the
+/// cache with arbitrary names.
 #[derive(Default)]
 struct RowCache {
     namespaces: BTreeMap<Vec<u8>, Namespace>,
@@ -64,9 +65,9 @@ struct RowCache {
 }
 
 impl View {
-    /// The current state of the database. The caller sees to it that nothing is written meanwhile.
+    /// Creates a view of the database's current state. The caller must ensure that nothing is written meanwhile.
     pub(crate) fn new(database: &Arc<Database>, index: u64, globals: Globals) -> Self {
-        // The floor first: one found by a later state must not be taken for this one's.
+        // Load the floor before taking the snapshot: a floor found in a later state would be too high for this one.
         let live_floor = RunId(database.live_floor.load(Ordering::Acquire));
         let read =
             Arc::new(ReportingRead { read: database.engine().snapshot(), reporter: database.read_errors.clone() });
@@ -78,7 +79,7 @@ impl View {
         self.inner.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A row that is read once.
+    /// Reads a row through the cache. `select` picks the cache's map for this kind of row.
     fn cached<T: Clone>(
         &self,
         select: impl Fn(&mut RowCache) -> &mut BTreeMap<Vec<u8>, T>,
@@ -103,32 +104,32 @@ impl View {
         self.inner.database.partition
     }
 
-    /// The feature level that counts in this state.
+    /// Returns the feature level of this state.
     pub fn level(&self) -> Level {
         self.inner.globals.level
     }
 
-    /// Index of the last entry applied; 0 if there was none.
+    /// Returns the index of the last applied entry, or 0 if there is none.
     pub fn index(&self) -> u64 {
         self.inner.index
     }
 
-    /// Time of the last entry applied; [`Timestamp::MIN`] if there was none.
+    /// Returns the time of the last applied entry, or [`Timestamp::MIN`] if there is none.
     pub fn time(&self) -> Timestamp {
         self.inner.globals.time
     }
 
-    /// The task of this name, which may be an id's text. Deleted ones are invisible.
+    /// Finds a task by name, or by the text of its id. Ignores deleted tasks.
     pub fn find_task(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
         tables::find_task(self.read(), self.partition(), name)
     }
 
-    /// The task of this id, deleted ones included.
+    /// Reads a task by id, even a deleted one.
     pub fn task(&self, id: TaskId) -> StoreResult<Option<TaskState>> {
         tables::task(self.read(), id)
     }
 
-    /// The tasks of these ids, in their order: cheaper than one after the other.
+    /// Reads several tasks, and returns them in the order of `ids`. Cheaper than reading them one by one.
     pub fn tasks(&self, ids: &[TaskId]) -> StoreResult<Vec<Option<TaskState>>> {
         tables::tasks(self.read(), ids)
     }
@@ -137,13 +138,13 @@ impl View {
         tables::spec(self.read(), id, version)
     }
 
-    /// These versions of tasks, in their order.
+    /// Reads several task definitions, and returns them in the order of `versions`.
     pub fn specs(&self, versions: &[(TaskId, u32)]) -> StoreResult<Vec<Option<TaskSpec>>> {
         tables::specs(self.read(), versions)
     }
 
-    /// The next versions of all tasks behind this one, in the order of their ids, and the last of them if there are more: at most so
-    /// many, and fewer where they are large.
+    /// Reads a page of all tasks' definitions after `after`, ordered by task id and version. The page ends at `max`
+    /// definitions, or earlier if they are large.
     pub fn all_specs(&self, after: Option<Version>, max: usize) -> StoreResult<SpecPage> {
         let after = after.map(|(id, version)| keys::version_key(id, version));
         let lower = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -160,38 +161,38 @@ impl View {
         Ok((page, None))
     }
 
-    /// The run, live or finished.
+    /// Reads a run, whether live or finished.
     pub fn run(&self, id: RunId) -> StoreResult<Option<Run>> {
         lookups::run(self.read(), id)
     }
 
-    /// The newest `max` live runs of a task, in log order.
+    /// Returns the newest `max` live runs of a task, in log order.
     pub fn live_runs_of(&self, task: &TaskState, max: usize) -> StoreResult<Vec<RunId>> {
         lookups::live_runs_of(self.read(), task, max)
     }
 
-    /// The task whose limits hold for a run, and the version that the run was fired under, if the task has been updated
-    /// since.
+    /// Returns the task whose limits apply to a run, and the version that the run was fired under. Returns `None`
+    /// unless the task has been updated since.
     pub fn updated_task_of(&self, run: &Run) -> StoreResult<Option<(TaskState, u32)>> {
         let (id, version) = lookups::definition_of(self.read(), run, self.level())?;
         Ok(self.task(id)?.filter(|task| task.version != version).map(|task| (task, version)))
     }
 
-    /// The payload that a run of this definition passes on to its successors.
+    /// Returns the payload that a run with this definition passes on to its successors.
     pub fn original_payload(&self, run: &Run, spec: &TaskSpec) -> StoreResult<Option<Json>> {
         lookups::original_payload(self.read(), run, spec, self.level())
     }
 
-    /// Those of these runs that are live.
+    /// Reads those of `runs` that are live.
     pub fn live_among(&self, runs: &[RunId]) -> StoreResult<Vec<Run>> {
         Ok(tables::live_runs(self.read(), runs)?.into_iter().flatten().collect())
     }
 
-    /// Unfinished runs after `after`, in log order.
+    /// Reads at most `max` live runs after `after`, in log order.
     pub fn live_runs(&self, after: Option<RunId>, max: usize) -> StoreResult<Vec<Run>> {
         let floor = self.inner.live_floor;
-        // Runs end about as they began, so below the first live one lie the remains of all those before it. A reader that
-        // has waded through them tells the others where to begin.
+        // Runs finish roughly in id order, so the keys below the first live run are all tombstones. A reader that has
+        // skipped them raises the floor, so that later readers start after them.
         let from_start = after.is_none_or(|after| after < floor);
         let (floor_key, after_key) = (keys::run_key(floor), after.map(keys::run_key));
         let lower = match &after_key {
@@ -212,14 +213,14 @@ impl View {
         Ok(runs)
     }
 
-    /// All runs after this one, live and finished, in log order.
+    /// Reads all runs after `run`, live and finished, in log order.
     pub fn runs_after(&self, run: RunId) -> StoreResult<Vec<Run>> {
         let after = keys::run_key(run);
         let rows = |family| self.read().scan(family, Bound::Excluded(after.as_slice()), Bound::Unbounded, false);
         let mut runs = Vec::new();
         for row in rows(keys::LIVE).chain(rows(keys::RUNS)) {
             let (key, run) = row?;
-            // What a run left lies behind it.
+            // Longer keys are run blobs.
             if key.len() == after.len() {
                 runs.push(tables::decode::<Run>(&run)?);
             }
@@ -228,7 +229,7 @@ impl View {
         Ok(runs)
     }
 
-    /// Rows of the time index after `after` and before `until`, in key order. Stale ones are among them.
+    /// Reads at most `max` timers after `after` and before `until`, in key order. Includes stale timers.
     pub fn timers(&self, after: Option<TimerKey>, until: Timestamp, max: usize) -> StoreResult<Vec<TimerRow>> {
         let trimmed = keys::instant_prefix(self.partition(), self.timers_trimmed_until()).to_vec();
         let after = after.map(keys::timer_key);
@@ -241,13 +242,13 @@ impl View {
         rows.take(max).map(|row| tables::decode_timer_row(row?)).collect()
     }
 
-    /// Whether the row's task, if it is one's, or its run still waits for it.
+    /// Returns whether a timer is still current, as opposed to stale. For a task's timer, pass the task as `task`.
     pub fn is_pending(&self, row: &TimerRow, task: Option<&TaskState>) -> StoreResult<bool> {
         Ok(match row.key.timer {
             Timer::Task(_) => task.is_some_and(|state| {
                 let is_current =
                     |timer: crate::TaskTimer| state.version == timer.version && state.next == Some(timer.next);
-                // A held one-shot gets a new row when it is resumed.
+                // A paused one-shot gets a new timer when it is resumed.
                 row.task.is_some_and(is_current) && !state.is_held(self.level())
             }),
             Timer::Retry(run) => match self.run(run)?.filter(|run| Some(run.token) == row.token) {
@@ -263,12 +264,13 @@ impl View {
                 let runs = self.live_among(&self.lease_timer_runs(row.key)?)?;
                 runs.iter().filter_map(Run::lease).any(|lease| lease.until == row.key.wake_at)
             }
-            // An expired task that is still there is waiting for its runs; it is armed again when it is looked at.
+            // An expired task that still exists is waiting for its runs. Its timer is armed again when the task is next
+            // checked.
             Timer::Expire(_) => false,
         })
     }
 
-    /// Timers before this instant have been decided and are gone.
+    /// Returns the instant before which all timers have been processed and removed.
     pub fn timers_trimmed_until(&self) -> Timestamp {
         self.inner.globals.timers_trimmed_until
     }
@@ -285,7 +287,7 @@ impl View {
         tables::idempotency(self.read(), &keys::namespaced_key(self.partition(), namespace, key))
     }
 
-    /// The runs whose leases end with this timer; none if it has gone.
+    /// Returns the runs listed in a lease timer, or no runs if the timer has been removed.
     pub fn lease_timer_runs(&self, key: TimerKey) -> StoreResult<Vec<RunId>> {
         tables::lease_timer_runs(self.read(), key)
     }
@@ -295,7 +297,7 @@ impl View {
         self.cached(|cache| &mut cache.queues, key, tables::queue)
     }
 
-    /// What a claim finds in a queue: where it is what waits for one worker alone, the other's limits hold.
+    /// Reads a queue as a claim sees it: a worker's private queue is subject to the limits of its shared queue.
     pub fn queue_for_claim(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
         let row = self.queue(namespace, queue)?;
         let (Some(_), Some((shared, _))) = (&row, parse_private_queue(queue)) else { return Ok(row) };
@@ -303,7 +305,8 @@ impl View {
         Ok(row.zip(shared).map(|(private, shared)| private.with_limits_of(&shared)))
     }
 
-    /// A namespace's queues by name, without what waits for one worker alone: see [`campanile_model::limits::QUEUES`].
+    /// Reads a namespace's queues by name, excluding workers' private queues. [`campanile_model::limits::QUEUES`]
+    /// bounds their number.
     pub fn queues(&self, namespace: &str) -> StoreResult<BTreeMap<String, Queue>> {
         let prefix = keys::subspace_key(self.partition(), Subspace::Queue, namespace, "");
         let rows = tables::queues(self.read(), &prefix)?.into_iter();
@@ -311,7 +314,7 @@ impl View {
         Ok(named.filter(|(name, _)| parse_private_queue(name).is_none()).collect())
     }
 
-    /// The first queues of all, by namespace and name.
+    /// Reads the first `max` queues of all namespaces, ordered by namespace and name.
     pub fn first_queues(&self, max: usize) -> StoreResult<Vec<(String, String, Queue)>> {
         let rows = tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue));
         rows.take(max)
@@ -324,17 +327,18 @@ impl View {
             .collect()
     }
 
-    /// The runs of a `concurrency` key.
+    /// Reads the wait queue of a `concurrency` key.
     pub fn concurrency_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
         tables::wait_queue(self.read(), &keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
-    /// Who of each priority stands first in the line of a `concurrency` key, the most urgent first.
+    /// Returns the first run of each priority in the wait queue of a `concurrency` key, highest priority first.
     pub fn wait_queue_heads(&self, namespace: &str, key: &str) -> StoreResult<Vec<Run>> {
         self.heads_of(&keys::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
     }
 
-    /// The same of those who have both of a run's keys, of `concurrency` and of `rate_limit`.
+    /// Like [`Self::wait_queue_heads`], for the runs that share both the `concurrency` and the `rate_limit` key of
+    /// `run`.
     pub fn combined_queue_heads(&self, run: &Run) -> StoreResult<Vec<Run>> {
         let flow = run.flow.as_deref();
         let limits = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?)));
@@ -352,17 +356,17 @@ impl View {
             let Some((row, _)) = next else { return Ok(heads) };
             let (priority, run) = keys::parse_wait_entry_key(&row).ok_or_else(|| tables::bad_key(keys::NAMES, &row))?;
             heads.push(tables::required_live_run(self.read(), run)?);
-            // Behind all others of its priority.
+            // Skip the other runs of this priority.
             after = keys::wait_entry_key(queue_key, (priority, RunId(u64::MAX)));
         }
     }
 
-    /// The runs that wait for their times under a `rate_limit` key.
+    /// Reads the wait queue of a `rate_limit` key.
     pub fn rate_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
         tables::wait_queue(self.read(), &keys::rate_wait_queue_key(self.partition(), namespace, key))
     }
 
-    /// Whether the run's line is woken then, by its timer.
+    /// Returns whether the run's timer at `at` is the wake-up timer of its rate wait queue.
     fn is_rate_wakeup(&self, run: &Run, at: Timestamp) -> StoreResult<bool> {
         let flow = run.flow.as_deref().filter(|_| run.waits_for_rate());
         let Some((flow, rate)) = flow.and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else { return Ok(false) };
@@ -379,12 +383,12 @@ impl View {
         tables::secret(self.read(), &keys::subspace_key(self.partition(), Subspace::Secret, namespace, name))
     }
 
-    /// One that somebody has made.
+    /// Reads a user-defined role.
     pub fn role(&self, name: &str) -> StoreResult<Option<Role>> {
         tables::role(self.read(), &keys::subspace_key(self.partition(), Subspace::Role, "", name))
     }
 
-    /// What replaced the secret of a token in the nodes' files.
+    /// Reads the secret that replaced those of a token defined in the nodes' token files.
     pub fn token_replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
         tables::token_replacement(
             self.read(),
@@ -399,13 +403,13 @@ impl View {
         )
     }
 
-    /// What a run left, if it is there still.
+    /// Reads a value stored next to a run, if it still exists.
     pub fn run_blob(&self, run: RunId, kind: RunBlob) -> StoreResult<Option<Json>> {
         tables::run_blob(self.read(), run, kind)
     }
 
-    /// What the log would answer to a completion of this run, if it need not hear it: the worker does not have the attempt, and no token
-    /// is given twice.
+    /// Returns the reply that `apply` would give to a completion, if the worker no longer holds the attempt. Tokens are
+    /// never reused, so such a completion need not be proposed. Returns `None` if it must be.
     pub fn duplicate_completion_reply(&self, run: &Run, item: &CompleteItem) -> StoreResult<Option<CompleteReply>> {
         if run.token == item.token && run.lease().is_some() {
             return Ok(None);
@@ -422,17 +426,17 @@ impl View {
         )
     }
 
-    /// All namespaces by name: see [`campanile_model::limits::NAMESPACES`].
+    /// Reads all namespaces by name. [`campanile_model::limits::NAMESPACES`] bounds their number.
     pub fn namespaces(&self) -> StoreResult<BTreeMap<String, Namespace>> {
         tables::namespaces(self.read(), &self.inner.globals)
     }
 
-    /// Of all namespaces together.
+    /// Returns the totals over all namespaces.
     pub fn counts(&self) -> StoreResult<Counts> {
         Ok(self.inner.globals.counts)
     }
 
-    /// Hash of the whole state: equal on every node at one index. Reads every row.
+    /// Hashes the whole state. The result is the same on every node at the same index. Reads every row.
     pub fn digest(&self) -> StoreResult<Digest> {
         digest::compute(self.read())
     }
@@ -521,7 +525,7 @@ mod tests {
         assert_eq!(before.task(id).unwrap(), None);
         let index = m.index;
         assert_eq!((before.index(), m.view().index()), (index - 1, index));
-        // What is applied and not committed is not there yet.
+        // An entry that is applied but not committed is not visible.
         let put = m.prepared_put("b", manual_task(), PutMode::Create, None);
         m.applier.apply(index + 1, &Entry { time: at(5), commands: vec![Command::PutTask(Box::new(put))] }).unwrap();
         assert!(m.applier.pending_bytes() > 0);

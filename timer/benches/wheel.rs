@@ -1,4 +1,4 @@
-//! The wheel: putting a timer in, taking it out, and handing out what is due, per timer.
+//! Measures the timing wheel's cost per timer to insert, cancel and expire.
 
 use std::hint::black_box;
 
@@ -10,7 +10,7 @@ const TIMERS: u64 = 100_000;
 const HOUR: u64 = 3_600_000;
 const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
-/// The n-th of instants within the next hour, in no order.
+/// Returns the n-th of a pseudo-random sequence of instants within the next hour.
 fn scattered(n: u64) -> Timestamp {
     START.saturating_add(Millis(n.wrapping_mul(0x9E37_79B9_7F4A_7C15) % HOUR))
 }
@@ -41,7 +41,7 @@ fn wheel(criterion: &mut Criterion) {
             BatchSize::LargeInput,
         );
     });
-    // An hour in the conductor's steps of 5 ms: as many calls as there are steps, most of which find nothing.
+    // One hour in the scheduler's 5 ms steps. Most calls find nothing due.
     group.bench_function("advance an hour by steps of 5 ms", |bencher| {
         bencher.iter_batched_ref(
             filled,

@@ -1,9 +1,9 @@
-//! Time as arithmetic: when a task is due, and a wheel that says when that time has come.
+//! Computes when tasks are due, and provides a timing wheel that expires timers.
 //!
-//! - [`plan::Plan`]: a task's schedules, compiled; "the first occurrence after this instant?".
-//! - [`wheel::Wheel`]: values handed out at their time.
-//! - [`crontab`]: a crontab file as schedules and webhooks.
-//! - [`zone`]: time zones by name, from the bundled database alone.
+//! - [`plan::Plan`]: a task's compiled schedules, which give the next occurrence after any instant.
+//! - [`wheel::Wheel`]: a hierarchical timing wheel.
+//! - [`crontab`]: a crontab parser.
+//! - [`zone`]: time zone lookup, in the bundled database only.
 //!
 //! ```
 //! use campanile_model::Dst;
@@ -23,8 +23,8 @@
 //! # }
 //! ```
 //!
-//! This crate never reads a clock, draws a random number, or does I/O: every instant comes in as an argument, and the
-//! same arguments give the same answer on every node.
+//! This crate never reads a clock, generates random numbers or does I/O. Every instant is an argument, and the same
+//! arguments give the same result on every node.
 
 mod cron;
 pub mod crontab;
@@ -39,8 +39,8 @@ pub use wheel::Wheel;
 
 use campanile_model::Timestamp;
 
-/// The time to stamp an entry with: the clock's, unless that lies behind the last stamp. So stamps never go back, and a
-/// clock that was set back stands still until it has caught up.
+/// Returns the timestamp for a new log entry: `now`, or `last` if the clock is behind it. Log time therefore never goes
+/// back; after a clock is set back, it stays frozen until the clock catches up.
 pub fn stamp(last: Timestamp, now: Timestamp) -> Timestamp {
     last.max(now)
 }

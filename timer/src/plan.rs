@@ -1,6 +1,7 @@
-//! A task's schedules, compiled: the one place that answers "when next?".
+//! Compiles a task's schedules into a plan, the only place that computes the next occurrence.
 //!
-//! Pure arithmetic over a definition and its anchors: every node that compiles the same version gets the same instants.
+//! A plan is a pure function of a definition and its anchors, so every node that compiles the same version gets the
+//! same instants.
 
 use campanile_model::{Code, Dst, Millis, Next, Rejection, Schedule, TaskSpec, Timestamp, limits};
 use jiff::tz::TimeZone;
@@ -10,29 +11,30 @@ use crate::cron::{self, Cron};
 use crate::repeat::Repeat;
 use crate::zone;
 
-/// What a definition's times are counted from.
+/// The reference points from which a definition's times are computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchors {
     /// When the task was created.
     pub created_at: Timestamp,
-    /// When this version of it was written.
+    /// When this version of the task was written.
     pub version_at: Timestamp,
-    /// It has occurrences after this instant, from which a `delay` counts: `version_at`, or before it, where an update left the
-    /// schedules as they were, and a delay was running or jitter still held some back.
+    /// The version's occurrences come after this instant, and a `delay` counts from it. It is normally `version_at`. It
+    /// is earlier if an update left the schedules unchanged while a delay was running or jitter was holding back an
+    /// occurrence.
     pub since: Timestamp,
-    /// The task's stable hash; spreads `jitter` and cron's `~`.
+    /// The task's stable hash, which determines its `jitter` and the values of cron's `~`.
     pub spread: u64,
 }
 
 impl Anchors {
-    /// Those of a task that is created at this instant.
+    /// Returns the anchors of a task created at this instant.
     pub fn new(created_at: Timestamp, spread: u64) -> Self {
         Self { created_at, version_at: created_at, since: created_at, spread }
     }
 }
 
-/// The compiled form of a task's schedules. Compiling cron costs some tens of microseconds and asking it less than one,
-/// so keep a plan for as long as its version lives.
+/// The compiled form of a task's schedules. Compiling cron takes tens of microseconds and a query takes less than one,
+/// so keep a plan for as long as its version is current.
 #[derive(Clone, Debug)]
 pub struct Plan {
     rules: Vec<Rule>,
@@ -59,15 +61,16 @@ enum Rule {
 }
 
 impl Plan {
-    /// Compiles a definition. A refusal names the field (`schedules[0].cron`).
+    /// Compiles a definition. A rejection names the field, such as `schedules[0].cron`.
     ///
-    /// A cron expression must have an occurrence after the version was written. A new task (`created_at` is
-    /// `version_at`) must have one of any kind; an update of one whose occurrences are over may leave it with none.
+    /// A cron expression must have an occurrence after the version was written. A new task (`created_at` equals
+    /// `version_at`) with schedules must have at least one occurrence; an updated task may have none left.
     pub fn compile(spec: &TaskSpec, anchors: Anchors) -> Result<Self, Rejection> {
         Self::compile_existing(spec, anchors)?.require_occurrence(&spec.schedules, anchors)
     }
 
-    /// The same of a definition that is there already, or was once: all of its occurrences may be over.
+    /// Compiles a definition that was accepted earlier. Unlike [`Plan::compile`], allows all its occurrences to be in
+    /// the past.
     pub fn compile_existing(spec: &TaskSpec, anchors: Anchors) -> Result<Self, Rejection> {
         if let (Some(start), Some(end)) = (spec.start_at, spec.end_at)
             && end <= start
@@ -94,7 +97,7 @@ impl Plan {
         Self { rules, version_at, since, start_at, end_at, jitter }.require_occurrence(schedules, anchors)
     }
 
-    /// Refuses what has no occurrence. The rules are those of the schedules, in their order.
+    /// Rejects schedules that have no occurrence. `schedules` must be in the same order as `self.rules`.
     fn require_occurrence(self, schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
         for (index, (rule, schedule)) in self.rules.iter().zip(schedules).enumerate() {
             if let (Rule::Cron(cron), Schedule::Cron { expression, .. }) = (rule, schedule)
@@ -112,27 +115,28 @@ impl Plan {
         Ok(self)
     }
 
-    /// The earliest occurrence strictly after an instant: of all schedules, equal instants once. Only `at` has
-    /// occurrences at or before [`Anchors::since`].
+    /// Returns the earliest occurrence of any schedule strictly after an instant. Equal instants count as one
+    /// occurrence. Only `at` has occurrences at or before [`Anchors::since`].
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let after = after.max(just_before(self.start_at));
         let candidates = self.rules.iter().filter_map(|rule| rule.next_after(after, self.since));
         candidates.min().filter(|next| *next < self.end_at)
     }
 
-    /// [`Plan::next_after`] and when it is due: jitter later, and never before the version was written.
+    /// Returns [`Plan::next_after`] with its due time, which adds the jitter and is never before the version was
+    /// written.
     pub fn next(&self, after: Timestamp) -> Option<Next> {
         let scheduled_at = self.next_after(after)?;
         let due_at = scheduled_at.max(self.since).saturating_add(self.jitter);
         Some(Next { scheduled_at, due_at: due_at.max(self.version_at) })
     }
 
-    /// How long after one occurrence the next one is, if that is always the same and there is no end: then [`following`]
-    /// says what the plan would.
+    /// Returns the interval between occurrences, if it is constant and the plan has no end. [`following`] then gives
+    /// the same results as the plan.
     pub fn period(&self) -> Option<Millis> {
         match &self.rules[..] {
             _ if self.end_at != AFTER_LAST => None,
-            // What an update found held back may be due sooner or later than its jitter says.
+            // An occurrence that was pending during an update may be due earlier or later than its jitter implies.
             _ if self.since != self.version_at => None,
             [Rule::Every { period, .. }] => Some(*period),
             [Rule::Repeat(repeat)] => repeat.period(),
@@ -140,8 +144,8 @@ impl Plan {
         }
     }
 
-    /// The first occurrence of a new version of a task whose occurrences are decided up to an instant (that instant
-    /// included). An `at` in the past that was not decided yet is one, and due at once.
+    /// Returns the first occurrence of a new version of a task whose occurrences are decided up to and including
+    /// `decided_until`. An undecided `at` in the past counts, and is due immediately.
     pub fn first(&self, decided_until: Timestamp) -> Option<Next> {
         self.next(decided_until)
     }
@@ -166,7 +170,7 @@ impl Rule {
         match schedule {
             Schedule::At(at) if *at > Timestamp::LAST => Err(too_late("at")),
             Schedule::At(at) => Ok(Self::Once(*at)),
-            // No delay at all still lies after that, as all occurrences but those of `at` do.
+            // Even a zero delay must fall after `since`, like every occurrence except those of `at`.
             Schedule::Delay(delay) => match anchors.since.saturating_add(Millis(delay.0.max(1))) {
                 at if at > Timestamp::LAST => Err(too_late("delay")),
                 at => Ok(Self::Once(at)),
@@ -214,16 +218,16 @@ fn every_after(first: Timestamp, period: Millis, after: Timestamp) -> Option<Tim
     i64::try_from(next).ok().map(Timestamp::from_millis)
 }
 
-/// The occurrence after this one, of a plan whose occurrences are a period apart ([`Plan::period`]).
+/// Returns the occurrence after this one, for a plan with a constant period ([`Plan::period`]).
 pub fn following(occurrence: Next, period: Millis) -> Option<Next> {
     let scheduled_at = occurrence.scheduled_at.saturating_add(period);
-    // The jitter, because none of these was scheduled before its version was written.
+    // The difference is exactly the jitter, because such a plan has no occurrence before its version was written.
     let jitter = occurrence.due_at.since(occurrence.scheduled_at);
     let next = Next { scheduled_at, due_at: scheduled_at.saturating_add(jitter) };
     Some(next).filter(|next| next.scheduled_at <= Timestamp::LAST)
 }
 
-/// The instant that no occurrence reaches.
+/// The first instant after the last one that can be scheduled.
 const AFTER_LAST: Timestamp = Timestamp::from_millis(Timestamp::LAST.as_millis() + 1);
 
 fn just_before(instant: Timestamp) -> Timestamp {
@@ -244,8 +248,8 @@ fn too_late(field: &str) -> Rejection {
     Rejection::new(Code::InvalidSchedule, message).with_field(field)
 }
 
-/// Reads what a command line gives as one argument: an ISO 8601 repeat, or else a cron expression in a zone. The result
-/// is valid as far as can be said without knowing what time it is.
+/// Parses a command-line argument as an ISO 8601 repeat, or else as a cron expression in `time_zone`. Checks everything
+/// that does not depend on the current time.
 pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedule, Rejection> {
     let text = text.trim();
     check_length("expression", text)?;
@@ -257,8 +261,8 @@ pub fn parse_expression(text: &str, time_zone: &str, dst: Dst) -> Result<Schedul
     Ok(Schedule::Cron { expression: text.into(), time_zone: time_zone.into(), dst })
 }
 
-/// An instant as RFC 3339 text in the zone that its schedule is written in: cron's time zone, the zone or offset of a
-/// repeat's start, else UTC.
+/// Formats an instant as RFC 3339 in its schedule's zone: the cron time zone, the zone or offset of a repeat's start,
+/// or else UTC.
 pub fn render(schedule: &Schedule, instant: Timestamp) -> String {
     let zone = match schedule {
         Schedule::Cron { expression, time_zone, .. } => {

@@ -1,9 +1,9 @@
-//! ISO 8601 repeats, `R[n]/start/period`: a start, and then every period after it.
+//! ISO 8601 repeating intervals, `R[n]/start/period`: an occurrence at the start, and one every period after it.
 //!
-//! The k-th occurrence is `start + k × period`, taken from the start each time and never from the one before it: with a
-//! period of a month, a start on the 31st falls on the last day of shorter months and back on the 31st of longer ones.
-//! Years, months, weeks and days are those of the calendar in the start's zone (`[Asia/Shanghai]` after the offset) or
-//! at its fixed offset; hours and less are exact.
+//! The k-th occurrence is `start + k × period`, always computed from the start and never from the previous occurrence.
+//! With a period of one month, a start on the 31st therefore falls on the last day of shorter months and returns to the
+//! 31st in longer ones. Years, months, weeks and days follow the calendar in the start's zone (`[Asia/Shanghai]` after
+//! the offset) or at its fixed offset. Hours and smaller units are exact.
 
 use campanile_model::{Code, Millis, Rejection, Timestamp, limits};
 use jiff::tz::TimeZone;
@@ -15,15 +15,15 @@ use crate::zone;
 pub(crate) struct Repeat {
     start: Zoned,
     period: Span,
-    /// The period's length, about.
+    /// The period's approximate length.
     period_millis: i64,
-    /// Firings in all; unbounded when absent.
+    /// The total number of occurrences, or `None` for no limit.
     count: Option<u64>,
 }
 
 impl Repeat {
     pub fn compile(text: &str) -> Result<Self, Rejection> {
-        // A zone in brackets has slashes of its own.
+        // A zone in brackets contains slashes too.
         let parts = text.split_once('/').and_then(|(count, rest)| Some((count, rest.rsplit_once('/')?)));
         let Some((repetitions, (start, period))) = parts else {
             return Err(invalid(format!("{text:?} is not of the form R[n]/start/period")));
@@ -34,9 +34,9 @@ impl Repeat {
         Ok(Self { start, period, period_millis, count })
     }
 
-    /// The first occurrence strictly after an instant.
+    /// Returns the first occurrence strictly after an instant.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
-        // From about where it must be, doubling strides to one that is late enough; then halves.
+        // Start from an estimate, double the stride until an occurrence is late enough, then use binary search.
         let ahead = after.millis_from(Timestamp::from_jiff(self.start.timestamp())).max(0);
         let guess = ahead / self.period_millis;
         let is_after = |k: i64| self.nth(k).is_none_or(|at| at > after);
@@ -61,14 +61,14 @@ impl Repeat {
         self.nth(high)
     }
 
-    /// The time between any two neighbours, if there is no end, and no unit of the calendar whose length varies.
+    /// Returns the interval between occurrences, if the repeat has no end and no calendar unit of varying length.
     pub fn period(&self) -> Option<Millis> {
         let exact = self.period.years(0).months(0).weeks(0).days(0);
         let is_exact = self.count.is_none() && exact.fieldwise() == self.period.fieldwise();
         is_exact.then_some(Millis(self.period_millis.cast_unsigned()))
     }
 
-    /// The k-th occurrence, the start being the 0th; `None` beyond the end of the calendar.
+    /// Returns the k-th occurrence, counting the start as 0, or `None` beyond the end of the calendar.
     fn nth(&self, k: i64) -> Option<Timestamp> {
         let at = self.start.checked_add(self.period.checked_mul(k).ok()?).ok()?;
         Some(Timestamp::from_jiff(at.timestamp()))
@@ -79,7 +79,7 @@ impl Repeat {
     }
 }
 
-/// `R`, or `R` and the number of firings.
+/// Parses `R` with an optional number of occurrences.
 fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
     let count = text.strip_prefix('R').ok_or_else(|| invalid(format!("{text:?} is not R or R and a number")))?;
     match count {
@@ -95,7 +95,7 @@ fn parse_count(text: &str) -> Result<Option<u64>, Rejection> {
     }
 }
 
-/// An instant with offset, and perhaps the name of a zone in brackets.
+/// Parses an instant with an offset, and an optional zone name in brackets.
 fn parse_start(text: &str) -> Result<Zoned, Rejection> {
     let parse_error = || {
         invalid(format!(
@@ -125,10 +125,10 @@ fn parse_start(text: &str) -> Result<Zoned, Rejection> {
     Ok(at.to_zoned(zone))
 }
 
-/// An ISO 8601 duration, and about how long it is.
+/// Parses an ISO 8601 duration. Also returns its approximate length in milliseconds.
 fn parse_period(text: &str) -> Result<(Span, i64), Rejection> {
     let parse_error = || invalid(format!("{text:?} is not an ISO 8601 duration such as P1M, P1W or PT15M"));
-    // jiff reads other notations too.
+    // jiff also accepts other notations, so require the `P`.
     let period: Span = text.starts_with('P').then(|| text.parse().ok()).flatten().ok_or_else(parse_error)?;
     if period.is_zero() || period.is_negative() {
         return Err(invalid(format!("a period of {text} does not go forward")));

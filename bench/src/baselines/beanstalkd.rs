@@ -1,6 +1,6 @@
-//! beanstalkd, a work queue, with a log that is synced for every write: one process, no replica, and who has which job
-//! is in memory only. Workers reserve and delete a job at a time, as those of `queue_throughput_single` claim and
-//! complete runs.
+//! Baseline: beanstalkd, a work queue, syncing its log on every write. It is one process without a replica, and keeps
+//! reservations only in memory. Workers reserve and delete one job at a time, as those of `queue_throughput_single`
+//! claim and complete runs.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::report::Row;
 
 pub const NAME: &str = "queue_throughput_single_beanstalkd";
 
-/// So many jobs, each with this payload, by so many workers. `None` if it is not installed.
+/// Measures how fast `workers` workers process `jobs` jobs. Returns `None` if beanstalkd is not installed.
 pub async fn measure(scratch: &Path, jobs: u64, workers: usize, payload: &str) -> Result<Option<Row>> {
     let directory = tempfile::Builder::new().prefix("campanile-").tempdir_in(scratch)?;
     let address = free_address()?;
@@ -55,7 +55,7 @@ pub async fn measure(scratch: &Path, jobs: u64, workers: usize, payload: &str) -
     Ok(Some(Row::new(NAME, per_second, "jobs/s").detail(detail)))
 }
 
-/// One request at a time, in beanstalkd's own protocol.
+/// A connection that sends one request at a time in beanstalkd's protocol.
 struct Connection(BufReader<TcpStream>);
 
 impl Connection {
@@ -65,7 +65,7 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Answers the first line of what is answered.
+    /// Sends a request, and returns the first line of the response.
     async fn request(&mut self, request: &str) -> Result<String> {
         self.0.write_all(request.as_bytes()).await?;
         let mut line = String::new();
@@ -74,20 +74,20 @@ impl Connection {
     }
 
     async fn put(&mut self, payload: &str) -> Result<()> {
-        // Without a priority or a delay, and with ten minutes for who reserves it.
+        // No priority, no delay, and a time-to-run of ten minutes.
         let response = self.request(&format!("put 0 0 600 {}\r\n{payload}\r\n", payload.len())).await?;
         ensure!(response.starts_with("INSERTED "), "beanstalkd refused a job: {response:?}");
         Ok(())
     }
 
-    /// The id of a job that waits, if any does.
+    /// Reserves a ready job and returns its id, or `None` if there is none.
     async fn reserve(&mut self) -> Result<Option<String>> {
         let response = self.request("reserve-with-timeout 0\r\n").await?;
         match response.split(' ').collect::<Vec<_>>()[..] {
             ["TIMED_OUT"] => Ok(None),
             ["RESERVED", job, bytes] => {
                 let length: usize = bytes.parse().context("the length of a job")?;
-                // And the end of its line.
+                // The body is followed by CRLF.
                 self.0.read_exact(&mut vec![0_u8; length + 2]).await?;
                 Ok(Some(job.to_owned()))
             }
@@ -109,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn processes_every_job_if_beanstalkd_is_installed() {
         let scratch = tempfile::tempdir().unwrap();
-        // A job that was lost, or done twice, is an error.
+        // `measure` fails if a job is lost or processed twice.
         let row = measure(scratch.path(), 20, 3, "two\r\nlines").await.unwrap();
         assert!(row.is_none_or(|row| row.value > 0.0));
     }

@@ -1,5 +1,5 @@
-//! Small appends to a file, each made durable, one after the other. Every write of the cluster needs a majority of its
-//! nodes to do this once, shared by those that come together.
+//! Baseline: small sequential appends to a file, each synced. Every cluster write needs one such sync on a majority of
+//! nodes, although concurrent writes share it.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! Small HTTP requests over loopback, client and server on one thread: what one core can carry of submits, or of
-//! webhooks, if nothing else had to be done for them.
+//! Baseline: small HTTP requests over loopback, with client and server on one thread. This is how many submits or
+//! webhooks one core could carry if they needed no other work.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,7 +20,7 @@ use crate::report::Row;
 
 pub const NAME: &str = "http_echo";
 const CONNECTIONS: usize = 64;
-/// As large as the benchmark's task.
+/// The size of the benchmark task.
 const BODY: [u8; 200] = [b'x'; 200];
 
 pub async fn measure(within: Duration) -> Result<Row> {
@@ -39,7 +39,7 @@ async fn exchange(within: Duration) -> Result<f64> {
         while let Ok((stream, _)) = listener.accept().await {
             let served =
                 hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(echo));
-            // It ends when the client has closed it.
+            // Ends when the client closes the connection.
             tokio::spawn(async move { drop(served.await) });
         }
     });
@@ -67,7 +67,7 @@ async fn exchange(within: Duration) -> Result<f64> {
 }
 
 async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    // What is cut off is not answered: its connection is gone.
+    // If the body cannot be read, the connection is gone and the response does not matter.
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     Ok(Response::new(Full::new(body)))
 }

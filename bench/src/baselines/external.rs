@@ -1,4 +1,4 @@
-//! Other systems, run for as long as they are measured, where they are installed.
+//! Starts an external server (Redis or beanstalkd) for the length of a measurement, if it is installed.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
@@ -10,12 +10,12 @@ use tokio::time::sleep;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ends with the value.
+/// A server process that is killed on drop.
 pub struct ExternalServer(Child);
 
 impl Drop for ExternalServer {
     fn drop(&mut self) {
-        // One that has ended already needs no end.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -25,7 +25,7 @@ pub fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
-/// Starts a program and waits until it listens there. `None` if it is not installed.
+/// Starts a program and waits until it listens at `address`. Returns `None` if the program is not installed.
 pub async fn start(mut command: Command, address: SocketAddr) -> Result<Option<ExternalServer>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let server = match command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {

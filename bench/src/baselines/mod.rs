@@ -1,8 +1,8 @@
-//! What this machine can do without a cluster, measured in the same run: the rates that the rows are set against, so
-//! that a figure means something on another machine, or on this one when it is busy.
+//! Baselines: what this machine can do without a cluster, measured in the same run. Benchmark rates are also reported
+//! as ratios to these, so that results can be compared across machines and machine loads.
 //!
-//! Redis and beanstalkd are systems of their own: single processes that sync every write. They are measured where they
-//! are installed, beanstalkd beside the row that does the same work.
+//! Redis and beanstalkd serve as comparisons, each as a single process that syncs every write. They are measured only
+//! if installed; beanstalkd is measured with the benchmark that does the same work.
 
 pub mod beanstalkd;
 mod disk;
@@ -22,7 +22,7 @@ pub use disk::NAME as APPENDS;
 pub use echo::NAME as ECHO;
 pub use rocksdb::NAME as PUTS;
 
-/// Measures them all, each for this long, on the disk that `scratch` is on.
+/// Measures each baseline for `within`, on the disk that holds `scratch`.
 pub async fn measure(scratch: &Path, within: Duration, mut report_progress: impl FnMut(&str)) -> Result<Vec<Row>> {
     report_progress("calibrating: the disk's synced appends");
     let mut rows = vec![disk::measure(scratch, within).await?];

@@ -1,5 +1,5 @@
-//! Redis with an append-only file that is synced for every write: one process, no replica. 64 connections write 256
-//! bytes under keys of their own, as `submit_single_64` does with tasks.
+//! Baseline: Redis syncing its append-only file on every write, as one process without a replica. 64 connections write
+//! 256-byte values under distinct keys, as `submit_single_64` writes tasks.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ const NAME: &str = "redis_set_fsync_always";
 const CONNECTIONS: usize = 64;
 const VALUE: [u8; 256] = [b'x'; 256];
 
-/// `None` if it is not installed.
+/// Measures the write rate. Returns `None` if Redis is not installed.
 pub async fn measure(scratch: &Path, within: Duration) -> Result<Option<Row>> {
     let directory = tempfile::Builder::new().prefix("campanile-").tempdir_in(scratch)?;
     let address = free_address()?;
@@ -41,7 +41,7 @@ pub async fn measure(scratch: &Path, within: Duration) -> Result<Option<Row>> {
     Ok(Some(Row::new(NAME, per_second, "writes/s").latencies(&latencies).detail(detail)))
 }
 
-/// One request at a time, in Redis' own protocol (RESP2).
+/// Writes keys one request at a time in Redis's protocol (RESP2), and returns the latencies.
 async fn write(mut stream: TcpStream, client: usize, started: Instant, within: Duration) -> Result<Latencies> {
     const OK: &[u8; 5] = b"+OK\r\n";
     stream.set_nodelay(true)?;

@@ -1,5 +1,5 @@
-//! Batches of puts into RocksDB with its default options, on one thread, without a log or a sync: what applying cannot
-//! exceed by much.
+//! Baseline: batched puts into RocksDB with default options, on one thread, without WAL or sync. This is roughly the
+//! upper bound for applying log entries.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use rocksdb::{DB, WriteBatch, WriteOptions};
 use crate::report::Row;
 
 pub const NAME: &str = "rocksdb_batch_puts";
-/// Rows of a batch, about what an entry of a thousand tasks writes.
+/// Rows in a batch: about as many as a log entry with a thousand tasks writes.
 const ROWS: u64 = 2000;
 const VALUE: [u8; 150] = [0x5a; 150];
 
@@ -31,7 +31,7 @@ fn put(path: &Path, within: Duration) -> Result<f64> {
     while started.elapsed() < within {
         let mut batch = WriteBatch::default();
         for row in rows..rows + ROWS {
-            // Scattered, as the ids that a time index orders by are not.
+            // Scatter the keys, as they are in a time index, which is not in id order.
             let scattered = row.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             batch.put([scattered.to_be_bytes(), row.to_be_bytes()].concat(), VALUE);
         }

@@ -1,7 +1,7 @@
-//! Starts child processes that cannot outlive this one.
+//! Starts child processes that cannot outlive this process.
 //!
-//! The kernel's "die with your parent" is tied to the thread that forked, so children are started from one thread that
-//! lives as long as the launcher, never from a worker that a runtime may end.
+//! The kernel's parent-death signal is tied to the thread that forked. Children are therefore started from one thread
+//! that lives as long as the launcher, never from a runtime thread that may exit.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -22,7 +22,7 @@ impl Launcher {
         let (requests, queue) = mpsc::channel::<(Command, ReplySender)>();
         std::thread::Builder::new().name("launcher".into()).spawn(move || {
             for (mut command, reply) in queue {
-                // The caller has given up when nobody takes the answer; the child goes with it.
+                // If the caller has given up, kill the child.
                 if let Err(mpsc::SendError(Ok(mut child))) = reply.send(command.spawn()) {
                     let _ = child.kill();
                     let _ = child.wait();
@@ -32,7 +32,7 @@ impl Launcher {
         Ok(Self { requests })
     }
 
-    /// Starts a process in a process group of its own, so that a Ctrl-C in the terminal reaches only this program.
+    /// Starts a process in its own process group, so that Ctrl-C in the terminal reaches only this program.
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let parent = getpid();
         command.process_group(0);
@@ -40,7 +40,7 @@ impl Launcher {
         unsafe {
             command.pre_exec(move || {
                 set_parent_process_death_signal(Some(Signal::KILL))?;
-                // The parent may have died before the line above.
+                // The parent may have died before the signal was set up.
                 if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
             });
         }

@@ -1,8 +1,8 @@
-//! A cluster of real `campanile serve` processes on this machine, and what can be done to them from outside: kill,
-//! pause, restart, wipe, grow.
+//! A cluster of real `campanile serve` processes on this machine, which callers can kill, pause, restart, wipe and
+//! grow.
 //!
-//! Every child ends with the value that owns it, and with this process, whatever ends that. Nothing here looks into a
-//! node other than through its HTTP API, its signals, `/proc` and its files' sizes.
+//! Every child is killed when its owner is dropped, or when this process ends for any reason. Nodes are observed only
+//! from outside: through the HTTP API, signals, `/proc` and file sizes.
 
 mod launcher;
 mod ports;
@@ -26,47 +26,46 @@ pub use launcher::Launcher;
 use ports::Ports;
 pub use process::{NodeProcess, describe_exit, disk_bytes};
 
-/// How often a condition of a process is looked at.
+/// How often a process's state is polled.
 const POLL: Duration = Duration::from_millis(10);
-/// How long one node is waited for when it is only asked how it is.
+/// The timeout for a status request to one node.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Of nodes that have an address of their own.
+/// The ports of nodes that have their own IP address.
 const API_PORT: u16 = 7701;
 const PEER_PORT: u16 = 7801;
 /// How long a whole cluster may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a node lives that is not to be found at this machine's loopback address.
+/// The network location of a node that is not on this machine's loopback address.
 #[derive(Clone, Debug)]
 pub struct NodeNetwork {
     pub address: IpAddr,
-    /// A command that starts the command after it in that place, as `ip netns exec NAME` does, by becoming it.
+    /// A command prefix that execs the rest of the command line in that network, such as `ip netns exec NAME`.
     pub exec_prefix: Vec<String>,
 }
 
 /// How to start a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
-    /// The program `campanile`.
+    /// The path of the `campanile` binary.
     pub binary: PathBuf,
     pub nodes: u64,
-    /// Where nodes keep their data and logs; a temporary directory when absent.
+    /// The directory for the nodes' data and logs. Default: a temporary directory.
     pub data: Option<PathBuf>,
-    /// Where that temporary directory is made.
+    /// The parent of that temporary directory.
     pub scratch: PathBuf,
-    /// API of node *n* at this port + *n* - 1, its peers' port 100 above; free ports when absent.
+    /// Node *n* serves its API at this port + *n* - 1, and its peers 100 above that. Default: free ports.
     pub base_port: Option<u16>,
-    /// Places of the nodes, in the order of their ids, each with addresses of its own; all at the loopback address when
-    /// empty.
+    /// The network of each node, in id order. If empty, all nodes use the loopback address.
     pub networks: Vec<NodeNetwork>,
-    /// More arguments for every `campanile serve`.
+    /// Extra arguments for every `campanile serve`.
     pub serve_args: Vec<String>,
-    /// With tokens and TLS, whose keys `campanile init` makes.
+    /// Whether to enable authentication and TLS, with keys from `campanile init`.
     pub secure: bool,
 }
 
 impl ClusterOptions {
-    /// Three nodes on free ports, data in a temporary directory.
+    /// Returns options for three nodes on free ports, with data in a temporary directory.
     pub fn new(binary: impl Into<PathBuf>) -> Self {
         let scratch = std::env::temp_dir();
         Self {
@@ -85,11 +84,11 @@ impl ClusterOptions {
 /// A running cluster. Dropping it kills every process, and removes the data if it was temporary.
 #[derive(Debug)]
 pub struct ProcessCluster {
-    // Dropped in this order: processes first, their directory last.
+    // Fields drop in order: the processes first, their directory last.
     nodes: Vec<NodeProcess>,
     launcher: Launcher,
     ports: Ports,
-    /// Ids are never reused, those of removed nodes included.
+    /// The highest id used so far. Ids are never reused, even those of removed nodes.
     last_id: u64,
     options: ClusterOptions,
     directory: PathBuf,
@@ -107,7 +106,7 @@ impl ProcessCluster {
         Ok(cluster)
     }
 
-    /// Gives every node its place without starting any.
+    /// Assigns every node its addresses and directory, without starting any.
     pub fn prepare(options: ClusterOptions) -> Result<Self> {
         let (directory, temporary) = match &options.data {
             Some(data) => (data.clone(), None),
@@ -135,12 +134,12 @@ impl ProcessCluster {
         Ok(cluster)
     }
 
-    /// Where the keys of a secure cluster lie.
+    /// Returns the directory with the keys of a secure cluster.
     pub fn keys_dir(&self) -> Option<PathBuf> {
         self.options.secure.then(|| self.directory.join("keys"))
     }
 
-    /// Has `campanile init` make the keys that are missing, and takes the nodes' clients for callers who have them.
+    /// Runs `campanile init` to create any missing keys, and gives the nodes' clients the credentials.
     fn init_keys(&mut self) -> Result<()> {
         let Some(keys) = self.keys_dir() else { return Ok(()) };
         let all = |address: fn(&NodeProcess) -> &String| {
@@ -166,21 +165,21 @@ impl ProcessCluster {
         format!("{}://{}", if self.options.secure { "https" } else { "http" }, node.api)
     }
 
-    /// A client that the cluster knows.
+    /// Returns a client builder, with the admin token and CA if the cluster is secure.
     fn client_builder(&self, urls: impl IntoIterator<Item = String>) -> Result<ClientBuilder> {
         let builder = Client::builder(urls);
         let Some((ca, token)) = self.ca_and_token()? else { return Ok(builder) };
         Ok(builder.ca(ca).token(&token)?)
     }
 
-    /// A client of a secured cluster that nobody knows. It does not try twice.
+    /// Returns a client with an invalid token for a secure cluster. It does not retry.
     pub fn unauthenticated_client(&self) -> Result<Client> {
         let (ca, _) = self.ca_and_token()?.context("the cluster asks nobody who he is")?;
         let token = "cmp_admin_guessed-as-often-as-somebody-likes-to-guess";
         Ok(Client::builder(self.urls()).ca(ca).token(token)?.retries(0).build()?)
     }
 
-    /// For load on a secured cluster.
+    /// Returns the credentials for generating load, if the cluster is secure.
     pub fn credentials(&self) -> Result<Option<Credentials>> {
         self.ca_and_token()?.map(|(ca, token)| Credentials::new(&ca, &token)).transpose()
     }
@@ -207,7 +206,7 @@ impl ProcessCluster {
         let address = network.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), |network| network.address);
         if self.options.base_port.is_some() {
             for port in [api, peer] {
-                // A program that listens there would be taken for the node.
+                // Another program on that port would be mistaken for the node.
                 std::net::TcpListener::bind((address, port))
                     .with_context(|| format!("port {port} for node {id} is taken"))?;
             }
@@ -231,12 +230,12 @@ impl ProcessCluster {
         Ok(NodeId(id))
     }
 
-    /// Ids of all members, running or not.
+    /// Returns the ids of all members, running or not.
     pub fn ids(&self) -> Vec<NodeId> {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Panics on an id that this cluster never had: that is a mistake of the caller.
+    /// Returns a node. Panics on an unknown id, which is a bug in the caller.
     pub fn node(&self, id: NodeId) -> &NodeProcess {
         self.nodes.iter().find(|node| node.id == id).unwrap_or_else(|| panic!("the cluster has no node {id}"))
     }
@@ -249,32 +248,33 @@ impl ProcessCluster {
         &self.options.binary
     }
 
-    /// Where data and logs are.
+    /// Returns the directory with the data and logs.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// API addresses of the nodes that formed the cluster: one that joins may not have been taken in yet.
+    /// Returns the API addresses of the founding nodes. Joining nodes are left out, because they may not be members
+    /// yet.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().filter(|node| !node.joins).map(|node| node.api.clone()).collect()
     }
 
-    /// Of all nodes, as clients are told them.
+    /// Returns the API URLs of all nodes.
     pub fn urls(&self) -> Vec<String> {
         self.nodes.iter().map(|node| self.url(node)).collect()
     }
 
-    /// Processor time that all running nodes have taken since each was started.
+    /// Returns the total CPU time of the running nodes, each since it was started.
     pub fn cpu(&self) -> Result<Duration> {
         self.nodes.iter().filter(|node| node.child.is_some()).map(NodeProcess::cpu).sum()
     }
 
-    /// A client of all members.
+    /// Returns a client for all members.
     pub fn client(&self) -> Result<Client> {
         Ok(self.client_builder(self.urls())?.build()?)
     }
 
-    /// Starts a node that is down, on the data it has.
+    /// Starts a stopped node on its existing data.
     pub fn spawn(&mut self, id: NodeId) -> Result<()> {
         let peers: Vec<String> = self.nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();
         let peers = peers.join(",");
@@ -282,7 +282,7 @@ impl ProcessCluster {
         node.spawn(&self.launcher, &self.options.binary, &peers, &self.options.serve_args)
     }
 
-    /// Nodes that are started from now on get these arguments in the place of [`ClusterOptions::serve_args`].
+    /// Replaces [`ClusterOptions::serve_args`] for nodes that are started from now on.
     pub fn set_serve_args(&mut self, serve_args: Vec<String>) {
         self.options.serve_args = serve_args;
     }
@@ -294,36 +294,36 @@ impl ProcessCluster {
         self.wait_ready(id, within).await
     }
 
-    /// SIGKILL; returns once the process is gone.
+    /// Sends SIGKILL, and returns once the process is gone.
     pub fn kill9(&mut self, id: NodeId) -> Result<()> {
         self.node_mut(id).kill()
     }
 
-    /// The same, and what runs its commands is killed with it.
+    /// Kills a node and its command runner with SIGKILL.
     pub fn kill9_with_runner(&mut self, id: NodeId) -> Result<()> {
         self.node(id).signal_runner(Signal::KILL);
         self.kill9(id)
     }
 
-    /// SIGTERM, and no more: see [`wait_exit`](Self::wait_exit).
+    /// Sends SIGTERM without waiting; see [`wait_exit`](Self::wait_exit).
     pub fn terminate(&mut self, id: NodeId) -> Result<()> {
         self.node(id).signal(Signal::TERM)
     }
 
-    /// SIGSTOP: the process stands still, its sockets stay open.
+    /// Sends SIGSTOP: the process is suspended, but its sockets stay open.
     pub fn pause(&mut self, id: NodeId) -> Result<()> {
         self.node(id).signal(Signal::STOP)?;
         self.node_mut(id).paused = true;
         Ok(())
     }
 
-    /// The same, and what runs its commands stands still with it.
+    /// Suspends a node and its command runner with SIGSTOP.
     pub fn pause_with_runner(&mut self, id: NodeId) -> Result<()> {
         self.node(id).signal_runner(Signal::STOP);
         self.pause(id)
     }
 
-    /// SIGCONT, for what runs its commands as well.
+    /// Sends SIGCONT to a node and its command runner.
     pub fn cont(&mut self, id: NodeId) -> Result<()> {
         self.node(id).signal_runner(Signal::CONT);
         self.node(id).signal(Signal::CONT)?;
@@ -331,14 +331,14 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// Removes the data of a node that is down.
+    /// Removes the data of a stopped node.
     pub fn wipe(&mut self, id: NodeId) -> Result<()> {
         let node = self.node(id);
         ensure!(node.child.is_none(), "node {id} is running; its data cannot be wiped");
         std::fs::remove_dir_all(&node.data).with_context(|| format!("removing {}", node.data.display()))
     }
 
-    /// Starts one more node with `--join`, under an id never used before. It waits until [`add`](Self::add).
+    /// Starts a new node with `--join` and a fresh id. The node waits until [`add`](Self::add) is called.
     pub fn spawn_joining(&mut self) -> Result<NodeId> {
         let id = self.allocate_node(true)?;
         self.init_keys()?;
@@ -346,21 +346,21 @@ impl ProcessCluster {
         Ok(id)
     }
 
-    /// Has the cluster take in a node started by [`spawn_joining`](Self::spawn_joining), and waits until it is ready.
+    /// Adds a node started by [`spawn_joining`](Self::spawn_joining) to the cluster, and waits until it is ready.
     pub async fn add(&mut self, id: NodeId, within: Duration) -> Result<()> {
         let node = AddNode { id, peer: self.node(id).peer.clone(), votes: true };
         self.client()?.add_node(&node).await.with_context(|| format!("adding node {id}"))?;
         self.wait_ready(id, within).await
     }
 
-    /// Has the cluster drop a member for good, and forgets the process.
+    /// Removes a member from the cluster permanently, and kills its process.
     pub async fn remove(&mut self, id: NodeId) -> Result<()> {
         self.client()?.remove_node(id).await.with_context(|| format!("removing node {id}"))?;
         self.nodes.retain(|node| node.id != id);
         Ok(())
     }
 
-    /// The nodes whose processes have ended by themselves since this was last asked, and how.
+    /// Returns the nodes that have exited by themselves since the last call, with their exit statuses.
     pub fn exited(&mut self) -> Result<Vec<(NodeId, ExitStatus)>> {
         let mut exited = Vec::new();
         for node in self.nodes.iter_mut().filter(|node| node.child.is_some()) {
@@ -369,7 +369,7 @@ impl ProcessCluster {
         Ok(exited)
     }
 
-    /// Waits for a process to end by itself.
+    /// Waits for a process to exit by itself.
     pub async fn wait_exit(&mut self, id: NodeId, within: Duration) -> Result<ExitStatus> {
         let deadline = Instant::now() + within;
         loop {
@@ -381,7 +381,7 @@ impl ProcessCluster {
         }
     }
 
-    /// Waits until a node says that it can serve. Fails at once, with the end of its log, if the process ends.
+    /// Waits until a node is ready to serve. If the process exits, fails immediately with the tail of its log.
     pub async fn wait_ready(&mut self, id: NodeId, within: Duration) -> Result<()> {
         let deadline = Instant::now() + within;
         loop {
@@ -410,12 +410,12 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// The leader, as it itself says in the highest term that any running node knows; waits for one to be elected.
+    /// Waits for a leader: a node that reports itself as leader in the highest term that any running node knows.
     pub async fn leader(&self, within: Duration) -> Result<NodeId> {
         Ok(self.leader_view(within).await?.node)
     }
 
-    /// The cluster as its leader sees it.
+    /// Waits for a leader, and returns its view of the cluster.
     pub async fn leader_view(&self, within: Duration) -> Result<ClusterView> {
         let deadline = Instant::now() + within;
         loop {
@@ -432,7 +432,7 @@ impl ProcessCluster {
         }
     }
 
-    /// Tells every node to stop and waits; those that still run after `within` are killed, which is an error.
+    /// Stops every node gracefully. Fails, and kills the remaining nodes, if that takes longer than `within`.
     pub async fn shutdown(mut self, within: Duration) -> Result<()> {
         let deadline = Instant::now() + within;
         let running: Vec<NodeId> = self.nodes.iter().filter(|node| node.child.is_some()).map(|node| node.id).collect();

@@ -1,7 +1,7 @@
-//! Loopback ports for child processes, reserved so that clusters started side by side (by tests that run in parallel)
-//! never meet, and a killed node finds its port free when it comes back.
+//! Reserves loopback ports for child processes, so that clusters in parallel tests never collide, and a killed node
+//! finds its port free when it restarts.
 //!
-//! They lie below the kernel's range of ephemeral ports, from which any outgoing connection might take one.
+//! The ports are below the kernel's ephemeral range, from which any outgoing connection might take one.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
@@ -12,7 +12,7 @@ const FIRST_PORT: u16 = 10_240;
 const BLOCK_PORTS: u16 = 16;
 const BLOCKS: u16 = 1024;
 
-/// Blocks of ports, each reserved by a lock on a file until this is dropped or the process dies.
+/// Blocks of ports, each reserved by a file lock until this value is dropped or the process dies.
 #[derive(Debug, Default)]
 pub struct Ports {
     locks: Vec<File>,
@@ -20,7 +20,7 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// A port nobody listens on.
+    /// Returns a reserved port that no process listens on.
     pub fn take(&mut self) -> Result<u16> {
         loop {
             while let Some(port) = self.free.pop() {
@@ -35,7 +35,7 @@ impl Ports {
     fn reserve(&mut self) -> Result<()> {
         let directory = std::env::temp_dir().join(format!("campanile-ports-{}", rustix::process::getuid().as_raw()));
         fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
-        // Processes that start together begin at different blocks.
+        // Processes that start at the same time begin their search at different blocks.
         let start = std::process::id() % u32::from(BLOCKS);
         for step in 0..u32::from(BLOCKS) {
             let block = ((start + step) % u32::from(BLOCKS)) as u16;

@@ -1,4 +1,4 @@
-//! One `campanile serve` process: its addresses, directory and log, and what can be done to it from outside.
+//! One `campanile serve` process: its addresses, directory and log, and how to signal and measure it.
 
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
@@ -15,7 +15,7 @@ use super::launcher::Launcher;
 
 /// How much of a log an error message quotes.
 const LOG_TAIL_BYTES: usize = 4096;
-/// `USER_HZ`, which is the same for all programs (proc(5)).
+/// One `USER_HZ` tick, which is the same for all programs (proc(5)).
 const TICK: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -23,24 +23,24 @@ pub struct NodeProcess {
     pub id: NodeId,
     /// Host and port of the API.
     pub api: String,
-    /// Host and port for the other nodes.
+    /// Host and port for peer connections.
     pub peer: String,
     pub data: PathBuf,
     pub log: PathBuf,
-    /// What starts the program where the node lives; empty for here.
+    /// The command prefix that starts the process in the node's network; empty for this machine's own.
     pub(super) exec_prefix: Vec<String>,
-    /// Started with `--join`.
+    /// Whether the node is started with `--join`.
     pub joins: bool,
-    /// What `campanile init` has made for it.
+    /// The configuration file that `campanile init` created for this node.
     pub(super) config: Option<PathBuf>,
-    /// Speaks to this node only, and never tries twice.
+    /// A client for this node only, which never retries.
     pub client: Client,
     pub(super) child: Option<Child>,
     pub(super) paused: bool,
 }
 
 impl NodeProcess {
-    /// Starts the process; its log is added to the one it had before.
+    /// Starts the process, appending to its existing log.
     pub(super) fn spawn(&mut self, launcher: &Launcher, binary: &Path, cluster: &str, extra: &[String]) -> Result<()> {
         ensure!(self.child.is_none(), "node {} is running already", self.id);
         fs::create_dir_all(&self.data).with_context(|| format!("making {}", self.data.display()))?;
@@ -55,7 +55,7 @@ impl NodeProcess {
             None => Command::new(binary),
         };
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"CAMPANILE_")) {
-            // A variable meant for another node would win over the defaults.
+            // An inherited variable meant for another node would override the defaults.
             command.env_remove(name);
         }
         command.arg("serve").args(["--node", &self.id.to_string()]).arg("--data").arg(&self.data);
@@ -65,7 +65,7 @@ impl NodeProcess {
         }
         match &self.config {
             Some(config) => drop(command.arg("--config").arg(config)),
-            // Nodes in places of their own are in no network but this machine's.
+            // These nodes listen on non-loopback addresses, but only in networks private to this machine.
             None if !self.exec_prefix.is_empty() => drop(command.arg("--insecure")),
             None => {}
         }
@@ -89,7 +89,7 @@ impl NodeProcess {
         kill_process(Pid::from_child(child), signal).with_context(|| format!("signalling node {}", self.id))
     }
 
-    /// SIGKILL, and waits until the kernel has taken the process away. A node that is down stays down.
+    /// Sends SIGKILL and reaps the process. Does nothing if the node is not running.
     pub(super) fn kill(&mut self) -> Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill().and_then(|()| child.wait()).with_context(|| format!("killing node {}", self.id))?;
@@ -97,20 +97,20 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Signals the process that runs its commands, if it has one.
+    /// Signals the node's command runner, if it has one.
     pub(super) fn signal_runner(&self, signal: Signal) {
-        // It is the only one that a node starts, by whichever thread.
+        // The runner is the node's only child, but any thread may have started it.
         let threads = self.pid().and_then(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
         for thread in threads.into_iter().flatten().flatten() {
             let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
             for runner in children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-                // It may have ended by itself in this moment.
+                // The runner may have just exited.
                 let _ = kill_process(runner, signal);
             }
         }
     }
 
-    /// The exit status, once the process has ended by itself.
+    /// Returns the exit status, if the process has exited by itself.
     pub(super) fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
         let Some(child) = self.child.as_mut() else { bail!("node {} is not running", self.id) };
         let status = child.try_wait().with_context(|| format!("waiting for node {}", self.id))?;
@@ -120,7 +120,7 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// Resident memory, in bytes.
+    /// Returns the resident memory in bytes.
     pub fn rss_bytes(&self) -> Result<u64> {
         let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -130,7 +130,7 @@ impl NodeProcess {
         Ok(kib.with_context(|| format!("no VmRSS in /proc/{pid}/status"))? * 1024)
     }
 
-    /// Processor time it has taken since it started, in the kernel's ticks of a hundredth of a second.
+    /// Returns the CPU time used since the process started, with a resolution of 10 ms.
     pub fn cpu(&self) -> Result<Duration> {
         let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
@@ -140,12 +140,12 @@ impl NodeProcess {
         Ok(TICK * u32::try_from(ticks.with_context(|| format!("no times in /proc/{pid}/stat"))?)?)
     }
 
-    /// Space its data takes on disk, in bytes.
+    /// Returns the disk space that the node's data uses, in bytes.
     pub fn disk_bytes(&self) -> Result<u64> {
         disk_bytes(&self.data)
     }
 
-    /// The end of its log, for an error message.
+    /// Returns the end of the node's log, for an error message.
     pub fn log_tail(&self) -> String {
         let bytes = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(LOG_TAIL_BYTES)..]).trim_end().to_owned()
@@ -154,12 +154,12 @@ impl NodeProcess {
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        // Nobody can be told here, and the launcher's end kills it in any case.
+        // An error cannot be reported here, and dropping the launcher kills the process anyway.
         let _ = self.kill();
     }
 }
 
-/// Blocks allocated to all files under a directory. Files that vanish while they are counted count as nothing.
+/// Returns the bytes allocated to all files under a directory. Files that vanish during the scan count as zero.
 pub fn disk_bytes(directory: &Path) -> Result<u64> {
     use std::os::unix::fs::MetadataExt;
 
@@ -176,7 +176,7 @@ pub fn disk_bytes(directory: &Path) -> Result<u64> {
             let entry = entry?;
             match entry.metadata() {
                 Ok(meta) if meta.is_dir() => pending.push(entry.path()),
-                // A checkpoint's hard link takes no space of its own.
+                // Count a hard-linked file (as in a checkpoint) only once.
                 Ok(meta) => total += meta.blocks() * BLOCK_BYTES / meta.nlink().max(1),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error).with_context(|| format!("reading {}", entry.path().display())),
@@ -186,7 +186,7 @@ pub fn disk_bytes(directory: &Path) -> Result<u64> {
     Ok(total)
 }
 
-/// `exit status 1`, or `signal 9`.
+/// Formats an exit status as `exit status 1` or `signal 9`.
 pub fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),

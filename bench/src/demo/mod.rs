@@ -1,8 +1,8 @@
-//! The demo: three processes, real work, the leader killed half way, and a verdict at the end.
+//! The demo: three processes run a real workload, the leader is killed halfway, and the result is checked at the end.
 //!
-//! Duties, in order: start the cluster and a receiver; give it a crontab, repeating tasks and a steady stream of
-//! one-shots; show how it goes; kill the leader with -9 and bring it back; stop the work, let it settle, and judge what
-//! fired and arrived against what was due.
+//! The steps: start the cluster and a webhook receiver; submit a crontab, repeating tasks and a steady stream of
+//! one-time tasks; show progress; kill the leader with SIGKILL and restart it; stop the workload, wait for it to
+//! finish, and compare what fired and was delivered with what was due.
 
 mod monitor;
 mod oracle;
@@ -28,38 +28,39 @@ use monitor::Monitor;
 use screen::{Screen, print};
 use workload::SharedSubmissions;
 
-/// Where the example crontab's webhooks go.
+/// The address that the example crontab sends its webhooks to.
 const RECEIVER: &str = "127.0.0.1:9000";
-/// When the leader is killed if the demo has no end of its own.
+/// When the leader is killed in a demo without a duration.
 const KILL_AFTER: Duration = Duration::from_secs(15);
-/// How long the killed leader stays away.
+/// How long the killed leader stays down.
 const DOWNTIME: Duration = Duration::from_secs(4);
-/// Long enough for creating the repeating tasks.
+/// The delay before the repeating tasks first fire, long enough to create them all.
 const HEAD_START: Millis = Millis(2000);
-/// How long what is overdue at the end may take to arrive.
+/// How long outstanding deliveries may take to arrive at the end.
 const SETTLE: Duration = Duration::from_secs(30);
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 const SHUTDOWN: Duration = Duration::from_secs(40);
-/// The shortest demo: the one-shots need time to come due on both sides of the kill.
+/// The minimum duration: one-time tasks must come due both before and after the kill.
 const MIN_DURATION: Duration = Duration::from_secs(10);
-/// Repeating tasks of a demo without an end are given this one.
+/// How long the repeating tasks last in a demo without a duration.
 const OPEN_ENDED_DURATION: Millis = Millis::from_hours(1);
 
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
-    /// The program `campanile`.
+    /// The path of the `campanile` binary.
     pub binary: PathBuf,
-    /// Ends by itself after this; otherwise on Ctrl-C.
+    /// How long the demo runs. If `None`, it runs until Ctrl-C.
     pub duration: Option<Duration>,
     /// Text of the crontab to import.
     pub crontab: String,
-    /// Where data and logs go and stay; a temporary directory when absent.
+    /// A directory in which to keep the data and logs. Default: a temporary directory.
     pub data: Option<PathBuf>,
     /// See [`ClusterOptions::secure`].
     pub secure: bool,
 }
 
-/// Runs the demo; whether all held. Ctrl-C ends a demo without a duration with its verdict, any other at once.
+/// Runs the demo, and returns whether every check passed. Ctrl-C ends a demo without a duration normally, with its
+/// verdict; it aborts a demo with a duration.
 pub async fn run(options: DemoOptions) -> Result<bool> {
     if let Some(duration) = options.duration {
         ensure!(duration >= MIN_DURATION, "a demo takes at least {} s", MIN_DURATION.as_secs());
@@ -121,7 +122,7 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
     Ok(verdict.passed() && refused.is_empty() && took_over)
 }
 
-/// At the port the example crontab names, or at a free one.
+/// Starts the receiver on the port that the example crontab names, or on a free port if that is in use.
 fn start_receiver() -> Result<Receiver> {
     let address: SocketAddr = RECEIVER.parse()?;
     Receiver::start_at(address).or_else(|_| Receiver::start())
@@ -136,7 +137,7 @@ fn show_addresses(cluster: &ProcessCluster, receiver: &Receiver, screen: &Screen
     screen.event(format!("receiver: {}", receiver.url()));
 }
 
-/// Shows progress until the end, and meanwhile kills the leader and brings it back.
+/// Shows progress until `end`, and meanwhile kills and restarts the leader.
 async fn monitor_and_kill_leader(
     cluster: &mut ProcessCluster,
     monitor: &mut Monitor<'_>,
@@ -199,7 +200,7 @@ async fn sleep_until_some(instant: Option<Instant>) {
     }
 }
 
-/// Waits until all that is due has arrived and every run has ended, then judges.
+/// Waits until every due occurrence has been delivered and every run has ended, then checks the history.
 async fn settle_and_check(
     cluster: &ProcessCluster,
     receiver: &Receiver,
@@ -208,7 +209,7 @@ async fn settle_and_check(
 ) -> Result<Verdict> {
     let (tasks, expected) =
         workload::with(submissions, |submissions| (submissions.tasks.clone(), submissions.expected.clone()));
-    // What is missing then, the verdict names.
+    // After a timeout, the verdict lists what is missing.
     receiver.wait_occurrences(expected.must_fire(), SETTLE).await;
     crate::settle::runs_ended(cluster, SETTLE).await?;
     screen.event(format!("reading the runs and ledgers of {} tasks", tasks.len()));

@@ -1,5 +1,5 @@
-//! What the demo's status line is made from: the cluster's status, asked of any node that answers, and the receiver's
-//! log, read as it grows.
+//! Collects the figures for the demo's status line, from the cluster status of any reachable node and from the
+//! receiver's log.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::cluster::ProcessCluster;
 use crate::latency::Latencies;
 use crate::receiver::Receiver;
 
-/// Longer than a tick would make the display lag behind.
+/// Shorter than a display tick, so that the display does not lag.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(80);
 
 pub struct Monitor<'a> {
@@ -24,7 +24,7 @@ pub struct Monitor<'a> {
     leader: Option<NodeId>,
     term: u64,
     live_runs: u64,
-    /// Deliveries looked at so far, the occurrences among them, and how many came again.
+    /// How many deliveries have been read, their distinct occurrences, and how many were repeats.
     seen: usize,
     occurrences: HashSet<OccurrenceId>,
     repeats: usize,
@@ -58,7 +58,7 @@ impl<'a> Monitor<'a> {
     }
 
     pub fn killed(&mut self, node: NodeId, at: Micros) {
-        // What came in before belongs to the time before.
+        // Count earlier deliveries as before the kill.
         self.read_deliveries();
         (self.down, self.leader, self.killed_at) = (Some(node), None, Some(at));
     }
@@ -67,7 +67,7 @@ impl<'a> Monitor<'a> {
         self.down = self.down.filter(|down| *down != node);
     }
 
-    /// Reads what is new; says so when the next leader has fired.
+    /// Reads new deliveries and the cluster status. Returns a message once, when the new leader has first fired.
     pub async fn poll(&mut self) -> Option<String> {
         self.read_deliveries();
         for (id, client) in &self.nodes {
@@ -75,7 +75,7 @@ impl<'a> Monitor<'a> {
                 continue;
             }
             let Ok(Ok(view)) = tokio::time::timeout(STATUS_TIMEOUT, client.cluster()).await else { continue };
-            // A follower may still believe in the leader that was killed.
+            // A follower may still report the killed node as leader.
             if view.term >= self.term && view.leader.is_some() && view.leader != self.down {
                 (self.leader, self.term, self.live_runs) = (view.leader, view.term, view.live_runs);
                 break;
@@ -127,17 +127,17 @@ impl<'a> Monitor<'a> {
         self.killed_at.is_some()
     }
 
-    /// From the kill to the first delivery of something that came due after it.
+    /// Returns the time from the kill to the first delivery of an occurrence that came due after it.
     pub fn takeover_ms(&self) -> Option<f64> {
         Some(self.first_fire?.seconds_since(self.killed_at?) * 1000.0)
     }
 
-    /// Lateness outside the takeover.
+    /// Returns the lateness of deliveries outside the failover.
     pub fn steady(&self) -> &Latencies {
         &self.steady
     }
 
-    /// Lateness of what was due while nobody led.
+    /// Returns the lateness of occurrences that were due while there was no leader.
     pub fn in_takeover(&self) -> &Latencies {
         &self.in_takeover
     }

@@ -1,5 +1,5 @@
-//! What the demo's tasks have to fire, worked out from what was submitted by arithmetic of its own: the cluster is
-//! never asked when something is due.
+//! Computes when the demo's tasks must fire. This is an independent implementation that works from what was submitted,
+//! and never asks the cluster.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,14 @@ use jiff::tz::TimeZone;
 
 use crate::check::Expectation;
 
-/// `start`, and every `period` after it, before `end`.
+/// Returns `start` and every `period` after it, up to but excluding `end`.
 pub fn every(start: Timestamp, period: Millis, end: Timestamp) -> impl Iterator<Item = Timestamp> {
     let step = move |at: &Timestamp| Some(at.saturating_add(period));
     std::iter::successors(Some(start), step).take_while(move |at| *at < end)
 }
 
-/// While a crontab's task was active: from a moment between two instants to a moment between two others.
+/// When a crontab task was active. It began between sending and acknowledging the import, and ended between sending and
+/// acknowledging the pause.
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveWindow {
     pub sent: Timestamp,
@@ -26,7 +27,8 @@ pub struct ActiveWindow {
 }
 
 impl ActiveWindow {
-    /// Occurrences of a cron schedule in that time. Those while a write was under way are free to fire or not.
+    /// Returns the occurrences of a cron schedule in this window. Those that were due while a write was in flight are
+    /// optional.
     pub fn occurrences(&self, schedule: &Schedule) -> Result<Vec<(Timestamp, Expectation)>> {
         let Schedule::Cron { expression, time_zone, .. } = schedule else { bail!("{schedule:?} is no cron schedule") };
         let cron = Cron::parse(expression)?;
@@ -47,8 +49,8 @@ impl ActiveWindow {
     }
 }
 
-/// A cron expression of five fields, for a walk over minutes: simple enough to be right by looking at it. It knows no
-/// change of clocks, and refuses what it does not know.
+/// A five-field cron expression that is matched minute by minute, which is simple enough to verify by reading. It
+/// ignores daylight saving transitions, and rejects syntax that it does not support.
 #[derive(Debug)]
 struct Cron {
     minutes: BTreeSet<i8>,
@@ -56,7 +58,7 @@ struct Cron {
     days: BTreeSet<i8>,
     months: BTreeSet<i8>,
     weekdays: Weekdays,
-    /// Both day fields restricted: either may match.
+    /// Whether both day fields are restricted, in which case either may match.
     either_day: bool,
 }
 
@@ -64,7 +66,7 @@ struct Cron {
 enum Weekdays {
     /// 0 is Sunday.
     Any(BTreeSet<i8>),
-    /// The last such day of the month.
+    /// The last such weekday of the month.
     Last(i8),
 }
 
@@ -115,7 +117,7 @@ impl Cron {
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
-/// Lists of values and ranges, each with an optional step.
+/// Parses one field: a list of values and ranges, each with an optional step.
 fn field(text: &str, low: i8, high: i8, names: &[&str], first_name: i8) -> Result<BTreeSet<i8>> {
     let mut values = BTreeSet::new();
     for part in text.split(',') {

@@ -1,5 +1,5 @@
-//! What a person sees of the demo: events that stay, and one status line; redrawn in place on a terminal, printed once
-//! a second elsewhere.
+//! The demo's output: a log of events and one status line. On a terminal the status line is redrawn in place; elsewhere
+//! it is printed once a second.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ impl Screen {
         Self { started: Instant::now(), bar }
     }
 
-    /// Something happened.
+    /// Prints an event with the elapsed time.
     pub fn event(&self, text: impl AsRef<str>) {
         let line = format!("{:>5.1} s  {}", self.started.elapsed().as_secs_f64(), text.as_ref());
         match &self.bar {
@@ -34,7 +34,7 @@ impl Screen {
         }
     }
 
-    /// How things stand.
+    /// Updates the status line.
     pub fn status(&self, text: impl AsRef<str>) {
         match &self.bar {
             Some(bar) => bar.set_message(text.as_ref().to_owned()),
@@ -42,7 +42,7 @@ impl Screen {
         }
     }
 
-    /// Takes the status line away.
+    /// Removes the status line.
     pub fn finish(&self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
@@ -50,7 +50,7 @@ impl Screen {
     }
 }
 
-/// A reader that has gone away is no reason to stop: the verdict is in the exit status too.
+/// Prints a line. A closed stdout is ignored, because the exit status carries the verdict too.
 pub fn print(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -1,5 +1,5 @@
-//! The demo's work: a crontab imported through the command line, tasks that repeat, and one-shots submitted at a steady
-//! rate; and the list of what all of it has to fire.
+//! The demo's workload: a crontab imported through the command line, repeating tasks, and one-time tasks submitted at a
+//! steady rate. It records the occurrences that they must fire.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -21,32 +21,31 @@ use crate::check::{Expectation, Expected};
 use crate::clock;
 use crate::cluster::ProcessCluster;
 
-/// One-shots submitted a second.
 const ONE_SHOTS_PER_SECOND: u64 = 100;
-/// A one-shot is due between these two after it is submitted.
+/// The range of delays between submitting a one-time task and its due time.
 const ONE_SHOT_MIN: Millis = Millis(200);
 pub const ONE_SHOT_MAX: Millis = Millis(3000);
-/// Submits under way at once; the tick waits when there are more, as while nobody leads.
+/// The limit on concurrent submits. Submitting stalls at the limit, for example while there is no leader.
 const SUBMITS_IN_FLIGHT: usize = 256;
 /// Periods of the tasks that repeat until the end.
 const PERIODS: [Millis; 4] = [Millis(200), Millis(500), Millis(1000), Millis(3000)];
-/// Fires of the task that repeats this often and no more.
+/// How many times the task with a limited count fires.
 const REMAINING: u32 = 7;
 
-/// Tasks submitted so far and what they have to fire.
+/// The tasks submitted so far, and their expected occurrences.
 #[derive(Debug, Default)]
 pub struct Submissions {
     pub tasks: Vec<TaskId>,
-    /// Those of them that repeat, by name.
+    /// The ids and names of the repeating tasks.
     repeating: Vec<(TaskId, String)>,
     pub expected: Expected,
-    /// Submits that never got an answer; what became of them is looked up at the end.
+    /// Submits that got no response. Their outcome is looked up at the end.
     pub unanswered: Vec<(String, TaskSpec)>,
-    /// Submits the cluster refused, and why.
+    /// The errors of submits that failed.
     pub refused: Vec<String>,
 }
 
-/// Shared between the submitter and the display of progress.
+/// Shared between the submitter and the progress display.
 pub type SharedSubmissions = Arc<Mutex<Submissions>>;
 
 pub fn with<T>(submissions: &SharedSubmissions, act: impl FnOnce(&mut Submissions) -> T) -> T {
@@ -66,12 +65,12 @@ fn target(url: &str) -> Target {
 }
 
 fn spec(url: &str, schedule: Schedule) -> TaskSpec {
-    // Whatever an outage makes overdue has to fire, so that the expected set is exact.
+    // Occurrences missed during an outage must still fire, so that the expected set is exact.
     let catch_up = CatchUp { policy: CatchUpPolicy::FireAll, ..CatchUp::default() };
     TaskSpec { catch_up, ..TaskSpec::new(vec![schedule], target(url)) }
 }
 
-/// The tasks that a crontab made, and while they were written.
+/// The tasks imported from a crontab, and when the import was sent and acknowledged.
 #[derive(Debug)]
 pub struct Imported {
     tasks: Vec<(TaskId, String, Schedule)>,
@@ -79,7 +78,7 @@ pub struct Imported {
     acknowledged: Timestamp,
 }
 
-/// Imports a crontab with the program itself. Its webhooks go to `receiver` instead of 127.0.0.1:9000.
+/// Imports a crontab with the `campanile` binary, redirecting its webhooks from 127.0.0.1:9000 to `receiver`.
 pub async fn import_crontab(cluster: &ProcessCluster, crontab: &str, receiver: &str) -> Result<Imported> {
     let path = cluster.directory().join("crontab");
     std::fs::write(&path, crontab.replace("127.0.0.1:9000", receiver))?;
@@ -118,7 +117,7 @@ impl Imported {
         self.tasks.len()
     }
 
-    /// Pauses them all, so that what they had to fire is known.
+    /// Pauses the imported tasks, and records the occurrences that they had to fire until then.
     pub async fn stop(&self, client: &Client, submissions: &SharedSubmissions) -> Result<()> {
         for (task, name, schedule) in &self.tasks {
             let pause_sent = clock::now();
@@ -137,7 +136,7 @@ impl Imported {
     }
 }
 
-/// Creates the tasks that repeat from `start` until before `end`.
+/// Creates the repeating tasks, which fire from `start` up to but excluding `end`. Returns their number.
 pub async fn create_repeating(
     client: &Client,
     url: &str,
@@ -176,14 +175,14 @@ pub async fn create_repeating(
     Ok(count)
 }
 
-/// Pauses the repeating tasks before their end: what comes after need not fire, and what is due while the pause is
-/// under way may fire or not.
+/// Pauses the repeating tasks early. Later occurrences are no longer expected, and those due while the pause is in
+/// flight become optional.
 pub async fn stop_repeating(client: &Client, submissions: &SharedSubmissions) -> Result<()> {
     for (task, name) in with(submissions, |submissions| submissions.repeating.clone()) {
         let sent = clock::now();
         match client.pause_task(&name, None).await {
             Ok(_) => {}
-            // It had a limited number of fires, and has had them.
+            // The task has used up its limited number of fires.
             Err(error) if error.code() == Some("task_finished") => continue,
             Err(error) => return Err(error).with_context(|| format!("pausing {name}")),
         }
@@ -193,7 +192,7 @@ pub async fn stop_repeating(client: &Client, submissions: &SharedSubmissions) ->
     Ok(())
 }
 
-/// Submits one-shots at a steady rate until told to stop; returns when every submit has got its answer.
+/// Submits one-time tasks at a steady rate until `stop` is set, then waits for the submits in flight.
 pub async fn submit_one_shots(
     client: Client,
     url: String,
@@ -210,7 +209,7 @@ pub async fn submit_one_shots(
             _ = ticks.tick() => {}
         }
         let Ok(permit) = permits.clone().acquire_owned().await else { break };
-        // Spread over the range by a stride that is prime to its length.
+        // Spread the delays over the range, with a stride that is coprime to its length.
         let delay = Millis(ONE_SHOT_MIN.0 + n * 7919 % (ONE_SHOT_MAX.0 - ONE_SHOT_MIN.0));
         let schedule =
             if n.is_multiple_of(2) { Schedule::Delay(delay) } else { Schedule::At(clock::now().saturating_add(delay)) };
@@ -245,7 +244,7 @@ async fn submit(client: &Client, name: String, spec: TaskSpec, submissions: &Sha
     }
 }
 
-/// When an acknowledged one-shot is due. A delay counts from when the version was written, which the answer tells.
+/// Returns when an acknowledged one-time task is due. A delay counts from the time at which the cluster wrote the task.
 async fn due_time(client: &Client, spec: &TaskSpec, written: &TaskWritten) -> Result<Timestamp> {
     match (&spec.schedules[..], written.next) {
         ([Schedule::At(at)], _) => Ok(*at),
@@ -258,7 +257,7 @@ async fn due_time(client: &Client, spec: &TaskSpec, written: &TaskWritten) -> Re
     }
 }
 
-/// Looks up what became of the submits that got no answer: one that took effect may fire, and is not required to.
+/// Looks up the submits that got no response. A task that was created anyway may fire, but is not required to.
 pub async fn resolve_unanswered(client: &Client, submissions: &SharedSubmissions, within: Duration) -> Result<()> {
     let deadline = Instant::now() + within;
     for (name, spec) in with(submissions, |submissions| std::mem::take(&mut submissions.unanswered)) {

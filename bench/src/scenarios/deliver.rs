@@ -1,5 +1,5 @@
-//! From due to delivered: a burst due within one second, and a steady pace. Webhooks go to a local receiver, outcomes
-//! are recorded, and the ledger is compared with what arrived before there is a figure.
+//! Measures webhook delivery from due time to arrival, for a burst due within one second and for a steady rate.
+//! Webhooks go to a local receiver, and a result counts only if the ledger matches what arrived.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ pub const LARGE_BURST: &str = "deliver_http_100k";
 pub const PACED: &str = "paced_lateness";
 pub const SECURED: &str = "secured_lateness";
 pub const GUESSED: &str = "guessed_lateness";
-/// For putting tasks in place before the first is due, at a tenth of the rate that batches have to reach.
+/// The submit rate assumed when choosing the first due time, far below the target for batches.
 const SETUP_PER_SECOND: u64 = 3000;
 const SETTLE: Duration = Duration::from_secs(60);
 
@@ -49,10 +49,11 @@ async fn burst_of(options: &BenchOptions, name: &str, count: u64) -> Result<Vec<
     ])
 }
 
-/// At an even pace: so many a second, for so long.
+/// The rate of the steady benchmarks.
 const PER_SECOND: u64 = 1000;
 
-/// The same of a secured cluster, set against one that is not.
+/// Compares steady-rate lateness on a secure cluster with an insecure one, then measures it under a flood of invalid
+/// tokens.
 pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     let count = PER_SECOND * options.size(15, 5);
     let even = |n| Millis(n * 1000 / PER_SECOND);
@@ -71,11 +72,11 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![row, flood_row.floor(Floor::AtMost(100.0))])
 }
 
-/// Those who try wrong tokens, and how often each does: 100,000 in a minute.
+/// The number of clients that send invalid tokens, and the rate of each: about 100,000 requests a minute in all.
 const GUESSERS: u64 = 17;
 const GUESSES_PER_SECOND: u64 = 100;
 
-/// They stop when it is dropped.
+/// Clients that send invalid tokens until this value is dropped.
 struct InvalidTokenFlood {
     rejected: Arc<AtomicU64>,
     _tasks: JoinSet<()>,
@@ -107,9 +108,9 @@ pub async fn paced(options: &BenchOptions) -> Result<Vec<Row>> {
 
 pub struct Outcome {
     pub lateness: Latencies,
-    /// Arrival of the last delivery after the first due instant.
+    /// The time from the first due time to the arrival of the last delivery.
     last_us: i64,
-    /// Processor time of all nodes from the first due instant until all had ended.
+    /// The CPU time of all nodes, from the first due time until every run had ended.
     pub cpu: Duration,
 }
 
@@ -117,7 +118,8 @@ async fn fire(options: &BenchOptions, count: u64, offset: impl Fn(u64) -> Millis
     fire_on(&options.cluster().await?, count, offset).await
 }
 
-/// Puts tasks in place, due at `offset(n)` after an instant ahead, and waits until all have fired and ended.
+/// Submits `count` tasks, the n-th due `offset(n)` after a start time in the near future, and waits until all have
+/// fired and ended.
 pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) -> Millis) -> Result<Outcome> {
     let receiver = Receiver::start()?;
     let setup_time = Duration::from_secs(2 + count / SETUP_PER_SECOND);
@@ -143,7 +145,7 @@ pub async fn fire_on(cluster: &ProcessCluster, count: u64, offset: impl Fn(u64) 
     Ok(Outcome { lateness, last_us: last_us.unwrap_or_default(), cpu })
 }
 
-/// No figure without the promise: every occurrence once, and no repeat where nothing had failed.
+/// Checks that every occurrence fired exactly once, and that nothing was redelivered, since no fault was injected.
 async fn verify(cluster: &ProcessCluster, receiver: &Receiver, placed: &CreatedTasks) -> Result<()> {
     let received = receiver.received();
     let detail = RunDetail::Only(redelivered_runs(&received));

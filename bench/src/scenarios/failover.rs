@@ -1,5 +1,5 @@
-//! How long firing stops when the leader is killed with -9 under load: from the kill to the first delivery of something
-//! that came due after it. Nothing may be lost or doubled meanwhile.
+//! Measures how long firing stops when the leader is killed with SIGKILL under load: from the kill to the first
+//! delivery of an occurrence that came due after it. No occurrence may be lost or fire twice.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use crate::settle;
 
 pub const NAME: &str = "failover";
 const PER_SECOND: u64 = 1000;
-/// Tasks are due from this long after they are submitted, for the length of a round.
+/// The first task is due this long after submission starts; tasks then come due for the length of `ROUND`.
 const AHEAD: Duration = Duration::from_secs(4);
 const ROUND: Duration = Duration::from_secs(6);
-/// The leader is killed this long after the first is due.
+/// The leader is killed this long after the first task is due.
 const KILL_AFTER: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_secs(30);
 const READY: Duration = Duration::from_secs(30);
@@ -42,9 +42,9 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![row.detail(format!("{kills} kills under {PER_SECOND}/s, none lost, none doubled, {repeats} repeats"))])
 }
 
-/// One round with one kill: microseconds to the next fire on time, and repeats.
+/// Runs one round with one kill. Returns the microseconds until the next on-time fire, and the number of redeliveries.
 pub async fn kill_once(cluster: &mut ProcessCluster) -> Result<(i64, usize)> {
-    // One receiver a round, so that each is judged alone.
+    // Each round has its own receiver, so that it is checked on its own.
     let receiver = Receiver::start()?;
     let start = clock::now().saturating_add(AHEAD.into());
     let kill_at = Instant::now() + AHEAD + KILL_AFTER;

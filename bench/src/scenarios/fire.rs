@@ -1,8 +1,8 @@
-//! How fast fires are committed and applied on all three nodes, and how late. Nothing is delivered meanwhile: the
-//! receiver never answers, and a node may have one connection to it.
+//! Measures how fast fires are committed and applied on all three nodes, and how late. Delivery is kept out of the
+//! measurement: the receiver never responds, and each node may open only one connection to it.
 //!
-//! Where not all have been applied a while after the last was due, the rate is that of those that were, and the row
-//! says so; what is too late is caught up with at a bounded rate.
+//! If some fires are still not applied shortly after the last was due, the rate counts only the applied ones, and the
+//! row says so. Fires that late go through rate-limited catch-up.
 
 use std::time::{Duration, Instant};
 
@@ -23,17 +23,17 @@ use crate::report::{Floor, Row};
 pub const BURST: &str = "fire_commit_burst";
 pub const SCATTERED: &str = "fire_commit_scattered";
 const CONNECTIONS: usize = 6;
-/// For putting tasks in place before the first is due: a third of the rate that batches have to reach.
+/// The submit rate assumed when choosing the first due time: a third of the target for batches.
 const SETUP_PER_SECOND: u64 = 20_000;
 const SETTLE: Duration = Duration::from_secs(60);
-/// How long fires may be late before they no longer count: then they are the backlog's.
+/// Fires that are later than this no longer count, because they belong to the catch-up backlog.
 const MAX_LATENESS: Duration = Duration::from_secs(10);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The receiver's answers take longer than the measurement.
+/// A response delay that outlasts the measurement.
 const NEVER: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_millis(20);
 
-/// One-shot tasks, submitted in the order in which they are due.
+/// Fires one-time tasks that were submitted in the order of their due times.
 pub async fn burst(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, within) = options.size((1_000_000, Millis(10_000)), (100_000, Millis(2000)));
     let load = Load { count, within };
@@ -43,7 +43,7 @@ pub async fn burst(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(fired.await?.row(BURST, load, "one-shot tasks in order"), Floor::AtLeast(60_000.0))])
 }
 
-/// Recurring tasks, submitted in an order that has nothing to do with that in which they are due.
+/// Fires recurring tasks whose due times are unrelated to their submission order.
 pub async fn scattered(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, within) = options.size((500_000, Millis(10_000)), (60_000, Millis(2000)));
     let load = Load { count, within };
@@ -55,7 +55,7 @@ pub async fn scattered(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtLeast(30_000.0))])
 }
 
-/// So many fires, due evenly within this span.
+/// A number of fires, due evenly within a time span.
 #[derive(Clone, Copy)]
 struct Load {
     count: u64,
@@ -64,7 +64,7 @@ struct Load {
 
 struct FireResult {
     applied: u64,
-    /// From the first due instant until so many had been applied on all nodes.
+    /// The time from the first due time until `applied` fires were applied on all nodes.
     took: Duration,
     p50_ms: f64,
     p99_ms: f64,
@@ -116,7 +116,7 @@ where
     read_result(&client_for(leader)?, applied, load.count, took).await
 }
 
-/// How many fires stand as live runs on every node.
+/// Returns how many fires every node has applied, from its count of live runs.
 async fn applied_everywhere(nodes: &[Client]) -> Result<u64> {
     let mut least = u64::MAX;
     for node in nodes {

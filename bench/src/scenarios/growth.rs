@@ -1,9 +1,9 @@
-//! What an operation costs while ever more tasks are pending: from ten thousand to ten million. Everything but disk
-//! has to cost the same, so each operation's last row is its cost at the largest size as a multiple of that at the
-//! reference size.
+//! Measures the cost of each operation as the number of pending tasks grows from ten thousand to ten million. Every
+//! cost except disk space must stay flat, so each operation's last row is its cost at the largest size divided by its
+//! cost at the reference size.
 //!
-//! Writes are told in processor time of all nodes, which says more than rates on a machine with other work; reads in
-//! milliseconds.
+//! Writes are reported in CPU time of all nodes, which is more stable than a rate on a shared machine. Reads are
+//! reported in milliseconds.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,17 +36,18 @@ const OPERATIONS: [(&str, &str); 8] = [
     ("snapshot", "s (p50)"),
     ("failover", "s (p50)"),
 ];
-/// Nobody is called: these tasks are due in days.
+/// Never called: these tasks are due in days.
 const URL: &str = "http://127.0.0.1:9000/hook";
 const PER_SECOND: u64 = 1000;
-/// A snapshot is taken so long after the last one, if anything was written; so often that one can be waited for.
+/// The snapshot interval, short enough that the benchmark can wait for snapshots. A node takes one only if something
+/// was written.
 const SNAPSHOT_INTERVAL: &str = "20s";
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(180);
 const WITHIN: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 const START_UPS: u64 = 20;
 
-/// One row for each operation.
+/// Returns the row name of each operation.
 pub fn names() -> Vec<String> {
     OPERATIONS.iter().map(|(operation, _)| name(operation)).collect()
 }
@@ -95,7 +96,7 @@ impl From<f64> for Cost {
 }
 
 impl From<Latencies> for Cost {
-    /// The median.
+    /// Uses the median as the cost.
     fn from(latencies: Latencies) -> Self {
         Self { value: latencies.p50_ms(), latencies }
     }
@@ -105,7 +106,7 @@ async fn costs_of(options: &BenchOptions, cluster: &mut ProcessCluster) -> Resul
     let submit = submit(options, cluster).await?;
     let fire = fire(options, cluster).await?;
     let snapshot = snapshot(options, cluster).await?;
-    // Of nodes at rest: what filling in and firing needed has been given back while snapshots were waited for.
+    // The nodes are idle now: the memory used for submitting and firing was released during the wait for snapshots.
     let memory = largest_rss_mib(cluster)?;
     let list = list(options, cluster).await?;
     let read = read(options, cluster).await?;
@@ -135,7 +136,7 @@ async fn submit(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost
     Ok(Cost { value: cpu_us(cpu, count), latencies: submitted.latencies })
 }
 
-/// From due to recorded, deliveries included.
+/// Measures the cost from due time to recorded outcome, including delivery.
 async fn fire(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let count = options.size(10_000, 1000);
     let outcome = deliver::fire_on(cluster, count, |n| Millis(n * 1000 / PER_SECOND)).await?;
@@ -146,8 +147,8 @@ fn cpu_us(cpu: Duration, count: u64) -> f64 {
     cpu.as_secs_f64() * 1e6 / count as f64
 }
 
-/// How long the next snapshots of a follower take. The first has to read what merging has rewritten since tasks were
-/// filled in, so it is not the only one.
+/// Measures a follower's next snapshots. It takes several, because the first must read the files that compaction has
+/// rewritten since the tasks were submitted.
 async fn snapshot(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let leader = cluster.leader(WITHIN).await?;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).context("a cluster of one")?;
@@ -175,7 +176,7 @@ async fn snapshots(node: &Client) -> Result<(f64, f64)> {
     Ok((value("snapshots_taken")?, value("snapshot_micros")?))
 }
 
-/// Pages of a hundred tasks, one after the other.
+/// Measures listing consecutive pages of a hundred tasks.
 async fn list(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let client = cluster.client()?;
     let mut took = Latencies::default();
@@ -192,9 +193,9 @@ async fn list(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
     Ok(took.into())
 }
 
-/// Single tasks from anywhere: those that are due next after some instants, in an order that has nothing to do with
-/// that of their ids. One node is asked which they are, another is asked for them, so that it has not just read them.
-/// Both are followers: a leader answers without asking another, and who leads changes from size to size.
+/// Measures reading single tasks in an order unrelated to their ids. One node lists the tasks and another reads them,
+/// so that the reads are not cached. Both are followers, because a leader reads without a round trip and leadership
+/// changes between sizes.
 async fn read(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> {
     let leader = cluster.leader(WITHIN).await?;
     let mut followers = cluster.ids().into_iter().filter(|id| *id != leader);
@@ -217,9 +218,9 @@ async fn read(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
     Ok(took.into())
 }
 
-/// How long a follower takes from a kill until it serves. The first time it also reads the log that was written since
-/// its last snapshot, and each time it waits for one of the leader's next two heartbeats, so that it takes 0.08, 0.18 or
-/// 0.26 s: only many kills have a figure.
+/// Measures how long a follower takes from a kill until it is ready. The first restart also replays the log since the
+/// last snapshot. Each restart waits for one of the leader's next two heartbeats, and so takes 0.08, 0.18 or 0.26 s;
+/// only the mean of many is meaningful.
 async fn start_up(options: &BenchOptions, cluster: &mut ProcessCluster) -> Result<Cost> {
     let mut took = Latencies::default();
     for _ in 0..options.size(START_UPS, 1) {

@@ -1,7 +1,7 @@
-//! The measurements, one file each; every one starts a cluster of its own, so that none inherits another's data.
+//! The benchmarks. Each starts its own cluster, so that none inherits another's data.
 //!
-//! Bounded in count and time, and loopback only. A run whose work was not done, or not as promised, is an error and
-//! never a figure.
+//! Every benchmark is bounded in size and time, and uses only loopback. If its work is incomplete or violates a
+//! guarantee, it fails instead of reporting a result.
 
 mod deliver;
 mod failover;
@@ -31,45 +31,45 @@ use crate::report::{Floor, Report, Row, load_average, merge};
 
 #[derive(Clone, Debug)]
 pub struct BenchOptions {
-    /// The program `campanile`.
+    /// The path of the `campanile` binary.
     pub binary: PathBuf,
-    /// Rows to measure, by [`row_name`]; all when empty.
+    /// The rows to measure (see [`row_name`]); all if empty.
     pub only: Vec<String>,
-    /// Smaller numbers.
+    /// Use smaller sizes.
     pub quick: bool,
-    /// Ten million tasks as well, pending and overdue, growth, and the soak.
+    /// Also measure with ten million pending tasks, and run the overdue, growth and soak benchmarks.
     pub full: bool,
-    /// How long the soak is; not shorter than [`SHORTEST_SOAK`].
+    /// The duration of the soak test; at least [`SHORTEST_SOAK`].
     pub soak: Duration,
-    /// Repetitions of what is shorter than 20 s.
+    /// How many times to repeat the benchmarks that take under 20 s.
     pub runs: u32,
-    /// Where the nodes' directories are made, and removed.
+    /// The parent of the nodes' temporary directories.
     pub scratch: PathBuf,
 }
 
 impl BenchOptions {
-    /// `quick` or the full size.
+    /// Picks the full or the quick size.
     fn size<T>(&self, full: T, quick: T) -> T {
         if self.quick { quick } else { full }
     }
 
-    /// What a row has to reach is said of its full size only.
+    /// Sets a row's target, unless this is a quick run: targets apply only at full size.
     fn floor(&self, row: Row, floor: Floor) -> Row {
         if self.quick { row } else { row.floor(floor) }
     }
 
-    /// One with tokens and TLS.
+    /// Starts a cluster with authentication and TLS.
     async fn secured_cluster(&self) -> Result<ProcessCluster> {
         let scratch = self.scratch.clone();
         ProcessCluster::start(ClusterOptions { scratch, secure: true, ..ClusterOptions::new(&self.binary) }).await
     }
 
-    /// A new cluster of three nodes, removed with its data when dropped.
+    /// Starts a three-node cluster, which is removed with its data when dropped.
     async fn cluster(&self) -> Result<ProcessCluster> {
         self.cluster_with(&[]).await
     }
 
-    /// The same, with more arguments for every node.
+    /// Starts a three-node cluster with extra arguments for every node.
     async fn cluster_with(&self, serve_args: &[&str]) -> Result<ProcessCluster> {
         let scratch = self.scratch.clone();
         let serve_args = serve_args.iter().map(|arg| (*arg).to_owned()).collect();
@@ -77,7 +77,7 @@ impl BenchOptions {
     }
 }
 
-/// Lets this process, and nodes that are started from now on, have as many connections as the system allows.
+/// Raises the open-file limit to its maximum, for this process and for nodes started from now on.
 fn raise_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     Ok(setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?)
@@ -114,7 +114,7 @@ enum Scenario {
     Soak,
 }
 
-/// In the order they are measured. `pending` and what follows come last because they leave the page cache full.
+/// All scenarios, in running order. `Pending` and those after it come last because they fill the page cache.
 const SCENARIOS: [Scenario; 30] = [
     Scenario::SubmitSingle { connections: 1 },
     Scenario::SubmitSingle { connections: 64 },
@@ -149,7 +149,7 @@ const SCENARIOS: [Scenario; 30] = [
 ];
 
 impl Scenario {
-    /// The rows it fills.
+    /// Returns the names of the rows that the scenario produces.
     fn names(self) -> Vec<String> {
         match self {
             Self::SubmitSingle { connections } => vec![submit::single_name(connections)],
@@ -193,7 +193,7 @@ impl Scenario {
         }
     }
 
-    /// Whether it is named, or nothing is and it belongs to every run, or to a full one.
+    /// Returns whether the scenario runs: `only` names it, or `only` is empty and it is part of a normal or full run.
     fn is_selected(self, only: &[String], full: bool) -> bool {
         let wanted = |name: &String| only.iter().any(|wanted| matches_row(wanted, name));
         if only.is_empty() {
@@ -202,20 +202,20 @@ impl Scenario {
         self.names().iter().any(wanted)
     }
 
-    /// Too long to repeat.
+    /// Returns whether the scenario takes too long to repeat.
     fn is_long(self) -> bool {
         let is_short = matches!(self, Self::SubmitSingle { .. } | Self::SubmitBatch { .. } | Self::DeliverBurst);
         !is_short && self != Self::SecuredSubmit
     }
 
-    /// What a rate is set against.
+    /// Returns the baseline that the scenario's rates are compared with.
     fn baseline(self) -> &'static str {
         match self {
             Self::SubmitSingle { .. } => baselines::APPENDS,
             Self::SubmitBatch { .. } | Self::FireBurst | Self::FireScattered | Self::QueueBatches => baselines::PUTS,
             Self::QueueSingle => baselines::APPENDS,
             Self::DeliverBurst | Self::DeliverLargeBurst => baselines::ECHO,
-            // No rates.
+            // The remaining scenarios have no closer baseline, and most report no rates.
             Self::PacedLateness | Self::Overload | Self::Failover | Self::DeadReceiver | Self::Reads => {
                 baselines::APPENDS
             }
@@ -260,12 +260,12 @@ impl Scenario {
     }
 }
 
-/// A name stands for itself and for all that begin with it and an underscore.
+/// Returns whether `pattern` is the row's name, or a prefix of it that is followed by an underscore.
 fn matches_row(pattern: &str, name: &str) -> bool {
     name.strip_prefix(pattern).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
 
-/// A name that stands for some rows; the refusal of another one lists all.
+/// Validates a row name or prefix. The error lists all rows.
 pub fn row_name(pattern: &str) -> Result<String, String> {
     let all: Vec<String> = SCENARIOS.iter().flat_map(|scenario| scenario.names()).collect();
     if all.iter().any(|name| matches_row(pattern, name)) {
@@ -274,7 +274,7 @@ pub fn row_name(pattern: &str) -> Result<String, String> {
     Err(format!("there is no such row; there are {}", all.join(", ")))
 }
 
-/// Measures what is asked for; `note` is told what is being done.
+/// Runs the selected benchmarks, and calls `report_progress` before each step.
 pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) -> Result<Report> {
     std::fs::create_dir_all(&options.scratch).with_context(|| format!("making {}", options.scratch.display()))?;
     let load = load_average();
@@ -295,7 +295,7 @@ pub async fn run(options: &BenchOptions, mut report_progress: impl FnMut(&str)) 
     Ok(Report::new(load, results))
 }
 
-/// Rates are set against what the machine can do, measured in the same run.
+/// Adds to a rate its ratio to a baseline measured in the same run.
 fn with_ratio(row: Row, baseline: Option<&Row>) -> Row {
     match baseline {
         Some(baseline) if row.unit.ends_with("/s") => {

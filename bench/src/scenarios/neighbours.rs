@@ -1,5 +1,5 @@
-//! What one who is slow, or asks for much, does to others: a receiver that never answers, and readers that never stop. Each
-//! beside tasks that come due at a steady pace, which are measured alone first.
+//! Measures the effect of noisy neighbours: a receiver that never responds, and readers that never stop. Each runs
+//! alongside tasks that come due at a steady rate, whose lateness is first measured alone.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -28,19 +28,19 @@ pub const DEAD_RECEIVER_RSS: &str = "dead_receiver_rss";
 pub const READS: &str = "election_under_reads";
 pub const READS_LATENESS: &str = "election_under_reads_lateness";
 pub const READS_HEARTBEATS: &str = "election_under_reads_heartbeats";
-/// The steady ones.
+/// The rate of the steady tasks.
 const PER_SECOND: u64 = 20;
 const SETTLE: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(30);
-/// For putting tasks in place before the first is due.
+/// The submit rate assumed when choosing the first due time.
 const SETUP_PER_SECOND: u64 = 3000;
 
-/// Many attempts that wait for an answer which never comes, and hold up nobody else.
+/// Checks that many attempts stuck on a receiver that never responds do not delay other deliveries.
 pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
     let (dead, seconds) = options.size((300_000, 30), (20_000, 5));
     let cluster = options.cluster().await?;
     let alone = steady(&cluster, Duration::from_secs(3), seconds).await?;
-    // Takes connections, keeps them, and never answers.
+    // Accepts connections and holds them open without responding.
     let listener = TcpListener::bind("127.0.0.1:0").await.context("binding the dead receiver")?;
     let url = format!("http://{}/", listener.local_addr()?);
     let mut stuck = JoinSet::new();
@@ -68,8 +68,8 @@ pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(late, Floor::AtMost(2.0)), options.floor(rss, Floor::AtMost(300.0))])
 }
 
-/// Readers on many connections, who list with filters and ask for digests, and a few who write batches meanwhile: nobody else may
-/// lead because of them.
+/// Checks that heavy reads (filtered lists and digests on many connections), with a few batch writers, cause no
+/// election.
 pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     const CONNECTIONS: usize = 256;
     const WRITERS: usize = 4;
@@ -95,7 +95,7 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
                 "/v1/cluster/digest",
             ];
             for path in PATHS.into_iter().cycle().skip(n) {
-                // Refusals are answers too: there are more readers than are let in at one time.
+                // Rejections count as responses: there are more readers than the nodes admit at once.
                 if connection.get(path).await.is_err() {
                     return;
                 }
@@ -105,7 +105,7 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     let (ahead, now) = (Duration::from_secs(3), clock::now());
     let batches = Load::closed(Endpoint::Batch, WRITERS, u64::MAX, ahead + Duration::from_secs(seconds));
-    // Refusals are answers here, too.
+    // Use a flood, so that rejections are not errors.
     let batches = Load { flood: Some(BATCHES), ..batches };
     let batch = move |n: u64| {
         batch_json(URL, (n * BATCH_TASKS..(n + 1) * BATCH_TASKS).map(|task| far_future(now, tasks + task)))
@@ -122,7 +122,7 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     let times = loaded.p99_ms() / alone.p99_ms();
     let late = Row::new(READS_LATENESS, times, "times idle (p99)").latencies(&loaded);
     let late = late.detail(format!("idle {:.1} ms (p99)", alone.p99_ms()));
-    // Another leader has counted none before it was elected.
+    // A newly elected leader has no earlier samples to subtract.
     let busy = heartbeats(&cluster).await?;
     let busy = if elections == 0 { busy.since(&idle) } else { busy };
     let heartbeat_ms = busy.quantile(0.99).context("the leader has sent no heartbeat")? * 1000.0;
@@ -131,14 +131,15 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![election_row, options.floor(late, Floor::AtMost(3.0)), options.floor(heartbeat_row, Floor::AtMost(20.0))])
 }
 
-/// How long followers have taken to answer their leader.
+/// Returns the leader's histogram of heartbeat round trips.
 async fn heartbeats(cluster: &ProcessCluster) -> Result<Histogram> {
     let leader = cluster.leader(READY).await?;
     let leader = Client::builder([cluster.node(leader).api.as_str()]).build()?;
     Exposition::new(leader.metrics().await?).histogram("campanile_raft_heartbeat_seconds")
 }
 
-/// Lateness of tasks that come due at a steady pace, the first of them `ahead`. All must be delivered.
+/// Measures the lateness of tasks that come due at a steady rate, starting after `ahead`. Fails unless all are
+/// delivered.
 pub async fn steady(cluster: &ProcessCluster, ahead: Duration, seconds: u64) -> Result<Latencies> {
     Ok(lateness(&steady_deliveries(cluster, ahead, seconds).await?))
 }
@@ -162,8 +163,8 @@ fn lateness(deliveries: &[Delivery]) -> Latencies {
     lateness
 }
 
-/// How many seconds after `start` the latest deliveries were due, the first one first: where they are neighbours, one
-/// thing has held them up.
+/// Lists when the ten most delayed deliveries were due, in seconds after `start` and in order. Times that are close
+/// together point to a single stall.
 fn due_times_of_most_delayed(deliveries: &[Delivery], start: Timestamp) -> String {
     const COUNT: usize = 10;
     let mut most_delayed: Vec<&Delivery> = deliveries.iter().collect();

@@ -1,6 +1,6 @@
-//! Millions of tasks that came due while no node ran: how long a cluster takes to catch up with them, what memory it needs for
-//! that, and what it means for tasks that are on time. Nothing of them is delivered: their receiver never answers, and a node
-//! may have one connection to it.
+//! Measures catch-up after millions of tasks came due while no node was running: how long it takes, how much memory it
+//! needs, and how it delays on-time tasks. The overdue tasks are not delivered: their receiver never responds, and each
+//! node may open only one connection to it.
 
 use std::time::{Duration, Instant};
 
@@ -22,20 +22,20 @@ use crate::report::{Floor, Row};
 pub const OVERDUE: &str = "overdue";
 pub const RSS: &str = "overdue_rss";
 pub const LATENESS: &str = "overdue_lateness";
-/// Overdue tasks that the nodes decide in a second, at most.
+/// The maximum number of overdue occurrences processed in a second.
 const CATCH_UP_RATE: &str = "20000";
-/// With fewer, something is wrong.
+/// The benchmark times out if catch-up is slower than this.
 const SLOWEST_PER_SECOND: u64 = 1000;
 const CONNECTIONS: usize = 6;
-/// For putting tasks in place before the first is due: a third of the rate that batches have to reach.
+/// The submit rate assumed when choosing the first due time: a third of the target for batches.
 const SETUP_PER_SECOND: u64 = 20_000;
-/// When the nodes start again, the last of them has been due for longer than what still counts as on time.
+/// How overdue the last task is when the nodes restart: longer than what still counts as on time.
 const OVERDUE_BY: Duration = Duration::from_secs(11);
-/// Tasks with a name, spread evenly among the others: by them it is seen in which order all fire.
+/// The number of named tasks, spread evenly among the others, that show the order of firing.
 const MARKERS: u64 = 20;
-/// The receiver's answers take longer than the measurement.
+/// A response delay that outlasts the measurement.
 const NEVER: Duration = Duration::from_secs(36_000);
-/// Of those that are on time.
+/// The delay before the first on-time task is due.
 const AHEAD: Duration = Duration::from_secs(5);
 const READY: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
@@ -83,7 +83,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     ])
 }
 
-/// Puts so many tasks in place, and the markers.
+/// Submits `count` tasks and the markers.
 async fn submit_tasks(
     cluster: &ProcessCluster,
     url: &str,
@@ -108,7 +108,7 @@ fn name(marker: u64) -> String {
     format!("marker-{marker}")
 }
 
-/// Waits until so many tasks have fired. How long that took, and the memory of the largest node meanwhile, in MiB.
+/// Waits until `count` tasks have fired. Returns the elapsed time and the peak memory of the largest node in MiB.
 async fn catch_up(cluster: &ProcessCluster, count: u64, began: Instant) -> Result<(Duration, f64)> {
     let deadline = began + READY + Duration::from_secs(count / SLOWEST_PER_SECOND);
     let mut rss_mib: f64 = 0.0;
@@ -123,7 +123,7 @@ async fn catch_up(cluster: &ProcessCluster, count: u64, began: Instant) -> Resul
     }
 }
 
-/// The markers have fired in the order in which they were due.
+/// Checks that the markers fired in the order of their due times.
 async fn check_order(cluster: &ProcessCluster) -> Result<()> {
     let client = cluster.client()?;
     let mut fired = Vec::new();

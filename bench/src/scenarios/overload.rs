@@ -1,8 +1,8 @@
-//! Three times as many tasks as the cluster can take, while others come due: what is accepted, how soon the rest is
-//! told so, whether fires stay on time, and how soon it is over.
+//! Submits three times as many tasks as the cluster can take, while other tasks come due. Measures how many are
+//! accepted, how fast the rest are rejected, whether fires stay on time, and how fast the cluster recovers.
 //!
-//! The peak is what a closed loop reaches, the mean of one before the flood and one after it: some two million tasks are
-//! made in all, and what the cluster takes becomes less as its files become more, flood or none.
+//! The peak rate is the mean of a closed loop before the flood and one after it. About two million tasks are created in
+//! all, and throughput falls as the store grows, with or without a flood.
 
 use std::time::{Duration, Instant};
 
@@ -22,17 +22,17 @@ pub const THROUGHPUT: &str = "overload_throughput";
 pub const REFUSAL: &str = "overload_refusal";
 pub const LATENESS: &str = "overload_lateness";
 pub const RECOVERY: &str = "overload_recovery";
-/// Nobody is called by the flood: its tasks are due in days.
+/// Never called: the flood's tasks are due in days.
 const URL: &str = "http://127.0.0.1:9000/hook";
 const BODIES: u64 = 16;
-/// Of the flood: enough that it is not held up by waiting for answers.
+/// Enough connections that the flood is not slowed by waiting for responses.
 const CONNECTIONS: usize = 384;
 const OVERLOAD_FACTOR: f64 = 3.0;
-/// Tasks that come due meanwhile.
+/// The rate at which tasks come due during the flood.
 const DUE_PER_SECOND: u64 = 200;
 const AHEAD: Duration = Duration::from_secs(3);
 const SETTLE: Duration = Duration::from_secs(30);
-/// A submit that is answered within this is answered as if there were no flood.
+/// A node has recovered when a submit takes less than this.
 const RECOVERED_LATENCY: Duration = Duration::from_millis(50);
 
 pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -54,7 +54,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let flood = Flood { per_second: OVERLOAD_FACTOR * before / BATCH as f64 };
     let load = Load { flood: Some(flood), ..Load::closed(Endpoint::Batch, CONNECTIONS, u64::MAX, AHEAD + within) };
     let flooded = load.run(&nodes, body.clone()).await?;
-    // Counted from the end of the flood, while its last requests still wait for their answers.
+    // Count from the end of the flood, including the wait for its last responses.
     let recovery = flooded.took.saturating_sub(AHEAD + within) + recovery(&nodes).await?;
     ensure!(receiver.wait_occurrences(placed.tasks.len(), SETTLE).await, "not all that came due was delivered");
 
@@ -84,7 +84,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     ])
 }
 
-/// How long it takes until a submit is answered as ever, on every node.
+/// Measures how long it takes until every node accepts a submit at normal latency.
 async fn recovery(nodes: &[String]) -> Result<Duration> {
     let ended = Instant::now();
     let mut recovered = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! What a task costs while it waits: resident memory of a node, bytes on its disk, and time when a node restarts.
+//! Measures what pending tasks cost: a node's resident memory, its disk space, and its restart time.
 
 use std::time::{Duration, Instant};
 
@@ -16,18 +16,18 @@ use crate::report::{Floor, Row};
 pub const RSS: &str = "pending_rss";
 pub const DISK: &str = "pending_disk";
 pub const RESTART: &str = "restart";
-/// The cost at the largest size, as a multiple of that at the reference size, that still counts as flat.
+/// The highest ratio of cost at the largest size to cost at the reference size that still counts as flat.
 pub const MAX_GROWTH: f64 = 1.3;
-/// Of tasks that are never due.
+/// The webhook URL of tasks that never come due during the benchmark.
 pub const URL: &str = "http://127.0.0.1:9000/hook";
 const CONNECTIONS: usize = 6;
-/// A cluster whose disk use has not changed for this long, nor its memory by more than [`RSS_NOISE`], has settled: it
-/// has written out, merged, purged and given back what it is going to.
+/// A cluster has settled when, for this long, its disk use is unchanged and its memory changes by at most
+/// [`RSS_NOISE`]. It has then finished flushing, compacting, purging and releasing memory.
 const STEADY: Duration = Duration::from_secs(5);
 const SETTLE: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(60);
 const MIB: f64 = (1 << 20) as f64;
-/// Of all nodes together, in bytes.
+/// The tolerated change in the memory of all nodes together, in bytes.
 const RSS_NOISE: u64 = MIB as u64;
 
 pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -43,7 +43,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         fill(&cluster, placed, *size).await?;
         placed = *size;
         settle(&cluster).await?;
-        // The largest size has the plain name; the smaller ones say theirs.
+        // The largest size gets the plain row name; smaller sizes get a suffix.
         let is_last = index + 1 == sizes.len();
         let name = |name: &str| if is_last { name.to_owned() } else { format!("{name}_{}k", size / 1000) };
         let rss_mib = largest_rss_mib(&cluster)?;
@@ -53,7 +53,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         rows.push(if is_last { options.floor(rss_row, Floor::AtMost(limit)) } else { rss_row });
         let disk_row = Row::new(name(DISK), disk_mib * MIB / *size as f64, "B/task");
         let disk_row = disk_row.detail(format!("{disk_mib:.0} MiB, Raft log included, {size} tasks pending"));
-        // With fewer tasks most of it is the log, which is as large whatever is pending.
+        // With fewer tasks the Raft log dominates, and its size does not depend on the number of pending tasks.
         rows.push(if is_last && options.full { options.floor(disk_row, Floor::AtMost(250.0)) } else { disk_row });
         rss.push(rss_mib);
     }
@@ -77,7 +77,7 @@ pub fn largest_disk_mib(cluster: &ProcessCluster) -> Result<f64> {
     largest_mib(cluster, NodeProcess::disk_bytes)
 }
 
-/// The part of it that is the Raft log.
+/// Returns the size of the largest Raft log, in MiB.
 pub fn largest_log_mib(cluster: &ProcessCluster) -> Result<f64> {
     largest_mib(cluster, |node| disk_bytes(&node.data.join("log")))
 }
@@ -87,7 +87,7 @@ fn largest_mib(cluster: &ProcessCluster, bytes: impl Fn(&NodeProcess) -> Result<
     Ok(bytes.into_iter().max().unwrap_or_default() as f64 / MIB)
 }
 
-/// Kills a follower and starts it again: seconds from the kill until it serves.
+/// Kills and restarts a follower. Returns the seconds from the kill until it is ready.
 pub async fn restart(cluster: &mut ProcessCluster) -> Result<f64> {
     let leader = cluster.leader(READY).await?;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).context("a cluster of one")?;
@@ -96,7 +96,7 @@ pub async fn restart(cluster: &mut ProcessCluster) -> Result<f64> {
     Ok(killed.elapsed().as_secs_f64())
 }
 
-/// Adds tasks until there are `size`.
+/// Adds tasks that are due far ahead, from the `placed` that exist up to `size`.
 pub async fn fill(cluster: &ProcessCluster, placed: u64, size: u64) -> Result<()> {
     let now = clock::now();
     let first = placed / BATCH as u64;
@@ -112,7 +112,7 @@ pub async fn fill(cluster: &ProcessCluster, placed: u64, size: u64) -> Result<()
     Ok(())
 }
 
-/// Waits until no node's disk use and memory change any more, or long enough.
+/// Waits until the nodes' disk use and memory are stable, or `SETTLE` has passed.
 pub async fn settle(cluster: &ProcessCluster) -> Result<()> {
     let sum = |bytes: fn(&NodeProcess) -> Result<u64>| -> Result<u64> {
         cluster.ids().into_iter().map(|id| bytes(cluster.node(id))).sum()

@@ -1,4 +1,4 @@
-//! Where work runs: how many commands a node runs, and what becomes of deliveries when a node goes or comes.
+//! Measures work placement: how fast a node runs commands, and what happens to deliveries when a node fails or joins.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ pub const REBALANCE_NODES: &str = "rebalance_nodes";
 const SETTLE: Duration = Duration::from_secs(120);
 const READY: Duration = Duration::from_secs(30);
 
-/// `/bin/true`, as fast as one node runs it, and what that does to webhooks beside it.
+/// Measures how fast one node runs `/bin/true`, and how that delays its webhooks.
 pub async fn commands(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, seconds) = options.size((20_000, 10), (2_000, 3));
     let serve_args = vec!["--exec-allow=/bin/true".to_owned()];
@@ -37,7 +37,7 @@ pub async fn commands(options: &BenchOptions) -> Result<Vec<Row>> {
     let single_node = ClusterOptions { nodes: 1, scratch, serve_args, ..ClusterOptions::new(&options.binary) };
     let cluster = ProcessCluster::start(single_node).await?;
     let idle = steady(&cluster, Duration::from_secs(3), seconds).await?;
-    // The first commands make what all the others share.
+    // Warm up: the first commands create resources that later ones share.
     run_commands(&cluster, BATCH as u64).await?;
     let before = Leftovers::of(&cluster)?;
     let took = run_commands(&cluster, count).await?;
@@ -62,13 +62,13 @@ async fn run_commands(cluster: &ProcessCluster, count: u64) -> Result<Duration> 
     let load = Load::closed(Endpoint::Batch, 2, count / batch, SETTLE);
     let submitted = load.run(&cluster.endpoints(), move |_| line.repeat(BATCH).into()).await?;
     ensure!(submitted.tasks == count, "{} tasks were made of {count}", submitted.tasks);
-    // What is due at once may not have fired yet.
+    // Tasks that are due immediately may not have fired yet.
     sleep(Duration::from_millis(100)).await;
     settle::runs_ended(cluster, SETTLE).await?;
     Ok(begun.elapsed())
 }
 
-/// What commands may leave behind in a node and in the processes below it.
+/// Resources that commands could leak in a node and its descendants.
 struct Leftovers {
     files: usize,
     zombies: usize,
@@ -97,10 +97,11 @@ impl Leftovers {
     }
 }
 
-/// One of three nodes is killed with all that it has in flight: how much later its deliveries come.
+/// Kills one of three nodes while it has deliveries in flight, and measures how much they are delayed.
 pub async fn shard_move(options: &BenchOptions) -> Result<Vec<Row>> {
     let count = options.size(10_000, 2_000);
-    // All at once: else those that wait for a place take longer with two nodes than with three, and that would be measured.
+    // Allow all deliveries at once. Otherwise two nodes would have fewer connections than three, and that queueing
+    // would distort the result.
     raise_file_limit()?;
     let all = ["--http-connections", "--http-connections-per-host"].map(|bound| format!("{bound}={count}"));
     let mut cluster = options.cluster_with(&all.each_ref().map(String::as_str)).await?;
@@ -114,7 +115,7 @@ pub async fn shard_move(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtMost(2.5))])
 }
 
-/// Many due at once to somebody who takes his time. How long after that each was accepted.
+/// Sends a burst to a slow receiver, optionally killing a follower. Returns the lateness of each run's last attempt.
 async fn slow_burst(cluster: &mut ProcessCluster, count: usize, kill: bool) -> Result<Latencies> {
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: Duration::from_secs(1), ..Behaviour::default() });
@@ -134,7 +135,7 @@ async fn slow_burst(cluster: &mut ProcessCluster, count: usize, kill: bool) -> R
     let committed = committed::read(&cluster.client()?, &placed.tasks, &detail).await?;
     let verdict = check_history(&placed.expected, &committed, &received);
     ensure!(verdict.passed(), "not as promised:\n{verdict}");
-    // The last attempt of each is the one that counted.
+    // Only the last attempt of each run has a committed outcome.
     let mut last = std::collections::BTreeMap::new();
     for delivery in &received.deliveries {
         last.insert(delivery.run, delivery.lateness_us());
@@ -147,7 +148,7 @@ async fn slow_burst(cluster: &mut ProcessCluster, count: usize, kill: bool) -> R
     Ok(delays)
 }
 
-/// A fourth node joins while much is delivered.
+/// Measures lateness while a fourth node joins under a high delivery rate.
 pub async fn rebalance(options: &BenchOptions) -> Result<Vec<Row>> {
     let (per_second, seconds) = options.size((5_000, 20), (500, 5));
     let mut cluster = options.cluster().await?;
@@ -174,8 +175,8 @@ pub async fn rebalance(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtMost(3.0))])
 }
 
-/// Receivers that take their time, and nodes with few connections: how deliveries grow from two nodes to five, three of which
-/// have no vote.
+/// Measures how the delivery rate scales from two nodes to five (three of them learners), with a slow receiver and few
+/// connections on each node.
 pub async fn rebalance_nodes(options: &BenchOptions) -> Result<Vec<Row>> {
     let count = options.size(10_000, 2_000);
     let serve_args = vec!["--http-connections-per-host=50".to_owned()];
@@ -196,7 +197,7 @@ pub async fn rebalance_nodes(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtLeast(2.0))])
 }
 
-/// Deliveries a second, of many that are due at once.
+/// Measures deliveries per second for a burst to a slow receiver.
 async fn slow_rate(cluster: &ProcessCluster, count: usize) -> Result<f64> {
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: Duration::from_millis(200), ..Behaviour::default() });
@@ -209,7 +210,7 @@ async fn slow_rate(cluster: &ProcessCluster, count: usize) -> Result<f64> {
     Ok(count as f64 * 1e6 / last_us.unwrap_or(1).max(1) as f64)
 }
 
-/// Waits until each of so many nodes has its share.
+/// Waits until the shards are spread evenly over `nodes` nodes.
 async fn wait_for_even_shards(cluster: &ProcessCluster, nodes: usize) -> Result<()> {
     let (deadline, expected) = (Instant::now() + READY, 256 / nodes as u32);
     loop {
@@ -223,7 +224,7 @@ async fn wait_for_even_shards(cluster: &ProcessCluster, nodes: usize) -> Result<
     }
 }
 
-/// Waits until the newcomer has its share.
+/// Waits until the fourth node owns a quarter of the shards, and returns their number.
 async fn wait_for_shards(cluster: &ProcessCluster, id: NodeId) -> Result<u32> {
     let deadline = Instant::now() + READY;
     loop {
@@ -237,12 +238,12 @@ async fn wait_for_shards(cluster: &ProcessCluster, id: NodeId) -> Result<u32> {
     }
 }
 
-/// For putting so many tasks in place before the first is due.
+/// Returns the time allowed for submitting `count` tasks before the first is due.
 fn ahead(count: u64) -> Duration {
     Duration::from_secs(3 + count / 3000)
 }
 
-/// Lateness of deliveries at a steady pace.
+/// Measures the lateness of deliveries at a steady rate.
 async fn paced(cluster: &ProcessCluster, per_second: u64, seconds: u64) -> Result<Latencies> {
     let receiver = Receiver::start()?;
     let (count, ahead) = (per_second * seconds, ahead(per_second * seconds));

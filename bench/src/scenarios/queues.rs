@@ -1,5 +1,5 @@
-//! Queues and workers: how fast runs go from a queue to their completion, how soon a waiting worker gets one, what it costs
-//! that workers wait, and whether a queue keeps to its rate and its turns.
+//! Benchmarks of queues and workers: throughput from claim to completion, latency to a waiting worker, the cost of idle
+//! workers, and whether a queue keeps its rate limit and its fairness.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +38,7 @@ const QUEUE: &str = "work";
 const SETTLE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 
-/// A worker on one connection, which is all it needs: it does nothing with its runs.
+/// A minimal worker that completes its runs without doing any work, so one connection is enough.
 struct BenchWorker {
     connection: Connection,
     name: String,
@@ -83,7 +83,7 @@ impl BenchWorker {
     }
 }
 
-/// Puts so many runs into the queue, each of a task of its own that is due at once, and waits until all are there.
+/// Pauses the queue and adds `count` runs, each from its own immediately due task. Waits until all are queued.
 async fn fill(
     cluster: &ProcessCluster,
     count: u64,
@@ -117,7 +117,7 @@ async fn put_queue(cluster: &ProcessCluster, settings: QueueSettings) -> Result<
     Ok(client)
 }
 
-/// Workers that claim and complete until the queue is empty; how long each run waited since then is told.
+/// Resumes the queue, and runs workers until it is empty. Returns the elapsed time and the number of completed runs.
 async fn drain_queue(cluster: &ProcessCluster, workers: usize, max: u32) -> Result<(Duration, u64)> {
     let (done, nodes) = (Arc::new(AtomicU64::new(0)), cluster.endpoints());
     let mut connected = Vec::new();
@@ -160,7 +160,7 @@ pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtLeast(10_000.0))])
 }
 
-/// Beside another queue, where it is installed.
+/// Measures throughput with one run in each claim, and compares it with beanstalkd if that is installed.
 pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
     const WORKERS: usize = 64;
     let row = throughput(options, SINGLE, options.size(30_000, 5000), WORKERS, 1).await?;
@@ -174,7 +174,7 @@ pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok([row].into_iter().chain(peer).collect())
 }
 
-/// From when a run is due until a worker that waits has it.
+/// Measures the latency from a run's due time until a waiting worker has it.
 pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     const WORKERS: usize = 100;
     const PER_SECOND: u64 = 500;
@@ -220,10 +220,10 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(row, Floor::AtMost(25.0))])
 }
 
-/// Workers that wait for nothing.
+/// Measures the CPU and memory that idle, long-polling workers cost.
 pub async fn idle(options: &BenchOptions) -> Result<Vec<Row>> {
     let (workers, watched) = (options.size(10_000, 1000), Duration::from_secs(options.size(25, 5)));
-    // A connection each.
+    // Each worker has its own connection.
     raise_file_limit()?;
     let cluster = options.cluster().await?;
     put_queue(&cluster, QueueSettings::default()).await?;
@@ -253,7 +253,7 @@ pub async fn idle(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(cpu, Floor::AtMost(3.0)), options.floor(rss, Floor::AtMost(100.0))])
 }
 
-/// A queue with a rate, and far more runs and workers than it lets through.
+/// Measures how closely a queue keeps its rate limit, with far more runs and workers than the limit allows.
 pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     const PER_SECOND: u32 = 1000;
     let (count, watched) = options.size((100_000, Duration::from_secs(30)), (10_000, Duration::from_secs(5)));
@@ -266,7 +266,7 @@ pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     for number in 0..16 {
         work.spawn(work_forever(BenchWorker::connect(&nodes, number).await?, claims.clone()));
     }
-    // The queue had saved some up.
+    // Let the initial burst allowance drain.
     sleep(Duration::from_secs(1)).await;
     let (begun, cpu) = (Instant::now(), cluster.cpu()?);
     sleep(watched).await;
@@ -280,15 +280,15 @@ pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(off, Floor::AtMost(1.0)), options.floor(cpu, Floor::AtMost(20.0))])
 }
 
-/// When runs were claimed, and how many.
+/// The time of a claim, and its number of runs.
 type ClaimSample = (Instant, usize);
 
 fn lock(claims: &Mutex<Vec<ClaimSample>>) -> MutexGuard<'_, Vec<ClaimSample>> {
     claims.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From the first claim since then to the last. What a rate allows is given out in lots: a span that begins and ends anywhere
-/// may have one too many, or too few.
+/// Returns the claim rate from the first claim after `since` to the last. A rate limit releases runs in lots, so a
+/// window with arbitrary ends could count one lot too many or too few.
 fn claimed_per_second(claims: &[ClaimSample], since: Instant) -> Option<f64> {
     let mut claims: Vec<ClaimSample> = claims.iter().filter(|(at, _)| *at >= since).copied().collect();
     claims.sort();
@@ -297,7 +297,7 @@ fn claimed_per_second(claims: &[ClaimSample], since: Instant) -> Option<f64> {
     (last > first).then(|| runs as f64 / (*last - *first).as_secs_f64())
 }
 
-/// Ends with an error only.
+/// Claims and completes runs until an error occurs.
 async fn work_forever(mut worker: BenchWorker, claims: Arc<Mutex<Vec<ClaimSample>>>) -> Result<Infallible> {
     loop {
         let runs = worker.claim(256, Millis(10_000)).await?;
@@ -308,7 +308,7 @@ async fn work_forever(mut worker: BenchWorker, claims: Arc<Mutex<Vec<ClaimSample
     }
 }
 
-/// Fifty keys with ten runs each: how long they take alone, and beside one with a hundred thousand.
+/// Measures how long 50 fairness keys with ten runs each take, alone and next to one key with 100,000 runs.
 pub async fn fairness(options: &BenchOptions) -> Result<Vec<Row>> {
     const SMALL: u64 = 500;
     let flood = options.size(100_000, 10_000);
@@ -325,7 +325,7 @@ pub async fn fairness(options: &BenchOptions) -> Result<Vec<Row>> {
     Ok(vec![options.floor(Row::new(FAIRNESS, times, "times alone").detail(detail), Floor::AtMost(2.0))])
 }
 
-/// How long it takes one worker, who claims a run at a time, to get to the last of the small ones.
+/// Measures how long one worker, claiming one run at a time, takes to reach the last run of the small keys.
 async fn serve_small(cluster: &ProcessCluster) -> Result<Duration> {
     let mut worker = BenchWorker::connect(&cluster.endpoints(), 0).await?;
     put_queue(cluster, QueueSettings::default()).await?;
@@ -339,7 +339,7 @@ async fn serve_small(cluster: &ProcessCluster) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// Each payload names its key.
+/// Returns whether a run belongs to a small key. Each payload contains its key.
 fn is_small(run: &ClaimedRun) -> bool {
     run.payload.as_ref().is_some_and(|payload| payload.as_str().contains("small"))
 }

@@ -1,7 +1,8 @@
-//! An hour at half load: recurring tasks fire all the time, new ones come in, as many are deleted, and retention takes
-//! what is old. Memory, disk and latencies have to stay where they are; how much they rise in an hour is told.
+//! The soak test, an hour at half load: recurring tasks fire continuously, tasks are created and deleted at the same
+//! rate, and retention removes old runs. Memory, disk use and latencies must stay flat; the rows report their growth
+//! per hour.
 //!
-//! Every delivery has to be what its task was to fire next: a gap or a repeat ends the measurement with an error.
+//! Every delivery must be its task's next occurrence. A gap or a repeat fails the test.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
@@ -28,21 +29,21 @@ pub const DISK: &str = "soak_disk";
 pub const LOG: &str = "soak_disk_log";
 pub const LATENESS: &str = "soak_lateness";
 pub const SUBMIT: &str = "soak_submit";
-/// Tasks that recur, each once in a period.
+/// The number of recurring tasks, each of which fires once in a `PERIOD`.
 const TASKS: u64 = 20_000;
 const PERIOD: Millis = Millis(10_000);
-/// Tasks that come and go every second.
+/// Tasks created and deleted each second.
 const TURNOVER: u64 = 50;
-/// The first are due so long after they are put in place.
+/// The delay from creating a task to its first occurrence.
 const AHEAD: Millis = Millis(15_000);
-/// Deletes on their way at one time.
+/// The limit on concurrent deletes.
 const PARALLEL: usize = 16;
-/// Samples of a whole soak; the first quarter of them is warming up.
+/// The number of samples in a soak. The first quarter is warm-up.
 const SAMPLES: u32 = 120;
-/// What is on its way when the soak ends has this long to arrive, and may be this late.
+/// How long deliveries in flight at the end have to arrive.
 const SETTLE: Duration = Duration::from_secs(15);
 const MAX_LATENESS: Millis = Millis(10_000);
-/// A shorter one has too few samples for a slope.
+/// A shorter soak has too few samples for a slope.
 pub const SHORTEST: Duration = Duration::from_secs(60);
 
 pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
@@ -60,7 +61,7 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         soak.insert(1000.min(tasks - soak.tasks.len() as u64)).await?;
     }
     sleep(AHEAD.to_std()).await;
-    // Counted from here on.
+    // Discard the latencies of the initial load.
     soak.submits = Latencies::default();
     let started = Instant::now();
     let cpu_before = cluster.cpu()?;
@@ -125,7 +126,7 @@ struct Sample {
     submit_ms: f64,
 }
 
-/// Of the straight line with the least squares; 0 of fewer than two points.
+/// Returns the slope of the least-squares line, or 0 for fewer than two points.
 fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let mean = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / count;
@@ -137,12 +138,12 @@ fn slope(points: &[(f64, f64)]) -> f64 {
     points.iter().map(|point| (point.0 - x) * (point.1 - y)).sum::<f64>() / spread
 }
 
-/// What each task is to fire next.
+/// The next expected occurrence of each task.
 #[derive(Default)]
 struct NextDue(HashMap<TaskId, Timestamp>);
 
 impl NextDue {
-    /// What arrives of a task is what it is to fire next; of others it says nothing.
+    /// Checks that a delivery is its task's next occurrence. Ignores unknown tasks.
     fn on_delivery(&mut self, task: TaskId, at: Timestamp) -> Result<()> {
         let Some(next) = self.0.get_mut(&task) else { return Ok(()) };
         ensure!(at == *next, "{task} fired for {at}, and not for {next}");
@@ -150,7 +151,7 @@ impl NextDue {
         Ok(())
     }
 
-    /// Nothing that has been due for so long is missing.
+    /// Fails if an undelivered occurrence has been due for longer than `max_lateness`.
     fn check_none_missing(&self, now: Timestamp, max_lateness: Millis) -> Result<()> {
         match self.0.iter().find(|(_, next)| next.saturating_add(max_lateness) < now) {
             Some((task, next)) => bail!("{task} has not fired for {next}"),
@@ -162,10 +163,10 @@ impl NextDue {
 struct Soak {
     client: Client,
     url: String,
-    /// Those that fire, oldest first.
+    /// The live tasks, oldest first.
     tasks: VecDeque<TaskId>,
     due: NextDue,
-    /// Of batches.
+    /// The latencies of batch submits.
     submits: Latencies,
 }
 
@@ -188,7 +189,7 @@ impl Soak {
         Ok(())
     }
 
-    /// The oldest go. What they fired just before may still arrive, and is not looked at.
+    /// Deletes the oldest tasks. Their last deliveries may still arrive, and are not checked.
     async fn delete(&mut self, count: u64) -> Result<()> {
         let gone: Vec<TaskId> = self.tasks.drain(..(count as usize).min(self.tasks.len())).collect();
         let deletes = gone.into_iter().map(|task| delete(&self.client, task, self.due.0.remove(&task)));
@@ -196,7 +197,7 @@ impl Soak {
         Ok(())
     }
 
-    /// Looks at what has arrived since the last time.
+    /// Checks the deliveries since the last call, and returns their lateness.
     fn check_deliveries(&mut self, receiver: &Receiver) -> Result<Latencies> {
         let received = receiver.drain();
         ensure!(received.malformed.is_empty(), "no proper webhook: {}", received.malformed[0]);
@@ -209,8 +210,8 @@ impl Soak {
     }
 }
 
-/// The client repeats a delete whose answer was lost, and then the task is not there any more. Its fires tell whether it
-/// was until now: `next` is due, and not long since.
+/// Deletes a task. The client retries a delete whose response was lost, and then gets `task_not_found`. That is
+/// accepted if the task was firing until now, which a recent `next` shows.
 async fn delete(client: &Client, task: TaskId, next: Option<Timestamp>) -> Result<()> {
     match client.delete_task(&task.to_string(), DeleteTask::default()).await {
         Err(error) if error.code() == Some("task_not_found") => {
@@ -222,7 +223,7 @@ async fn delete(client: &Client, task: TaskId, next: Option<Timestamp>) -> Resul
     }
 }
 
-/// Tasks that recur from `at(n)` on, and keep what ended within the last minute.
+/// Builds a batch of tasks that recur from `at(n)` on, and retain finished runs for a minute.
 fn batch(url: &str, count: u64, at: impl Fn(u64) -> Timestamp) -> Bytes {
     let (mut lines, period) = (String::new(), PERIOD.0 / 1000);
     for n in 0..count {

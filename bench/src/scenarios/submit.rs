@@ -1,5 +1,5 @@
-//! How many tasks a second are accepted, acknowledged after a majority has made them durable, and how long one
-//! submit takes. The tasks are due far ahead, so that nothing fires meanwhile.
+//! Measures submit throughput and latency. A submit is acknowledged once it is durable on a majority. The tasks are due
+//! far ahead, so that nothing fires meanwhile.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use crate::latency::Latencies;
 use crate::load::{Endpoint, Load, Submitted};
 use crate::report::{Floor, Row};
 
-/// Nobody is called: the tasks are due in days.
+/// Never called: the tasks are due in days.
 const URL: &str = "http://127.0.0.1:9000/hook";
-/// Different bodies, so that dues differ.
+/// The number of distinct bodies, so that due times differ.
 const SINGLE_BODIES: u64 = 4096;
 const BATCH_BODIES: u64 = 16;
-/// A batch run ends after this many tasks: later ones would meet a larger store than a short run's.
+/// A batch run ends after this many tasks, so that a faster run does not meet a larger store.
 const BATCH_TASKS: u64 = 600_000;
 
 /// How long a row is measured.
@@ -30,12 +30,12 @@ pub fn single_name(connections: usize) -> String {
     format!("submit_single_{connections}")
 }
 
-/// The one at 64 connections is the headline.
+/// Returns the row name. The headline figure, at 64 connections, has no suffix.
 pub fn batch_name(connections: usize) -> String {
     if connections == 64 { "submit_batch".into() } else { format!("submit_batch_{connections}") }
 }
 
-/// What tokens and TLS cost.
+/// The row for the cost of authentication and TLS.
 pub const SECURED: &str = "secured_submit";
 
 pub async fn single(options: &BenchOptions, connections: usize) -> Result<Vec<Row>> {
@@ -44,8 +44,8 @@ pub async fn single(options: &BenchOptions, connections: usize) -> Result<Vec<Ro
     Ok(vec![if connections == 64 { row.floor(Floor::AtLeast(10_000.0)) } else { row }])
 }
 
-/// The same at 64 connections, of a secured cluster and of one that is not. They take turns: whatever else slows the
-/// machine down for some seconds meets both.
+/// Compares single submits at 64 connections on a secure and an insecure cluster. The two alternate, so that a
+/// temporary slowdown of the machine affects both.
 pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
     const TURNS: u32 = 4;
     let clusters = [options.cluster().await?, options.secured_cluster().await?];

@@ -1,5 +1,5 @@
-//! The benchmark's task: a webhook with 64 bytes of payload, due once, without name or labels; and requests made of
-//! many of them.
+//! The benchmark task (a one-time webhook with a 64-byte payload and no name or labels), and helpers that submit it in
+//! batches.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use crate::check::{Expectation, Expected};
 use crate::cluster::ProcessCluster;
 use crate::load::{Endpoint, Load};
 
-/// Tasks of one batch request.
+/// The number of tasks in one batch request.
 pub const BATCH: usize = 1000;
-/// Connections over which tasks are put in place when that is not what is measured.
+/// The number of connections for submitting tasks during setup.
 const SETUP_CONNECTIONS: usize = 6;
 /// A string of 62 characters is 64 bytes of JSON.
 pub const PAYLOAD: &str = "0123456789012345678901234567890123456789012345678901234567 end";
 
-/// The task as JSON, due at an instant.
+/// Returns the task as JSON, due at `at`.
 pub fn task_json(url: &str, at: Timestamp) -> String {
     format!(r#"{{"schedules":[{{"at":"{at}"}}],"target":{{"http":{{"url":"{url}"}}}},"payload":"{PAYLOAD}"}}"#)
 }
 
-/// A batch of tasks that recur every ten minutes from these instants on.
+/// Builds a batch of tasks that recur every ten minutes, one for each start time.
 pub fn repeating_json(url: &str, starts: impl IntoIterator<Item = Timestamp>) -> Bytes {
     let mut lines = String::new();
     for start in starts {
@@ -38,7 +38,7 @@ pub fn repeating_json(url: &str, starts: impl IntoIterator<Item = Timestamp>) ->
     lines.into()
 }
 
-/// A batch of tasks, due at these instants.
+/// Builds a batch of tasks, one for each due time.
 pub fn batch_json(url: &str, times: impl IntoIterator<Item = Timestamp>) -> Bytes {
     let mut lines = String::new();
     for at in times {
@@ -48,14 +48,15 @@ pub fn batch_json(url: &str, times: impl IntoIterator<Item = Timestamp>) -> Byte
     lines.into()
 }
 
-/// The n-th of instants far ahead, spread over a month in an order that has nothing to do with that of submission.
+/// Returns the n-th of a sequence of times that start a day ahead and are scattered over a month, unrelated to
+/// submission order.
 pub fn far_future(now: Timestamp, n: u64) -> Timestamp {
     const DAY_MS: u64 = 86_400_000;
     let spread = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (30 * DAY_MS);
     now.saturating_add(Millis(DAY_MS + spread))
 }
 
-/// Puts tasks in place, due at these instants, and tells what they have to fire.
+/// Submits one task for each due time, and returns the tasks with their expected occurrences.
 pub async fn submit_due(
     cluster: &ProcessCluster,
     url: &str,
@@ -76,7 +77,7 @@ pub async fn submit_due(
     Ok(created)
 }
 
-/// Tasks that were acknowledged, and what they have to fire.
+/// Acknowledged tasks, and their expected occurrences.
 #[derive(Debug, Default)]
 pub struct CreatedTasks {
     pub tasks: Vec<TaskId>,

@@ -1,4 +1,4 @@
-//! Nodes as guests of a service: the examples, and what a service may do to them.
+//! Tests the examples, and how a host service starts, mounts and stops embedded nodes.
 
 #[allow(dead_code, reason = "its main function")]
 #[path = "../../examples/outbox.rs"]
@@ -50,7 +50,7 @@ async fn outbox_schedules_each_committed_row_once() {
     let client = node.client();
     let open = || outbox::open(data.path().join("shop.db").to_str().unwrap()).unwrap();
     let mut database = open();
-    // Before, such a payload is refused by another name.
+    // Wait for the newest feature level: earlier levels reject such a payload with another error code.
     while client.cluster().await.unwrap().level < Level::NEWEST {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -62,7 +62,7 @@ async fn outbox_schedules_each_committed_row_once() {
         database.query_row("SELECT * FROM outbox", [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?))).unwrap();
     let reminder: TaskSpec = serde_json::from_str(&row.2).unwrap();
     assert!(matches!(reminder.schedules[..], [Schedule::At(_)]), "it is late by as much as the relay: {}", row.2);
-    // Those that are refused hold up nobody.
+    // Rejected rows must not block the others.
     let [too_large, too_long] = [2 << 20, 5000].map(|length| row.2.replace("Ann", &"A".repeat(length)));
     let rejected = [
         ("no name", row.2.as_str(), "no name"),
@@ -73,7 +73,7 @@ async fn outbox_schedules_each_committed_row_once() {
     for (id, (name, task, _)) in (-3..).zip(rejected) {
         database.execute("INSERT INTO outbox (id, name, task) VALUES (?1, ?2, ?3)", (id, name, task)).unwrap();
     }
-    // As services have it: beside all else, with a connection of its own.
+    // Run the relay as a service would: in its own task, with its own connection.
     let (mut relay_database, relay_client) = (open(), client.clone());
     let relay = tokio::spawn(async move { outbox::relay(&mut relay_database, &relay_client).await });
     assert_eq!(relay.await.unwrap().unwrap(), 1);
@@ -83,11 +83,11 @@ async fn outbox_schedules_each_committed_row_once() {
         let reason: String = reason.unwrap();
         assert!(reason.contains(expected), "{reason}");
     }
-    // The outbox is as empty as it was for the first one.
+    // The first order's row is gone, and its id must not be reused.
     let next = outbox::place_order(&mut database, "Bob", Millis(1)).unwrap();
     assert_eq!(outbox::relay(&mut database, &client).await.unwrap(), 1);
     assert_eq!(with_timeout(reminders.recv()).await.as_deref(), Some("Bob"));
-    // A relay that died before it had noted that it was done; and one that comes when the key is forgotten.
+    // Resubmit the row twice: as after a relay crash before the delete, and as after the idempotency key has expired.
     for id in [row.0, row.0 + 100] {
         database.execute("INSERT INTO outbox (id, name, task) VALUES (?1, ?2, ?3)", (id, &row.1, &row.2)).unwrap();
         assert_eq!(outbox::relay(&mut database, &client).await.unwrap(), 1);
@@ -116,7 +116,7 @@ async fn service_serves_the_api_under_a_prefix() {
     assert_eq!(status, StatusCode::NOT_FOUND, "{problem}");
     assert!(send(&routes, "GET", "/schedule/v1/cluster").await.1.contains("127.0.0.1:8080"));
 
-    // The service serves on, and the directory is free.
+    // After shutdown the routes still respond, and the data directory can be reused.
     with_timeout(node.shutdown(DRAIN)).await.unwrap();
     let (status, problem) = send(&routes, "GET", "/schedule/v1/namespaces/default/tasks").await;
     assert!(status == StatusCode::SERVICE_UNAVAILABLE && problem.contains("shutting_down"), "{problem}");
@@ -194,7 +194,7 @@ async fn single_node_cluster_adds_and_removes_a_node() {
     with_timeout(two.ready()).await.unwrap();
     assert_eq!(format!("{two:?}"), "Node { id: NodeId(2), .. }");
 
-    // Taken out again, it says so, and counts itself in no more.
+    // A removed node reports its removal, and no longer lists itself as a member.
     with_timeout(one.client().remove_node(NodeId(2))).await.unwrap();
     let router = two.router();
     let removed = async {
@@ -226,7 +226,7 @@ async fn learner_gets_its_share_of_shards() {
     let _two = Node::builder().data(data.path().join("2")).id(2).peers(peers).join().start().await.unwrap();
     let learner = AddNode { id: NodeId(2), peer: second, votes: false };
     let balanced = async {
-        // A new cluster learns within its first second that there are such nodes.
+        // Retry: a new cluster needs up to a second to reach the feature level that allows learners.
         while one.client().add_node(&learner).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -265,7 +265,7 @@ async fn broadcast_runs_only_on_nodes_with_the_label() {
         let labels: Labels = label.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let target = Target::Handler(HandlerTarget::new("flush"));
         let spec = TaskSpec { broadcast: Some(Broadcast { labels }), ..TaskSpec::new(Vec::new(), target) };
-        // A new cluster learns within its first second that there are such tasks.
+        // Retry: a new cluster needs up to a second to reach the feature level that allows broadcasts.
         let put = async {
             while client.put_task("flush", &spec, Condition::None).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -280,7 +280,7 @@ async fn broadcast_runs_only_on_nodes_with_the_label() {
     }
 }
 
-/// Nodes with a handler that says when it begins, and takes longer than an idle node to stop.
+/// Starts nodes with a handler that reports each start, and outlasts the shutdown of an idle node.
 async fn start_all(data: &Path, peers: &[(u64, String)], started: &UnboundedSender<u32>) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (id, _) in peers {
@@ -334,7 +334,7 @@ async fn trigger_handler(client: &Client, handler: &str, start_by: Option<Millis
     client.trigger_task(task, None).await.unwrap().run
 }
 
-/// How a run ends.
+/// Waits for a run to finish, and returns its final state.
 async fn final_state(client: &Client, run: RunId) -> RunState {
     let finished = async {
         loop {
@@ -366,7 +366,7 @@ async fn run_waits_until_its_handler_is_registered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn blocked_or_endless_handler_does_not_delay_others() {
-    /// Says when it is dropped.
+    /// Sends a message when it is dropped.
     struct DropSignal(UnboundedSender<&'static str>);
     impl Drop for DropSignal {
         fn drop(&mut self) {
@@ -432,7 +432,7 @@ async fn shutdown_cancels_running_handlers() {
     with_timeout(receiver.recv()).await.unwrap();
     node.shutdown(Duration::from_secs(6)).await.unwrap();
 
-    // It has no such handler.
+    // The restarted node lacks the handler, so the run must have succeeded before the shutdown.
     let node = start().await;
     assert_eq!(final_state(&node.client(), run).await, RunState::Succeeded);
     node.shutdown(DRAIN).await.unwrap();
@@ -457,7 +457,7 @@ async fn idle_cluster_shuts_down_without_waiting() {
     for stopped in stopping {
         with_timeout(stopped).await.unwrap().unwrap();
     }
-    // Each would wait for two seconds until others had taken its shards.
+    // Each node could otherwise wait two seconds for the others to take its shards.
     assert!(shutdown_started.elapsed() < Duration::from_secs(2), "{:?}", shutdown_started.elapsed());
 }
 

@@ -1,4 +1,4 @@
-//! Three nodes in one process, and a clock that is set: days pass in a moment.
+//! Tests schedules on in-process clusters with a manual clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -120,7 +120,7 @@ async fn handler_errors_and_panics_are_retried_with_backoff() {
 
     let fired = cluster.advance(Duration::from_secs(60)).await;
     assert_eq!((fired.len(), fired[0].state, fired[0].attempt), (1, RunState::Retrying, 1));
-    // A second later, and two seconds after that.
+    // The retries come after one second, and two seconds after that.
     assert!(cluster.advance(Duration::from_secs(3)).await.is_empty());
     let run = cluster.client().get_run(fired[0].id).await.unwrap();
     assert_eq!((run.state, run.attempt), (RunState::Succeeded, 3), "{run:?}");
@@ -133,7 +133,7 @@ async fn acknowledged_write_is_visible_on_every_node() {
     let cluster = testing::cluster(3).await;
     let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")));
     let task = NamedTask { name: Some("letter".into()), state: None, decided_until: None, spec };
-    // Whoever leads: most of what is asked here is asked of others.
+    // Whichever node leads, most of these requests go to followers.
     for round in 0..30 {
         let name = format!("n{round}");
         let node = |number: usize| cluster.nodes()[(round + number) % 3].client().with_namespace(&name);

@@ -1,4 +1,4 @@
-//! `token`, `role`, `audit` and `whoami`: who may do what, and who did.
+//! The `token`, `role`, `audit` and `whoami` commands.
 
 use std::path::PathBuf;
 
@@ -15,46 +15,48 @@ use super::{definition, init};
 
 #[derive(Debug, Subcommand)]
 pub enum Token {
-    /// List all, without their secrets, which nobody knows but their owners
+    /// List tokens; their secrets are never shown
     List,
-    /// Show one
+    /// Show a token
     #[command(alias = "get")]
     Show {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Make one, and print its secret, which is never told again
+    /// Create a token and print its secret, which is shown only once
     Create {
-        /// What it is called in lists and in the audit: a-z, 0-9, - and .
+        /// Name of the token in lists and in the audit log: a-z, 0-9, - and .
         #[arg(value_name = "NAME")]
         name: String,
-        /// viewer, submitter, worker, operator, admin, or a role of your own; may be given several times
+        /// Role to grant: viewer, submitter, worker, operator, admin, or a custom role; repeatable
         #[arg(long, value_name = "ROLE", required = true)]
         role: Vec<String>,
-        /// In this namespace only; may be given several times. Without any, in all and for the cluster
+        /// Grant the roles in this namespace only; repeatable [default: all namespaces and the cluster]
         #[arg(id = "within", long = "in", value_name = "NAMESPACE")]
         namespace: Vec<String>,
-        /// Of queues, only this one; may be given several times
+        /// Restrict the token to this queue; repeatable
         #[arg(long, value_name = "QUEUE")]
         queue: Vec<String>,
-        /// Refuse it after this long
+        /// Expire the token after this long
         #[arg(long, value_name = "SPAN")]
         expires_in: Option<Millis>,
     },
-    /// Refuse one from now on, by its name or its secret
+    /// Revoke a token, by its name or its secret
     Revoke {
         #[arg(value_name = "NAME", required_unless_present = "made_by")]
         name: Option<String>,
-        /// Revoke all tokens that this caller made, directly or through other tokens: token:ci, file:admin, jwt:corp:anna
+        /// Revoke all tokens that this caller created, directly or through other tokens, such as token:ci, file:admin
+        /// or jwt:corp:anna
         #[arg(long, value_name = "CALLER", conflicts_with = "name")]
         made_by: Option<String>,
     },
-    /// Give a token of the nodes' files a new secret, and print it. The old secret is retired on every node
+    /// Replace the secret of a token from the nodes' --tokens file, and print it. The old secret stops working on every
+    /// node
     Replace {
-        /// Its name in the file of --tokens
+        /// Name of the token in the --tokens file
         #[arg(value_name = "NAME", default_value = init::ADMIN)]
         name: String,
-        /// The directory that `init` made. The new secret of the first token is stored there instead of printed
+        /// Directory created by `init`. The new secret of the admin token is stored there instead of printed
         #[arg(long, value_name = "DIR")]
         keys: Option<PathBuf>,
     },
@@ -88,7 +90,7 @@ impl Token {
                 }
                 let replaced = client.replace_file_token(&name).await?;
                 if let Err(failure) = init::store_admin_token(&directory, &replaced.secret) {
-                    // The old secret is retired already.
+                    // The old secret no longer works, so the new one must not be lost.
                     output.print(&replaced, format_secret)?;
                     return Err(failure);
                 }
@@ -112,7 +114,7 @@ impl Token {
     }
 }
 
-/// Just the secret, so that it can go where it belongs: `> file`, `| vault …`.
+/// Formats only the secret, so that it can be redirected or piped: `> file`, `| vault …`.
 fn format_secret(created: &TokenCreated) -> String {
     format!("{}\n", created.secret)
 }
@@ -141,20 +143,20 @@ fn format_grants(grants: &[Grant]) -> String {
 
 #[derive(Debug, Subcommand)]
 pub enum Role {
-    /// List all, with their rights
+    /// List roles and their permissions
     List,
-    /// Make one, or give it other rights: those who have it have them at once
+    /// Create a role or replace its permissions; the change applies to its tokens at once
     Set {
         #[arg(value_name = "NAME")]
         name: String,
         /// read, write, run, exec, reach, work, operate, observe, namespaces, cluster, access or audit
         #[arg(value_name = "RIGHT", required = true, value_parser = parse_permission)]
         rights: Vec<Right>,
-        /// Whether a token made by a caller with this role must expire no later than the caller. Unchanged by default
+        /// Whether tokens created by a caller with this role must expire no later than that caller [default: unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         tokens_expire_with_maker: Option<bool>,
     },
-    /// Delete one that no token has
+    /// Delete a role that no token uses
     Delete {
         #[arg(value_name = "NAME")]
         name: String,
@@ -197,34 +199,34 @@ fn format_roles(roles: &[RoleView]) -> String {
     table(&["NAME", "RIGHTS"], rows)
 }
 
-/// Rows that are asked for together.
+/// The most audit rows to fetch in one request.
 const PAGE_SIZE: usize = 1000;
 
-/// Show who has done what, and what was refused to whom, the newest first
+/// Show the audit log of changes and denied requests, newest first
 #[derive(Debug, Args)]
 pub struct Audit {
-    /// Only what this caller did, such as token:ci
+    /// Only actions of this caller, such as token:ci
     #[arg(long, value_name = "WHO")]
     by: Option<String>,
-    /// Only in this namespace
+    /// Only actions in this namespace
     #[arg(id = "within", long = "in", value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// Only to this task, run, queue or token
+    /// Only actions on this task, run, queue or token
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
-    /// Only from this instant on
+    /// Only actions at or after this instant
     #[arg(long, value_name = "INSTANT")]
     after: Option<Timestamp>,
-    /// Only before this instant
+    /// Only actions before this instant
     #[arg(long, value_name = "INSTANT")]
     before: Option<Timestamp>,
-    /// Only what was refused
+    /// Only denied requests
     #[arg(long)]
     refused: bool,
-    /// Rows, at most
+    /// Maximum number of rows
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     limit: usize,
-    /// All rows, each as a line of JSON, to keep them elsewhere
+    /// Print all rows as JSON Lines, for archiving
     #[arg(long, conflicts_with = "limit")]
     export: bool,
 }
@@ -273,7 +275,7 @@ fn format_audit(rows: &[AuditView]) -> String {
     table(&["AT", "BY", "FROM", "DID", "TO", "REFUSED", "REASON"], rows)
 }
 
-/// Shows who the cluster takes the caller for.
+/// Prints the caller's identity and grants, as the cluster sees them.
 pub async fn whoami(client: &Client, output: &mut Output) -> Result<(), Failure> {
     output.print(&client.whoami().await?, |caller: &Whoami| {
         let expires = caller.expires_at.map(|at| at.to_string()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `bench`: the measurements of `campanile-bench`, as a table or JSON.
+//! The `bench` command: runs the benchmarks of `campanile-bench` and prints a table or JSON.
 
 use std::path::PathBuf;
 
@@ -13,25 +13,25 @@ use super::output::Output;
 
 #[derive(Debug, Args)]
 pub struct Bench {
-    /// Only these rows of the table; a name stands for all that begin with it and an underscore
+    /// Run only these benchmarks; NAME also selects all that start with NAME_
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = scenarios::row_name)]
     only: Vec<String>,
-    /// Smaller numbers, each measured once
+    /// Use smaller sizes, and measure each once
     #[arg(long)]
     quick: bool,
-    /// Ten million pending tasks as well, the cost of operations as tasks grow in number, and the soak
+    /// Also measure ten million pending tasks, how costs scale with the number of tasks, and the soak test
     #[arg(long, conflicts_with = "quick")]
     full: bool,
-    /// How long the soak is, at least 1m
+    /// Duration of the soak test, at least 1m
     #[arg(long, value_name = "SPAN", default_value = "1h", value_parser = soak)]
     soak: Millis,
-    /// Repetitions of measurements that are shorter than 20 s; the median counts
+    /// How often to repeat measurements shorter than 20 s; the median is reported
     #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20))]
     runs: u32,
-    /// Where the nodes keep their data while they are measured: the disk that is measured
+    /// Directory for the nodes' data, on the disk that you want to measure
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir(), hide_default_value = true)]
     scratch: PathBuf,
-    /// Write the JSON document to a file as well
+    /// Also write the JSON report to this file
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

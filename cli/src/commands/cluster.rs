@@ -1,4 +1,4 @@
-//! `cluster`: who is in it, who leads, and changing both.
+//! The `cluster` command: shows and changes membership and leadership.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use clap::Subcommand;
 use super::failure::Failure;
 use super::output::{Output, json_name, key_values, or_dash, table};
 
-/// A node that was started a moment ago may have yet to listen: for so long it is tried again, after such pauses.
+/// How long `cluster add` retries a node that is unreachable. A node that has just started may not listen yet.
 const ADD_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const ADD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -19,29 +19,30 @@ pub const MEMBERSHIP_PENDING: &str =
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Show the cluster as the answering node sees it
+    /// Show the cluster's state, as seen by the node that responds
     Status,
-    /// Take in a node that was started with --join
+    /// Add a node that was started with --join
     Add {
-        /// Its id, never used before
+        /// Id of the node; it must never have been used in this cluster
         #[arg(value_name = "ID")]
         node: u64,
-        /// Its peer address
+        /// Peer address of the node
         #[arg(value_name = "HOST:PORT")]
         peer: String,
-        /// It keeps the data and delivers, and has no vote. Added again without this, it gets one
+        /// Add it as a learner, which replicates and delivers but does not vote. Add it again without this flag to make
+        /// it a voter
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a node for good
+    /// Remove a node permanently
     Remove {
-        /// Its id, which is never used again
+        /// Id of the node; it cannot be used again
         #[arg(value_name = "ID")]
         node: u64,
     },
-    /// Hand leadership to a node
+    /// Transfer leadership to a node
     TransferLeader {
-        /// Its id
+        /// Id of the new leader
         #[arg(value_name = "ID")]
         node: u64,
     },
@@ -61,6 +62,7 @@ impl Cluster {
     }
 }
 
+/// Adds a node, and retries for up to [`ADD_RETRY_TIMEOUT`] while the cluster cannot reach it.
 async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_client::Result<ClusterView> {
     let (started, mut is_reported) = (Instant::now(), false);
     loop {
@@ -76,12 +78,13 @@ async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_
     }
 }
 
-/// Whether the cluster could not reach the node that is to be added.
+/// Returns whether the cluster could not reach the node to be added.
 fn is_unreachable(error: &campanile_client::Error) -> bool {
     error.code() == Some("members_refused") && error.message().contains(": unreachable: ")
 }
 
-/// Without a leader nobody knows who is up. The node that was asked knows who answers it.
+/// Returns a node's STATE column. Without a leader, liveness is unknown, so the column shows whether the queried node
+/// can reach that node.
 fn state(node: &NodeView, has_leader: bool) -> &'static str {
     match (node.answers, node.up) {
         _ if node.stalled => "stalled",
@@ -93,7 +96,7 @@ fn state(node: &NodeView, has_leader: bool) -> &'static str {
     }
 }
 
-/// Nodes that ask nobody who he is, while others do.
+/// Returns the nodes that have authentication off, if any other node has it on.
 pub fn nodes_without_auth(cluster: &ClusterView) -> Vec<NodeId> {
     let with_auth =
         |is_on| cluster.nodes.iter().filter(move |node| node.asks_callers == Some(is_on)).map(|node| node.id);

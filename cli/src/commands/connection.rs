@@ -1,4 +1,4 @@
-//! Which cluster a command speaks to.
+//! The global options that select a cluster and authenticate to it, and the client built from them.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -12,15 +12,16 @@ use rand::Rng;
 
 use super::failure::Failure;
 
-/// A new leader is there within seconds. A person at a terminal is told after this that there is none.
+/// How long a request is retried. An election takes a few seconds, so after this the user is told that there is no
+/// leader.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(12);
-/// One node answers what only it knows at once, or it is silent.
+/// The timeout for a request to one specific node, which needs no leader to respond.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Connection {
-    /// The nodes' API addresses; a bare port is on the host before it
+    /// API addresses of the nodes; a bare port reuses the preceding host
     #[arg(
         short,
         long,
@@ -31,20 +32,20 @@ pub struct Connection {
     )]
     endpoint: String,
 
-    /// The namespace of tasks and runs
+    /// Namespace to work in
     #[arg(short, long, global = true, env = "CAMPANILE_NAMESPACE", value_name = "NAME", default_value = "default")]
     namespace: String,
 
-    /// The token by which the cluster knows you. Other users of the machine can see flags: use the variable
+    /// Token to authenticate with. Prefer the variable: other users of the machine can see flags
     #[arg(long, global = true, env = "CAMPANILE_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     token: Option<String>,
 
-    /// Believe nodes for which the certificates in this file vouch (PEM), instead of those that the web trusts
+    /// CA certificates (PEM) to verify the nodes with, instead of the public CAs
     #[arg(long, global = true, env = "CAMPANILE_CA", value_name = "FILE",
         value_parser = OsStringValueParser::new().map(PathBuf::from))]
     ca: Option<PathBuf>,
 
-    /// Why you do it, for the cluster's audit
+    /// Reason to record in the audit log
     #[arg(long, global = true, env = "CAMPANILE_REASON", value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -59,7 +60,7 @@ impl Connection {
         runtime.block_on(async { command(&self.client()?).await })
     }
 
-    /// A client of one node, at `host:port`, which speaks as the others do.
+    /// Returns a client for the single node at `host:port`, with the same scheme and credentials as `--endpoint`.
     pub fn node_client(&self, address: &str) -> Result<Client, Failure> {
         let scheme = self.endpoint.split_once("://").map_or("http", |(scheme, _)| scheme);
         self.build_client(vec![format!("{scheme}://{address}")], NODE_TIMEOUT)
@@ -71,7 +72,7 @@ impl Connection {
 
     fn build_client(&self, endpoints: Vec<String>, timeout: Duration) -> Result<Client, Failure> {
         let mut builder = Client::builder(endpoints).namespace(&self.namespace).deadline(timeout);
-        // A variable that is set to nothing says nothing.
+        // An empty variable counts as unset.
         if let Some(token) = self.token.as_deref().filter(|token| !token.is_empty()) {
             builder = builder.token(token)?;
         }
@@ -82,13 +83,13 @@ impl Connection {
         if let Some(reason) = self.reason.as_deref().filter(|reason| !reason.is_empty()) {
             builder = builder.reason(reason)?;
         }
-        // What one command does can be found together.
+        // All requests of one command share an id, so that they can be correlated.
         static ID: LazyLock<String> = LazyLock::new(|| format!("cli-{:016x}", seam::secure_rng().next_u64()));
         Ok(builder.request_id(&ID)?.build()?)
     }
 }
 
-/// `http://a:1,2,b:3` is `http://a:1`, `http://a:2` and `b:3`.
+/// Expands bare ports: `http://a:1,2,b:3` becomes `http://a:1`, `http://a:2` and `b:3`.
 fn endpoints(list: &str) -> Result<Vec<String>, Failure> {
     let mut endpoints: Vec<String> = Vec::new();
     for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {

@@ -1,4 +1,4 @@
-//! A task's definition from a file, from flags, or from both: flags win over what is there.
+//! Builds a task definition from a file, from flags, or from both. Flags override the file or the current definition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -26,7 +26,7 @@ use flow::FlowFlags;
 use target::TargetFlags;
 pub use target::{http_target, switch_target_kind};
 
-/// Where a definition comes from.
+/// The sources of a task definition: a file and flags.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Definition {
     /// Read the definition from a JSON or TOML (.toml) file, or JSON from standard input (-)
@@ -37,64 +37,65 @@ pub struct Definition {
     flags: Flags,
 }
 
-/// A definition's parts as flags. What is not named stays as it was; schedules replace those of their own kind.
+/// The fields of a definition as flags. A field without a flag keeps its value. Schedule flags replace the schedules of
+/// the same kind.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Definition")]
 struct Flags {
-    /// Fire when this cron expression is due
+    /// Fire on this cron expression
     #[arg(long, value_name = "EXPR")]
     cron: Vec<String>,
     /// Time zone of the cron expressions [default: UTC]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
-    /// What the cron expressions do when a clock change skips or repeats a time [default: vixie]
+    /// How cron expressions treat a time that a clock change skips or repeats [default: vixie]
     #[arg(long, value_name = "POLICY", value_parser = words::<Dst>(words::DST))]
     dst: Option<Dst>,
     /// Fire at this RFC 3339 instant
     #[arg(long, value_name = "INSTANT")]
     at: Vec<Timestamp>,
-    /// Fire this long after the definition is written
+    /// Fire once, this long after the definition is saved
     #[arg(long, value_name = "SPAN")]
     delay: Vec<Millis>,
     /// Fire at this interval
     #[arg(long, value_name = "SPAN")]
     every: Vec<Millis>,
-    /// Fire by this ISO 8601 repeat, such as R3/2026-01-31T09:00:00+08:00/P1M
+    /// Fire on this ISO 8601 repeating interval, such as R3/2026-01-31T09:00:00+08:00/P1M
     #[arg(long, value_name = "ISO8601")]
     repeat: Vec<String>,
     #[command(flatten)]
     target: TargetFlags,
-    /// Send this JSON as the body
+    /// JSON payload of each run
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
-    /// Label the task; may be given several times
+    /// Label the task; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     label: Vec<(String, String)>,
-    /// -100 to 100
+    /// Priority of the runs, from -100 to 100; higher goes first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-100..=100))]
     priority: Option<i8>,
-    /// Longest time one attempt may take [default: 30s, without a webhook 1d]
+    /// Timeout of one attempt [default: 30s for webhooks, 1d otherwise]
     #[arg(long, value_name = "SPAN")]
     timeout: Option<Millis>,
-    /// End a run this long after it was fired, whatever is under way
+    /// End a run this long after it fired, even during an attempt
     #[arg(long, value_name = "SPAN")]
     deadline: Option<Millis>,
-    /// What an occurrence does when a run of the task is still live [default: allow]
+    /// What to do with an occurrence while another run of the task is live [default: allow]
     #[arg(long, value_name = "POLICY", value_parser = words::<Overlap>(words::OVERLAP))]
     overlap: Option<Overlap>,
-    /// What becomes of occurrences that an outage made late [default: fire_once]
+    /// What to do with occurrences that are late after an outage [default: fire_once]
     #[arg(long, value_name = "POLICY", value_parser = words::<CatchUpPolicy>(words::CATCH_UP))]
     catch_up: Option<CatchUpPolicy>,
-    /// Late by more than this is missed [default: 1h]
+    /// Count an occurrence as missed if it is later than this [default: 1h]
     #[arg(long, value_name = "SPAN")]
     catch_up_window: Option<Millis>,
-    /// Attempts of a run, the first included [default: 4]
+    /// Maximum attempts per run, including the first [default: 4]
     #[arg(long, value_name = "COUNT")]
     max_attempts: Option<u32>,
-    /// Whether an attempt whose outcome is lost is repeated [default: at_least_once]
+    /// Whether to repeat an attempt whose outcome was lost [default: at_least_once]
     #[arg(long, value_name = "MODE", value_parser = words::<Delivery>(words::DELIVERY))]
     delivery: Option<Delivery>,
-    /// Spread occurrences over this long after their nominal time [default: 0s]
+    /// Delay each occurrence by up to this long, to spread load [default: 0s]
     #[arg(long, value_name = "SPAN")]
     jitter: Option<Millis>,
     /// No occurrence before this instant
@@ -103,26 +104,27 @@ struct Flags {
     /// No occurrence at or after this instant
     #[arg(long, value_name = "INSTANT")]
     end_at: Option<Timestamp>,
-    /// Finish after this many fires
+    /// Finish the task after this many fires
     #[arg(long, value_name = "COUNT")]
     remaining: Option<u32>,
-    /// Pause after this many failed runs in a row
+    /// Pause the task after this many failed runs in a row
     #[arg(long, value_name = "COUNT")]
     pause_on_failure: Option<u32>,
     #[command(flatten)]
     flow: FlowFlags,
-    /// Take a part away: cron, at, delay, every, repeat, payload, label.KEY, header.NAME, signing-secret,
+    /// Remove a field: cron, at, delay, every, repeat, payload, label.KEY, header.NAME, signing-secret,
     /// follow-redirects, reach-denied, fair-key, worker-label.KEY, arg, env.NAME, cwd, user, deadline, start-at,
-    /// end-at, remaining, pause-on-failure, or any of concurrency to callback; may be given several times
+    /// end-at, remaining, pause-on-failure, concurrency, rate-limit, dedup, start-by, shards, broadcast, success-ratio,
+    /// on-success, on-failure, on-end or callback; repeatable
     #[arg(long, value_name = "PART")]
     remove: Vec<String>,
-    /// What becomes of the task when no occurrence is left [default: keep]
+    /// What to do with the task after its last occurrence [default: keep]
     #[arg(long, value_name = "WHAT", value_parser = words::<OnFinish>(words::ON_FINISH))]
     on_finish: Option<OnFinish>,
 }
 
 impl Definition {
-    /// A definition of its own: the file's, else an empty one, with the flags laid over it.
+    /// Builds a new definition: applies the flags to the file's definition, or to an empty one.
     pub fn into_spec(self) -> Result<TaskSpec, Failure> {
         let base = match (&self.file, self.flags.target.selected_target()) {
             (Some(file), _) => read_one(file)?.spec,
@@ -135,7 +137,8 @@ impl Definition {
         self.flags.apply_to(base)
     }
 
-    /// The same with its name, else the file's, and the state that the file says; or all that the file lists.
+    /// Builds the tasks to create: one from the flags, or all in the file, each with its state. `name` overrides the
+    /// name of a single task, and is an error for a list.
     pub fn into_tasks(self, name: Option<String>) -> Result<Vec<NamedTask>, Failure> {
         let Some(file) = self.file.clone() else {
             return Ok(vec![NamedTask { name, state: None, decided_until: None, spec: self.into_spec()? }]);
@@ -154,9 +157,9 @@ impl Definition {
         Ok(tasks)
     }
 
-    /// A change of the task with this name: the file replaces the current definition, flags change parts of it.
+    /// Builds the updated definition of task `name`. A file replaces `current`, and flags change single fields.
     pub fn update(self, name: &str, mut current: TaskSpec) -> Result<TaskSpec, Failure> {
-        // Earlier builds kept zones as they came.
+        // Definitions stored by earlier builds may have time zones that are not normalized.
         current.schedules.iter_mut().for_each(unify_zone);
         let Some(file) = &self.file else { return self.flags.apply_to(current) };
         let task = read_one(file)?;
@@ -186,7 +189,7 @@ impl Flags {
 
         self.target.apply_to(&mut spec)?;
         if let Some(text) = self.payload {
-            // Null is none.
+            // `--payload null` removes the payload.
             spec.payload = Some(parse_payload(&text)?).filter(|payload| payload.as_str() != "null");
         }
         ensure_unique("--label", self.label.iter().map(|(key, _)| key.clone()))?;
@@ -210,7 +213,7 @@ impl Flags {
     }
 }
 
-/// Refuses a name that a flag gives twice: one of its values would be lost.
+/// Fails if a flag gives the same name twice, because one of the values would be lost.
 fn ensure_unique(flag: &str, mut names: impl Iterator<Item = String>) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     match names.find(|name| !seen.insert(name.clone())) {
@@ -241,8 +244,8 @@ fn kind(schedule: &Schedule) -> &'static str {
     }
 }
 
-/// Puts new schedules in the place of those of their kind. A cron expression keeps the `dst` of the one whose place it
-/// takes, and its zone unless it begins with one.
+/// Replaces all schedules of one kind with `new`, unless `new` is empty. A cron expression inherits `dst` from the one
+/// it replaces, and also the time zone unless it starts with its own.
 fn replace(schedules: &mut Vec<Schedule>, replaced_kind: &str, mut new: Vec<Schedule>) {
     if new.is_empty() {
         return;
@@ -259,13 +262,13 @@ fn replace(schedules: &mut Vec<Schedule>, replaced_kind: &str, mut new: Vec<Sche
     schedules.splice(index..index, new);
 }
 
-/// Takes a part of a definition away. One that is not there was not meant, or is misspelt.
+/// Removes one field for `--remove`. Fails if the field is not set, because that is probably a typo.
 fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
     let is_removed = match field.split_once('.') {
         Some(("label", key)) => spec.labels.remove(key).is_some(),
         Some(_) => target::remove(field, &mut spec.target),
         None => {
-            // As the flag is written, or as the field is.
+            // Accept both the flag's spelling and the JSON field's.
             let field = field.replace('_', "-");
             target::remove(&field, &mut spec.target)
                 || flow::remove(&field, spec)
@@ -280,7 +283,7 @@ fn remove(field: &str, spec: &mut TaskSpec) -> Result<(), Failure> {
     }
 }
 
-/// Takes away what a task may do without. Whether it was there.
+/// Removes an optional top-level field. Returns whether it was set.
 fn remove_optional(field: &str, spec: &mut TaskSpec) -> bool {
     match field {
         "payload" => spec.payload.take().is_some(),
@@ -293,9 +296,9 @@ fn remove_optional(field: &str, spec: &mut TaskSpec) -> bool {
     }
 }
 
-/// What an update changes, a line for each field: what it was and what it will be.
+/// Describes an update, with one `field: old -> new` line per changed field. Hides secret values.
 pub fn diff_specs(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
-    // Where one comes or goes, the others have other places: then they are compared whole.
+    // Adding or removing a schedule shifts the others' indexes, so schedules are then compared as whole values.
     let is_count_changed = before.schedules.len() != after.schedules.len();
     let fields = |spec: &TaskSpec| {
         // The payload is compared as its text.
@@ -324,7 +327,7 @@ pub fn diff_specs(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
     lines
 }
 
-/// The same of other settings, which have no secrets.
+/// Describes a change to settings without secrets, with one `field: old -> new` line per changed field.
 pub fn diff_settings<T: Serialize>(before: &T, after: &T) -> Vec<String> {
     let fields = |settings: &T| {
         let mut fields = BTreeMap::new();
@@ -334,7 +337,7 @@ pub fn diff_settings<T: Serialize>(before: &T, after: &T) -> Vec<String> {
     compare(&fields(before), &fields(after), &BTreeSet::new())
 }
 
-/// A line for each field that differs.
+/// Returns one line for each field that differs.
 fn compare(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,
@@ -351,8 +354,8 @@ fn compare(
 
 const UNSET: &str = "(nothing)";
 
-/// What is shown of a value, which is written as JSON. A secret is for the person who has typed it, and not for the log
-/// of his terminal.
+/// Formats a JSON value for a diff. Hides a secret, so that it does not end up in terminal logs. A reference such as
+/// `{{ secrets.NAME }}` is shown.
 fn display_value(value: Option<&String>, is_secret: bool) -> String {
     match value {
         None => UNSET.into(),
@@ -375,12 +378,12 @@ fn flatten(path: &str, value: &serde_json::Value, fields: &mut BTreeMap<String, 
     }
 }
 
-/// What stands behind `--payload`.
+/// Parses the value of `--payload`.
 pub fn parse_payload(text: &str) -> Result<Json, Failure> {
     text.parse().map_err(|error: InvalidJson| Failure::usage(format!("--payload: {error}")))
 }
 
-/// `--tz` and `--dst` mean every cron schedule of the task.
+/// Applies `--tz` and `--dst` to every cron schedule of the task.
 fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Option<Dst>) -> Result<(), Failure> {
     let mut crons = 0;
     for schedule in schedules {
@@ -396,12 +399,12 @@ fn set_cron_options(schedules: &mut [Schedule], tz: Option<String>, new_dst: Opt
     Ok(())
 }
 
-/// The one definition of a file.
+/// Reads a file that holds a single definition.
 fn read_one(file: &str) -> Result<NamedTask, Failure> {
     parse_task(file, Text::of(&read_json(file)?))
 }
 
-/// The definitions of a file that has one, or a list of them: bare, or as `task list --json` prints it.
+/// Reads a file that holds one definition, an array of them, or the output of `task list --json`.
 fn read_all(file: &str) -> Result<Vec<NamedTask>, Failure> {
     let text = read_json(file)?;
     let root = Text::of(&text);
@@ -416,7 +419,7 @@ fn read_all(file: &str) -> Result<Vec<NamedTask>, Failure> {
     }
 }
 
-/// All definitions of a list, or the faults of all that have one.
+/// Parses a list of definitions. If any are invalid, the error names all of them.
 fn parse_tasks(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failure> {
     let (count, mut parsed, mut errors) = (tasks.len(), Vec::new(), Vec::new());
     for (index, task) in tasks.into_iter().enumerate() {
@@ -433,7 +436,7 @@ fn parse_tasks(file: &str, tasks: Vec<Text<'_>>) -> Result<Vec<NamedTask>, Failu
     Err(Failure::rejected(Code::InvalidField, why))
 }
 
-/// What a file says, as JSON that everybody reads alike.
+/// Reads a JSON or TOML file as JSON text, and rejects JSON that parsers could read differently.
 fn read_json(file: &str) -> Result<String, Failure> {
     let text = read_text(file)?;
     let text = if file.ends_with(".toml") {
@@ -458,7 +461,7 @@ fn prefix_with_file(file: &str, rejection: Rejection) -> Rejection {
     Rejection { message: format!("{file}: {}", rejection.message), ..rejection }
 }
 
-/// A definition of a file; what the cluster adds when it shows a task (`task get --json`) is passed over.
+/// Parses one definition. Ignores the read-only fields that `task get --json` adds.
 fn parse_task(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
     let invalid = |error: &dyn std::fmt::Display| Failure::rejected(Code::InvalidField, format!("{file}: {error}"));
     let mut definition = text.fields().ok_or_else(|| invalid(&"a task's definition is a JSON object"))?;
@@ -473,7 +476,7 @@ fn parse_task(file: &str, text: Text<'_>) -> Result<NamedTask, Failure> {
     Ok(NamedTask { name, state, decided_until, spec })
 }
 
-/// The text of a file, or of standard input (`-`).
+/// Reads a UTF-8 file, or standard input for `-`.
 pub fn read_text(file: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let result = match file {
@@ -487,7 +490,7 @@ pub fn read_text(file: &str) -> Result<String, Failure> {
         let why = std::io::Error::other(format!("line {line} has characters that are not UTF-8"));
         Failure::unreadable(file, &why).with_hint("`iconv -f latin1 -t utf-8` changes older files")
     })?;
-    // Some editors begin files with a mark that is no part of the text.
+    // Some editors write a byte order mark.
     Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text))
 }
 

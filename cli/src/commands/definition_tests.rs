@@ -1,4 +1,4 @@
-//! What flags and files make of a definition.
+//! Tests of building definitions from flags and files.
 
 use campanile_model::TaskStatus;
 use clap::{CommandFactory, FromArgMatches, Parser};
@@ -354,7 +354,7 @@ fn time_zone_in_the_expression_wins() {
     };
     let berlin = definition(&["--cron", "CRON_TZ=Europe/Berlin 0 9 * * *"]).update("a", paris).unwrap();
     assert_eq!(zone(&berlin), "Europe/Berlin");
-    // As earlier builds have kept it.
+    // Earlier builds stored the definition in this form.
     let mut paris = berlin;
     let (expression, time_zone) = ("CRON_TZ=Europe/Paris 0 9 * * *".into(), "UTC".into());
     paris.schedules = vec![Schedule::Cron { expression, time_zone, dst: Dst::default() }];

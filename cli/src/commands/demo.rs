@@ -1,4 +1,4 @@
-//! `demo`: the cluster at work, with its leader killed.
+//! The `demo` command: runs a local cluster under load and kills its leader.
 
 use std::path::PathBuf;
 
@@ -10,21 +10,21 @@ use super::definition::read_text;
 use super::dev::{block_on, current_exe, to_failure};
 use super::failure::Failure;
 
-/// What is imported unless another file is named.
+/// The crontab to import unless `--crontab` is given.
 const CRONTAB: &str = include_str!("../../../examples/crontab");
 
 #[derive(Debug, Args)]
 pub struct Demo {
-    /// End after this long, at least 10s, with a verdict; otherwise on Ctrl-C
+    /// Stop after this long (at least 10s) and print the result [default: run until Ctrl-C]
     #[arg(long = "for", value_name = "SPAN")]
     duration: Option<Millis>,
     /// Crontab to import instead of examples/crontab; its webhooks to 127.0.0.1:9000 go to the demo's receiver
     #[arg(long, value_name = "FILE")]
     crontab: Option<String>,
-    /// With tokens and TLS, as `campanile init` sets them up
+    /// Turn on authentication and TLS, as `campanile init` sets them up
     #[arg(long)]
     secure: bool,
-    /// Directory of data and logs, kept afterwards; temporary when not given
+    /// Directory for data and logs, kept afterwards [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `dev`: a cluster of child processes of this program, for trying things out.
+//! The `dev` command: a local cluster of child processes, for development.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::output::{Output, key_values};
 
-/// Longer than a node takes to drain.
+/// How long to wait for the nodes to stop. Longer than a node takes to drain.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, Args)]
@@ -18,26 +18,26 @@ pub struct Dev {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
-    /// API port of node 1; node N has the port N - 1 above, and its peers' port is 100 above that
+    /// API port of node 1; each further node uses the next port, and peer ports are 100 higher
     #[arg(long, value_name = "PORT", default_value_t = 7701)]
     base_port: u16,
-    /// Directory of data and logs, kept for the next time; temporary when not given
+    /// Directory for data and logs, kept for the next start [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Ask callers who they are, and speak TLS, with keys as `campanile init` makes them
+    /// Turn on authentication and TLS, as `campanile init` sets them up
     #[arg(long)]
     secure: bool,
-    /// Settings of `serve` for every node, such as --exec-allow='/bin/*'
+    /// Flags of `serve` to pass to every node, such as --exec-allow='/bin/*'
     #[arg(last = true, value_name = "SETTING")]
     settings: Vec<String>,
 }
 
-/// What is running, and where.
+/// The addresses and directories of the running cluster.
 #[derive(Debug, Serialize)]
 struct DevCluster {
     endpoints: Vec<String>,
     directory: PathBuf,
-    /// What a client of a cluster with tokens needs.
+    /// With `--secure`, the directory that holds the CA certificate and the admin token.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<PathBuf>,
 }
@@ -82,12 +82,12 @@ fn export_command(keys: &Path) -> String {
     format!("export CAMPANILE_CA={keys}/ca.pem CAMPANILE_TOKEN=\"$(cat {keys}/admin.token)\"")
 }
 
-/// The program that the nodes run: this one.
+/// Returns the path of this executable, which the nodes run.
 pub fn current_exe() -> Result<PathBuf, Failure> {
     std::env::current_exe().map_err(|error| Failure::unreadable("the path of this program", &error))
 }
 
-/// Runs what drives a cluster, on a runtime whose threads it may load.
+/// Runs a future that drives a local cluster, on a multi-threaded runtime.
 pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -96,7 +96,7 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, 
     runtime.block_on(work)
 }
 
-/// With all its causes.
+/// Converts an error to a [`Failure`] whose message includes all its causes.
 pub fn to_failure(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Failure {
     Failure::failed(campanile_model::with_causes(&*error.into()))
 }

@@ -1,4 +1,4 @@
-//! `doctor`: looks at a cluster and at each of its nodes, and says what is wrong, or soon will be; and what is good to know.
+//! The `doctor` command: checks a cluster and each of its nodes, and reports problems, warnings and notes.
 
 use campanile_client::Client;
 use campanile_model::api::ClusterView;
@@ -12,14 +12,14 @@ use super::connection::Connection;
 use super::failure::Failure;
 use super::output::{Output, json_name, table};
 
-/// A follower that is further behind is missing when it is needed.
+/// The follower lag, in log entries, above which to warn. Such a follower cannot help to commit until it catches up.
 const MAX_LAG: u64 = 10_000;
-/// Half of what stops a leader, by default.
+/// The clock skew above which to warn: half the default skew at which a leader stops firing.
 const MAX_SKEW_MS: f64 = 250.0;
-/// API connections. A few hundred workers that wait for runs, and dashboards, need as many.
+/// The API connection limit below which to warn. A few hundred long-polling workers, plus dashboards, need this many.
 const MIN_CONNECTIONS: f64 = 1000.0;
 const MIN_DISK_FREE_BYTES: f64 = (1_u64 << 30) as f64;
-/// For a node that does not report when its certificates are due for renewal.
+/// How long before a certificate expires to warn, if the node does not report a renewal time.
 const DEFAULT_RENEWAL_MARGIN: Millis = Millis::from_days(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -27,14 +27,14 @@ const DEFAULT_RENEWAL_MARGIN: Millis = Millis::from_days(30);
 enum Severity {
     Problem,
     Warning,
-    /// Nothing is wrong with it.
+    /// Information only; nothing is wrong.
     Note,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
 struct Finding {
     severity: Severity,
-    /// Absent for what concerns all of them.
+    /// Absent if the finding concerns the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<NodeId>,
     #[serde(rename = "what")]
@@ -56,7 +56,7 @@ fn note(node: Option<NodeId>, message: impl Into<String>) -> Finding {
 pub async fn run(connection: &Connection, client: &Client, output: &mut Output) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
     let mut findings = check_cluster(&cluster);
-    // All at once: where a majority is silent, somebody is in a hurry.
+    // Query the nodes concurrently, so that the timeouts of unresponsive nodes do not add up.
     let mut checks = JoinSet::new();
     for node in &cluster.nodes {
         match connection.node_client(&node.api) {
@@ -79,7 +79,7 @@ pub async fn run(connection: &Connection, client: &Client, output: &mut Output) 
     }
 }
 
-/// What one node says, if it answers.
+/// Queries one node and returns its findings.
 async fn check_node(node_client: Client, id: NodeId, address: String) -> Vec<Finding> {
     let metrics = match node_client.metrics().await {
         Ok(metrics) => metrics,
@@ -87,7 +87,7 @@ async fn check_node(node_client: Client, id: NodeId, address: String) -> Vec<Fin
     };
     let mut findings = check_metrics(id, &metrics, Clock::system().now());
     if let Ok(cluster) = node_client.cluster().await {
-        // Only who calls another node knows it.
+        // Each node knows only about its own connections to peers, so these checks need its own view.
         findings.extend(check_peer_trust(&cluster));
         findings.extend(check_auth(&cluster));
         findings.extend(check_stalled(&cluster));
@@ -95,7 +95,7 @@ async fn check_node(node_client: Client, id: NodeId, address: String) -> Vec<Fin
     findings
 }
 
-/// What the cluster says of itself.
+/// Returns the findings from the cluster status.
 fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.removed {
@@ -129,7 +129,7 @@ fn check_cluster(cluster: &ClusterView) -> Vec<Finding> {
     findings
 }
 
-/// The nodes that the leader hears but cannot send the log to.
+/// Reports the nodes whose heartbeats reach the leader, but to which the leader cannot send the log.
 fn check_stalled(cluster: &ClusterView) -> impl Iterator<Item = Finding> {
     cluster.nodes.iter().filter(|node| node.stalled).map(|node| {
 let message = format!("sends heartbeats but does not receive the log: check that it listens at {} (--peer), and that the leader can reach it there", node.peer);
@@ -137,21 +137,21 @@ problem(Some(node.id), message)
 })
 }
 
-/// Whom a node does not believe to be one of the cluster, or who does not believe it.
+/// Reports the peers with which this node's TLS handshake fails, because either side rejects the other's certificate.
 fn check_peer_trust(cluster: &ClusterView) -> Vec<Finding> {
     let failures = cluster.nodes.iter().filter_map(|node| Some((node.id, node.distrust.as_ref()?)));
     let message = |(other, why)| format!("it and node {other} do not believe each other: {why}");
     failures.map(|failure| problem(Some(cluster.node), message(failure))).collect()
 }
 
-/// A node that asks nobody who he is, while others do: it says so itself.
+/// Reports the queried node if it has authentication off while other nodes have it on.
 fn check_auth(cluster: &ClusterView) -> Option<Finding> {
     let message = "runs without --tokens, and others do not: anyone who reaches it may read everything and, while it \
                 leads, change everything, and nobody writes that down";
     nodes_without_auth(cluster).contains(&cluster.node).then(|| problem(Some(cluster.node), message))
 }
 
-/// What a node's metrics say.
+/// Returns the findings from a node's metrics.
 fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
     let (id, mut findings) = (Some(node), Vec::new());
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
@@ -231,7 +231,7 @@ fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
     findings
 }
 
-/// The value of a metric's only label, from `name="value"}`. It is escaped as a JSON string is.
+/// Extracts the value of a metric's only label from `name="value"}`. The value is escaped like a JSON string.
 fn label_value(labels: &str) -> String {
     let quoted = labels.split_once('=').map_or(labels, |(_, value)| value).trim_end_matches('}');
     serde_json::from_str(quoted).unwrap_or_else(|_| quoted.trim_matches('"').to_owned())

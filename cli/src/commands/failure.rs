@@ -1,4 +1,4 @@
-//! How a command fails: the exit status, and what is said on standard error (code, detail, field, hint).
+//! How a command reports an error: the exit status, and the code, detail, field and hint on standard error.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::terminal::sanitize;
 
-/// Exit statuses; part of the interface.
+/// Exit statuses. Scripts depend on them, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -29,7 +29,7 @@ Exit status:
   4  the outcome is unknown: the change may have been made; look before repeating it
   5  a part of a node panicked or ended (`serve`); it has said which, and can be started again";
 
-/// Why a command did not do what it was asked.
+/// The error of a command.
 #[derive(Debug, Serialize)]
 pub struct Failure {
     #[serde(skip)]
@@ -48,27 +48,27 @@ impl Failure {
         Self { exit, code: code.into(), detail: detail.into(), field: None, hint }
     }
 
-    /// The command line is wrong in a way that clap cannot see.
+    /// Creates an error for an invalid command line that clap cannot detect.
     pub fn usage(detail: impl Into<String>) -> Self {
         Self::new(Exit::Usage, "usage", detail)
     }
 
-    /// The node cannot run with this configuration.
+    /// Creates an error for an invalid node configuration.
     pub fn config(detail: impl Into<String>) -> Self {
         Self::new(Exit::Usage, "invalid_configuration", detail)
     }
 
-    /// Something on this machine failed.
+    /// Creates an error for a failure on this machine.
     pub fn failed(detail: impl Into<String>) -> Self {
         Self::new(Exit::Failed, "failed", detail)
     }
 
-    /// A file or standard input could not be read.
+    /// Creates an error for a failed read or write of a file or standard stream.
     pub fn unreadable(name: &str, error: &io::Error) -> Self {
         Self::new(Exit::Failed, "unreadable", format!("{name}: {error}"))
     }
 
-    /// What a node would refuse, found before one was asked.
+    /// Creates the error that a node would return, for a request that fails a local check.
     pub fn rejected(code: Code, detail: impl Into<String>) -> Self {
         Self::new(Exit::Failed, code.as_str(), detail)
     }
@@ -82,7 +82,7 @@ impl Failure {
         &self.detail
     }
 
-    /// The detail and the field, for a list of failures.
+    /// Returns the detail and the field on one line, for a list of errors.
     pub fn summary(&self) -> String {
         let field = self.field.as_ref().map(|field| format!(" (field: {field})")).unwrap_or_default();
         format!("{}{field}", self.detail)
@@ -96,13 +96,13 @@ impl Failure {
         self.code == code.as_str()
     }
 
-    /// Says it on standard error: lines for people, or one JSON object.
+    /// Prints the error to standard error, as text or as one JSON object, and returns the exit status.
     pub fn report(&self, json: bool) -> Exit {
         let text = match serde_json::to_string(self) {
             Ok(text) if json => format!("{text}\n"),
             _ => self.text(),
         };
-        // Nobody is left to tell when standard error is gone.
+        // If standard error is closed, there is nowhere to report that.
         let _ = io::stderr().write_all(text.as_bytes());
         self.exit
     }
@@ -134,7 +134,7 @@ impl From<campanile_client::Error> for Failure {
             _ => error.code().unwrap_or("invalid_answer"),
         };
         let detail = match error.problem() {
-            // It may quote what another user wrote, which is not to pass for lines of this program.
+            // The detail may quote another user's text, which must not be able to forge lines of output.
             Some(problem) => sanitize(&problem.detail, false),
             None => error.message().to_owned(),
         };
@@ -153,7 +153,7 @@ impl From<Rejection> for Failure {
 
 const UNKNOWN_CA_HINT: &str = "--ca or CAMPANILE_CA names who vouches for the nodes: the ca.pem of `campanile init`";
 
-/// What to do about it, where there is something.
+/// Returns advice for an error code, if there is any.
 fn hint(code: &str) -> Option<&'static str> {
     Some(match code {
         "usage" => "`campanile help` and `campanile help COMMAND` show what can be given",

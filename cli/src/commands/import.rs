@@ -1,7 +1,7 @@
-//! `import`: tasks from other programs' files. Idempotent by name: a second import changes nothing.
+//! The `import` command: creates tasks from a crontab. Tasks are matched by name, so a second import changes nothing.
 //!
-//! A file is checked whole, by the rules of the API, before anything is written. Its tasks carry its name as a label, so
-//! that a later import knows those whose lines are gone.
+//! The whole file is validated by the API's rules before anything is written. Each task gets the crontab's name as a
+//! label, so that a later import can find the tasks whose lines were removed.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ use super::words::{DST, words};
 
 #[derive(Debug, Subcommand)]
 pub enum Import {
-    /// Make a task of every line of a crontab: five fields or a nickname, then [METHOD] URL, or a command
+    /// Create a task from each line of a crontab: five fields or a nickname such as @daily, then [METHOD] URL or a
+    /// command
     Crontab(Crontab),
 }
 
@@ -38,42 +39,43 @@ impl Import {
 
 #[derive(Debug, Args)]
 pub struct Crontab {
-    /// The crontab, or - for standard input
+    /// Path of the crontab, or - for standard input
     file: String,
-    /// Time zone of the lines before the first CRON_TZ=; cron uses that of its machine [default: UTC, with a warning]
+    /// Time zone of the lines before the first CRON_TZ=; cron uses its machine's zone [default: UTC, with a warning]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
-    /// What happens to times that a clock change skips or repeats
+    /// How to treat a time that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
-    /// Make tasks of commands, too, for nodes to run (--exec-shell); without this they are faults
+    /// Also import shell commands, which nodes run with --exec-shell; without this flag they are errors
     #[arg(long)]
     exec: bool,
-    /// Run the commands as this user, whose crontab it is, if --exec-users allows that; otherwise as the first that it names
+    /// Run the commands as this user, who must be in the nodes' --exec-users [default: the first user listed there]
     #[arg(long, value_name = "NAME", requires = "exec", conflicts_with = "system")]
     user: Option<String>,
-    /// Take the word before each command for the user whose it is, as in /etc/crontab
+    /// Read the word before each command as its user, as in /etc/crontab
     #[arg(long, requires = "exec")]
     system: bool,
-    /// Write nothing: check the file, and say what would become of each line. Without a cluster, only the file is checked
+    /// Check the file and show what each line would do, without writing. If no cluster is reachable, only check the
+    /// file
     #[arg(long)]
     dry_run: bool,
-    /// What the crontab is called: its tasks have the label crontab=NAME [default: the file's path as given; of standard
-    /// input, --user]
+    /// Name of the crontab; its tasks get the label crontab=NAME [default: the path as given, or --user for standard
+    /// input]
     #[arg(long, value_name = "NAME")]
     source: Option<String>,
-    /// Delete the tasks of an earlier import of this crontab whose lines are gone
+    /// Delete tasks from an earlier import of this crontab whose lines were removed
     #[arg(long)]
     prune: bool,
-    /// Change tasks, too, that have the name of a line and are not from this crontab. From then on they are
+    /// Overwrite existing tasks of the same name that are not from this crontab, and label them as part of it
     #[arg(long)]
     take_over: bool,
 }
 
-/// The label that names the crontab a task is from.
+/// The label that names the crontab that a task was imported from.
 const SOURCE_LABEL: &str = "crontab";
 
-/// What became of one line, or of a task whose line is gone.
+/// The result for one crontab line, or for a task whose line was removed.
 #[derive(Debug, Serialize)]
 struct LineResult {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,33 +97,33 @@ enum Outcome {
     Created,
     Updated,
     Unchanged,
-    /// Of a dry run, and so are the next three. What the cluster has is not known.
+    /// Dry run without a cluster: the line is valid, but the existing tasks are unknown.
     Valid,
     WouldCreate,
     WouldUpdate,
-    /// Its line is gone.
+    /// Dry run with `--prune`: the task's line was removed.
     WouldDelete,
     Failed,
-    /// Its line is gone, and it is still there.
+    /// The task's line was removed, and the task still exists.
     LeftOver,
-    /// Its line is gone, and so is it.
+    /// The task's line was removed, and `--prune` deleted the task.
     Deleted,
 }
 
-/// What a dry run says of a line if the task has secrets, as most variables of commands are.
+/// The warning of a dry run for a task with secrets. Most environment variables of commands count as secrets.
 const HIDDEN_VALUES_WARNING: &str =
     "hidden values are not compared: only an import finds out whether they have changed";
 
-/// What an import makes of one line.
+/// The planned write for one line.
 struct Step<'e> {
     entry: &'e Entry,
-    /// The task that has the line's name already.
+    /// The existing task with the line's name.
     current: Option<TaskView>,
     spec: TaskSpec,
 }
 
 impl Step<'_> {
-    /// Whether the task says the same already, as far as anybody can see.
+    /// Returns whether the existing task equals the new definition, ignoring secrets, which cannot be read back.
     fn seems_unchanged(&self) -> bool {
         let redacted = |spec: &TaskSpec| {
             let mut spec = spec.clone();
@@ -131,10 +133,10 @@ impl Step<'_> {
         self.current.as_ref().is_some_and(|task| redacted(&task.spec) == redacted(&self.spec))
     }
 
-    /// What the cluster would refuse of the line together with what its task says beside it.
+    /// Returns why the cluster would reject the line once it is merged with its existing task.
     fn validation_error(&self, now: Timestamp) -> Option<String> {
         let rejection = check_definition(&self.entry.name, &self.spec, now).err();
-        // Only new tasks have to have an occurrence, and their lines have been checked.
+        // Only a new task must have a future occurrence, and the lines were already checked for that.
         let rejection = rejection.filter(|rejection| rejection.code != Code::NeverOccurs)?;
         Some(format!("line {}: {}", self.entry.line, rejection.message))
     }
@@ -167,7 +169,7 @@ impl Crontab {
             }
         })?;
         output.print(lines.as_slice(), describe)?;
-        // The exit status is that of the worst line: an unknown outcome before a refusal.
+        // The worst line sets the exit status. An unknown outcome is worse than a rejection.
         let worst = lines.into_iter().filter_map(|line| line.error).max_by_key(|error| error.exit() as u8);
         match worst {
             None => Ok(()),
@@ -178,7 +180,7 @@ impl Crontab {
         }
     }
 
-    /// Writes what the lines say, or only finds out what would be written.
+    /// Writes the task of each line, or in a dry run only determines what would change.
     async fn import(
         &self,
         client: &Client,
@@ -187,7 +189,7 @@ impl Crontab {
         lines: &mut Vec<LineResult>,
     ) -> Result<(), Failure> {
         let mut steps = self.plan(client, entries, (source, now)).await?;
-        // Commands take one right more than webhooks. A caller who lacks it is told before anything is written.
+        // Commands need an extra permission. Write them first, so that a caller who lacks it fails before any change.
         steps.sort_by_key(|step| matches!(step.entry.job, Job::Webhook { .. }));
         for step in steps {
             let entry = step.entry;
@@ -207,7 +209,7 @@ impl Crontab {
             }
         }
         lines.sort_by_key(|line| line.line);
-        // What is not in the file is known only when all that is in it has been written.
+        // Look for leftover tasks only after every line was written.
         if lines.iter().all(|line| line.error.is_none()) {
             self.handle_leftovers(client, entries, source, lines).await?;
         }
@@ -238,7 +240,8 @@ impl Crontab {
         Ok(LineResult { id: Some(written.id), next, ..line_result(entry, result) })
     }
 
-    /// What tells this crontab from all others: `--prune` deletes what has it. What comes through a pipe has no path.
+    /// Returns the name that identifies this crontab, and so the tasks that `--prune` may delete. Piped input has no
+    /// path to use.
     fn source(&self) -> Result<String, Failure> {
         let is_piped = self.file == "-" || self.file.starts_with("/dev/");
         let default_name = if is_piped { self.user.as_ref() } else { Some(&self.file) };
@@ -249,7 +252,7 @@ impl Crontab {
         })
     }
 
-    /// All lines, or the faults of all that have one: a crontab is taken whole or not at all.
+    /// Parses and validates all lines. If any are invalid, the error names all of them and nothing is imported.
     fn read_entries(&self, source: &str, now: Timestamp) -> Result<Vec<Entry>, Failure> {
         let tz = self.tz.as_deref().unwrap_or("UTC");
         campanile_timer::zone::find(tz)?;
@@ -287,8 +290,8 @@ impl Crontab {
         Err(Failure::rejected(code, format!("{}: nothing was imported\n  {}", self.file, errors.join("\n  "))))
     }
 
-    /// What becomes of each line, or why nothing is imported. A task that has the name of a line and is not from this crontab is
-    /// somebody else's: a later import would prune it.
+    /// Plans the write for each line, or fails if the import cannot succeed as a whole. Without `--take-over`, a task
+    /// that has a line's name but is not from this crontab is an error, because a later import could prune it.
     async fn plan<'e>(
         &self,
         client: &Client,
@@ -319,7 +322,7 @@ impl Crontab {
         Ok(steps)
     }
 
-    /// Refuses what the namespace has no room for, by the cluster's own rules: it would take a part of it.
+    /// Checks the namespace's quota in advance, by the cluster's own rules, so that the import does not stop halfway.
     async fn check_quota(&self, client: &Client, to_write: &[&Step<'_>]) -> Result<(), Failure> {
         if to_write.is_empty() {
             return Ok(());
@@ -337,7 +340,7 @@ impl Crontab {
         self.fail_on_errors(Code::QuotaExceeded, &errors)
     }
 
-    /// Tasks of an earlier import that the file does not have: named, or deleted.
+    /// Lists the tasks from an earlier import that the file no longer has, and deletes them if `--prune` is given.
     async fn handle_leftovers(
         &self,
         client: &Client,
@@ -380,7 +383,8 @@ impl Crontab {
     }
 }
 
-/// The definition a line makes. A task that exists keeps what a crontab cannot say: payload, labels, policies.
+/// Builds the definition for a line. An existing task keeps the fields that a crontab cannot express, such as labels
+/// and policies.
 fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSpec {
     let target = match &entry.job {
         Job::Webhook { url, .. } => http_target(url.clone()),
@@ -388,7 +392,7 @@ fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSp
     };
     let mut spec = current.cloned().unwrap_or_else(|| {
         let new = TaskSpec::new(Vec::new(), target.clone());
-        // Cron runs a command once, however it ends.
+        // Cron never retries a command.
         let max_attempts = if matches!(target, Target::Exec(_)) { 1 } else { new.retry.max_attempts };
         TaskSpec { retry: Retry { max_attempts, ..new.retry }, ..new }
     });
@@ -410,7 +414,7 @@ fn build_spec(entry: &Entry, current: Option<&TaskSpec>, source: &str) -> TaskSp
     spec
 }
 
-/// A line that has been checked, and when its task would be due.
+/// Returns the dry-run result for a valid line, with the time at which its task would next be due.
 fn preview(client: &Client, (entry, spec): (&Entry, &TaskSpec), result: Outcome, now: Timestamp) -> LineResult {
     let task = TaskName { namespace: client.namespace().to_owned(), name: entry.name.clone() };
     let plan = Plan::compile(spec, Anchors::new(now, spread_of(&task)));

@@ -1,8 +1,9 @@
-//! `init`: the keys of a new cluster. For each node a directory that it starts with, and for the first operator a token that may do
-//! everything. It asks nobody and needs no network.
+//! The `init` command: creates the CA, the keys and the admin token of a new cluster, and a configuration directory for
+//! each node. It needs no network.
 //!
-//! What is there already stays: run again with a node more, it makes what is missing, for which it needs the CA's key. That node
-//! joins the cluster of the others. A node whose certificate was taken away gets another one for its key.
+//! It never overwrites a file. Run again with an additional node, it creates only what is missing, which needs the CA's
+//! key, and configures that node to join the existing cluster. A node whose certificate was deleted gets a new one for
+//! its existing key.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -28,41 +29,41 @@ use super::output::{Output, key_values};
 use crate::config::Cluster;
 use crate::files::read_text;
 
-/// The API's port, where no address is given.
+/// The API port of a node that `--listen` does not name.
 const API_PORT: u16 = 7701;
-/// Years that certificates hold: of the CA, and of nodes.
+/// How many years certificates are valid: the CA's, and below a node's.
 const CA_YEARS: i16 = 10;
 const NODE_YEARS: i16 = 2;
 pub const ADMIN: &str = "admin";
 
 #[derive(Debug, Args)]
 pub struct Init {
-    /// Where to put all that is made; the directory is made, too
+    /// Directory to write to; created if it is missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// The nodes that form the cluster, and where each listens to the others
+    /// The nodes of the cluster and their peer addresses
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     cluster: Cluster,
-    /// Where their APIs listen, if that is not port 7701 of the same hosts
+    /// API addresses of the nodes [default: port 7701 on each node's peer host]
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     listen: Option<Cluster>,
-    /// Where each node keeps its data. Nodes that share a machine each get a directory node-ID inside it
+    /// Data directory of each node. Nodes that share a machine each get a subdirectory node-ID
     #[arg(long, value_name = "DIR", default_value = "/var/lib/campanile")]
     data: PathBuf,
 }
 
-/// What was made, and what was there.
+/// What `init` created, and how to connect to the cluster.
 #[derive(Debug, Serialize)]
 struct InitReport {
     directory: PathBuf,
     /// Nodes whose directories are new.
     nodes: Vec<NodeId>,
-    /// Those that were there, and have a new certificate.
+    /// Existing nodes that got a new certificate.
     renewed: Vec<NodeId>,
     ca: PathBuf,
     token: PathBuf,
     endpoints: String,
-    /// The new ones join a cluster.
+    /// Whether the new nodes join an existing cluster.
     join: bool,
 }
 
@@ -98,7 +99,7 @@ impl Init {
                     write_new(&file, text, mode)?;
                 }
             }
-            // At last: as long as it is missing, so may be the others.
+            // Write the certificate last, because its presence marks the directory as complete.
             write_new(
                 &cert,
                 &ca.sign(*id, &load_or_create_key(&node_dir.join("node.key"))?, [peer, &listen[id]])?,
@@ -142,7 +143,7 @@ fn describe(report: &InitReport) -> String {
     ])
 }
 
-/// Where each node's API listens.
+/// Returns each node's API address. Fails if two nodes would share one.
 fn api_addresses(
     cluster: &BTreeMap<NodeId, String>,
     mut listen: BTreeMap<NodeId, String>,
@@ -155,7 +156,7 @@ fn api_addresses(
     }
     let mut taken = BTreeMap::new();
     for (id, address) in &listen {
-        // "All addresses" are those of each machine.
+        // Nodes on different machines can share a wildcard address.
         let is_wildcard = ["0.0.0.0", "[::]"].contains(&host(address));
         if let Some(other) = taken.insert(address, id).filter(|_| !is_wildcard) {
             let why = format!("nodes {other} and {id} would both listen at {address}: --listen says where each does");
@@ -169,13 +170,13 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// The machine of an address, as far as its text tells: all loopback addresses are one.
+/// Returns the machine that an address names, without resolving it. All loopback addresses count as `localhost`.
 fn machine(address: &str) -> String {
     let host = host(address).trim_matches(['[', ']']).to_ascii_lowercase();
     if host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback()) { "localhost".into() } else { host }
 }
 
-/// Where clients reach an API. One that listens on all addresses is on the host by which the other nodes know it.
+/// Returns the URL of a node's API. For a wildcard address, uses the host of the node's peer address.
 fn endpoint(listen: &str, peer: &str) -> String {
     match listen.strip_prefix("0.0.0.0:").or_else(|| listen.strip_prefix("[::]:")) {
         Some(port) => format!("https://{}:{port}", host(peer)),
@@ -183,7 +184,7 @@ fn endpoint(listen: &str, peer: &str) -> String {
     }
 }
 
-/// The token of the first operator, as the nodes' files have it. It is made once.
+/// Returns the content of `tokens.toml`. Creates that file and the admin token if they are missing.
 fn load_or_create_tokens(directory: &Path) -> Result<String, Failure> {
     let (secret_path, path) = (directory.join("admin.token"), directory.join("tokens.toml"));
     if let Ok(existing) = read_text(&path) {
@@ -207,7 +208,7 @@ fn load_or_create_tokens(directory: &Path) -> Result<String, Failure> {
     Ok(tokens)
 }
 
-/// Puts a new secret of the first token into a directory that `init` made, so that nodes made later get it too.
+/// Stores a new secret of the admin token in a directory that `init` created, so that nodes added later get it too.
 pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> {
     let replace = |path: PathBuf, text: &str| {
         let temp_path = path.with_extension("new");
@@ -225,14 +226,15 @@ pub fn store_admin_token(directory: &Path, secret: &str) -> Result<(), Failure> 
         let tokens: BTreeMap<String, FileToken> =
             toml::from_str(&text).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
         if let (Some(old), Some((_, new))) = (tokens.get(ADMIN).and_then(|token| token.hash), read_token(secret)) {
-            // As text, so that comments stay.
+            // Replace the hash in the text, to keep the file's comments.
             replace(path, &text.replace(&hex(old), &hex(new)))?;
         }
     }
     Ok(())
 }
 
-/// The key by which all nodes seal secrets. It is made once.
+/// Returns the content of `secrets.toml`, the key with which all nodes encrypt secrets. Creates the file if it is
+/// missing.
 fn load_or_create_secret_keys(directory: &Path) -> Result<String, Failure> {
     let path = directory.join("secrets.toml");
     if let Ok(existing) = read_text(&path) {
@@ -247,13 +249,14 @@ fn load_or_create_secret_keys(directory: &Path) -> Result<String, Failure> {
     Ok(keys)
 }
 
-/// The nodes of a cluster, as the settings of each have them.
+/// Returns the `cluster` table of a node's configuration file.
 fn members(cluster: &BTreeMap<NodeId, String>) -> toml::Value {
     let nodes = cluster.iter().map(|(id, address)| (id.to_string(), toml::Value::String(address.clone())));
     toml::Value::Table(nodes.collect())
 }
 
-/// Whether nodes that are missing join a cluster: others are there, and they were not made to form one with these.
+/// Returns whether new nodes must join instead of bootstrapping: other nodes exist, and none of them is configured to
+/// bootstrap with exactly these members.
 fn must_join(directory: &Path, members: &toml::Value) -> Result<bool, Failure> {
     let entries = fs::read_dir(directory).map_err(|error| unwritable(directory, &error))?.flatten();
     let nodes = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("node-"));
@@ -294,7 +297,7 @@ fn node_config_toml(
     Ok(format!("# The files lie beside this one. They are read again when they change.\n{table}"))
 }
 
-/// The CA that vouches for the nodes.
+/// The CA that signs the nodes' certificates.
 struct Authority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -326,7 +329,7 @@ impl Authority {
         Ok(params)
     }
 
-    /// A certificate for a node's key, for its name among nodes and for the hosts of these addresses.
+    /// Signs a certificate for a node's key. It covers the node's peer name, the hosts of `addresses`, and localhost.
     fn sign(&self, node: NodeId, key: &KeyPair, addresses: [&String; 2]) -> Result<String, Failure> {
         let hosts = addresses.iter().map(|address| host(address).trim_start_matches('[').trim_end_matches(']'));
         let mut names: Vec<String> =
@@ -343,7 +346,7 @@ impl Authority {
     }
 }
 
-/// The key of a node, or of the CA. It is made once.
+/// Loads the private key of a node or of the CA, or creates it if the file is missing.
 fn load_or_create_key(file: &Path) -> Result<KeyPair, Failure> {
     if let Ok(pem) = read_text(file) {
         return KeyPair::from_pem(&pem).map_err(|error| certificate_error(&error));
@@ -353,7 +356,7 @@ fn load_or_create_key(file: &Path) -> Result<KeyPair, Failure> {
     Ok(new)
 }
 
-/// From yesterday on, because not all clocks are right, and for so many years.
+/// Returns certificate parameters that are valid for `years`, starting yesterday to tolerate wrong clocks.
 fn params_valid_for(names: Vec<String>, years: i16) -> Result<CertificateParams, Failure> {
     let mut params = CertificateParams::new(names).map_err(|error| certificate_error(&error))?;
     let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
@@ -372,12 +375,12 @@ fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::failed(format!("{}: {error}", path.display()))
 }
 
-/// A file that was not there.
+/// Creates and syncs a file. Fails if it already exists.
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let mut file = file.map_err(|error| unwritable(path, &error))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
-        // The next `init` would take a part of it for the whole.
+        // Otherwise the next `init` would treat the partial file as complete.
         let _ = fs::remove_file(path);
         unwritable(path, &error)
     })

@@ -1,8 +1,8 @@
-//! The command line: reads arguments, asks the cluster through `campanile-client` (or computes offline), prints.
+//! The command line: parses arguments, calls the cluster through `campanile-client` or computes offline, and prints.
 //!
-//! Duties: tables for people and one JSON document under `--json`, both on standard output; errors on standard error;
-//! an exit status that says what is known of the effect ([`failure::Exit`]). It must never panic on what a user types,
-//! a cluster answers or a pipe does, and never writes what was not asked for.
+//! Results go to standard output, as tables or as one JSON document under `--json`. Errors go to standard error, and
+//! the exit status tells whether anything changed ([`failure::Exit`]). A command must never panic on user input, a
+//! cluster's response or a closed pipe, and must never write anything that the user did not ask for.
 
 mod access;
 mod bench;
@@ -59,52 +59,52 @@ pub struct Cli {
 enum Command {
     /// Run a node
     Serve(Box<serve::Serve>),
-    /// Make the keys, certificates and first token of a new cluster, and a configuration for each node
+    /// Create the keys, certificates, admin token and node configurations of a new cluster
     Init(init::Init),
-    /// Run a cluster of several nodes on this machine, to try things with
+    /// Run a local cluster for development
     Dev(dev::Dev),
-    /// Show a cluster at work: real tasks, the leader killed half way, and a verdict on what fired
+    /// Run a local cluster under load, kill its leader, and check that every occurrence fired once
     Demo(demo::Demo),
-    /// Measure a cluster on this machine
+    /// Benchmark a cluster on this machine
     Bench(bench::Bench),
-    /// Create, read, change and fire tasks
+    /// Create, show, update and trigger tasks
     #[command(subcommand)]
     Task(Box<task::Task>),
-    /// Read and cancel runs
+    /// Inspect, retry and cancel runs
     #[command(subcommand)]
     Run(run::Run),
-    /// Show, set and pause the queues that workers claim runs from
+    /// Show, configure and pause queues, and replay their dead letters
     #[command(subcommand)]
     Queue(queue::Queue),
-    /// Show the workers
+    /// List, pause and drain workers
     #[command(subcommand)]
     Worker(worker::Worker),
-    /// Create, list and delete namespaces
+    /// Manage namespaces, their quotas and their network rules
     #[command(subcommand)]
     Namespace(namespace::Namespace),
-    /// Show and change the cluster
+    /// Show the cluster's state, and change its members or leader
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Say what is wrong with the cluster and its nodes, or soon will be
+    /// Check the cluster and its nodes for problems
     Doctor,
-    /// Make, list and revoke the tokens by which callers are known
+    /// Create, list and revoke API tokens
     #[command(subcommand)]
     Token(access::Token),
-    /// Set the secrets that tasks name, which nobody reads
+    /// Manage the secrets that tasks refer to; their values cannot be read back
     #[command(subcommand)]
     Secret(secret::Secret),
-    /// List roles, and make your own
+    /// List roles and manage custom roles
     #[command(subcommand)]
     Role(access::Role),
     Audit(access::Audit),
-    /// Show who the cluster takes you for, and what you may do
+    /// Show your identity and roles
     Whoami,
-    /// Make tasks of other programs' files
+    /// Import tasks from a crontab
     #[command(subcommand)]
     Import(import::Import),
-    /// Show when an expression is due; asks no cluster
+    /// Show the next occurrences of a schedule expression; needs no cluster
     Next(next::Next),
-    /// Run commands for a node, which starts this and says what to run
+    /// Run commands on behalf of a node; started by the node itself
     #[command(hide = true, alias = "keeper")]
     Runner,
     /// Print a completion script for a shell
@@ -114,7 +114,8 @@ enum Command {
     },
 }
 
-/// Parses, runs, reports. Usage errors and `--help` are clap's and exit with 2 and 0.
+/// Parses the arguments, runs the command and reports its error. Clap handles usage errors (exit status 2) and `--help`
+/// (0).
 pub fn main() -> ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| exit_with_usage_error(&error));
     let mut output = Output::new(cli.json);
@@ -126,7 +127,7 @@ pub fn main() -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
-/// Ends the program as clap does, but says of a number what is wrong with it in other words than Rust.
+/// Exits as clap does, but replaces Rust's wording for an invalid integer with a plainer one.
 fn exit_with_usage_error(error: &clap::Error) -> ! {
     let Some(number) = error.source().and_then(|cause| cause.downcast_ref::<ParseIntError>()) else { error.exit() };
     let why = match number.kind() {
@@ -134,7 +135,7 @@ fn exit_with_usage_error(error: &clap::Error) -> ! {
         IntErrorKind::NegOverflow => "the number is too small",
         _ => "it is not a whole number",
     };
-    // Nobody is left to tell when standard error is gone.
+    // If standard error is closed, there is nowhere to report that.
     let _ = io::stderr().write_all(error.render().to_string().replace(&number.to_string(), why).as_bytes());
     std::process::exit(error.exit_code())
 }
@@ -190,7 +191,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// An option that has the id of a global one is given that one's value.
+    /// An option with the same id as a global option would silently receive that option's value.
     #[test]
     fn no_option_reuses_the_id_of_a_global_option() {
         let cli = Cli::command();

@@ -1,4 +1,5 @@
-//! `namespace`: what tasks, names and idempotency keys are kept apart by. Rules change as the settings of a queue do.
+//! The `namespace` command. An update changes only the settings that are named: it reads the others and writes them
+//! back.
 
 use campanile_client::Client;
 use campanile_model::api::{NamespaceView, PutNamespace};
@@ -12,59 +13,59 @@ use super::queue::{Limit, limit};
 
 #[derive(Debug, Subcommand)]
 pub enum Namespace {
-    /// List all
+    /// List namespaces
     List,
-    /// Show one
+    /// Show a namespace, with its quota, usage and network rules
     #[command(alias = "get")]
     Show {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Create one, if it is not there
+    /// Create a namespace, unless it already exists
     Create {
-        /// a-z, 0-9 and -
+        /// Name of the namespace: a-z, 0-9 and -
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Say how much one may have, or show it. What is not named stays as it is, and `none` takes a bound away
+    /// Show or change a namespace's quota. Limits that are not named stay as they are, and `none` removes a limit
     Quota {
         #[arg(value_name = "NAME")]
         name: String,
-        /// Tasks. Beyond that, none is created
+        /// Maximum number of tasks
         #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
         tasks: Option<Limit<u64>>,
-        /// Runs that have not ended. Beyond that, none is started by hand
+        /// Maximum number of live runs; at the limit, no run can be started manually
         #[arg(long, value_name = "COUNT", value_parser = limit::<u64>)]
         live_runs: Option<Limit<u64>>,
-        /// Bytes of a payload
+        /// Maximum size of a payload
         #[arg(long, value_name = "BYTES", value_parser = limit::<u32>)]
         payload_bytes: Option<Limit<u32>>,
-        /// Requests that are answered in a second, by all nodes together
+        /// Maximum API requests per second, across all nodes
         #[arg(long, value_name = "COUNT", value_parser = limit::<u32>)]
         requests_per_second: Option<Limit<u32>>,
-        /// Webhooks that are under way at one time, of all nodes together
+        /// Maximum webhooks in flight, across all nodes
         #[arg(long, value_name = "COUNT", value_parser = limit::<u32>)]
         webhooks_in_flight: Option<Limit<u32>>,
     },
-    /// Say where the webhooks of one may go, beside what the nodes' configuration says of all, or show it. Networks are added
-    /// to those that are there, and `none` takes all of a kind away
+    /// Show or change the networks that a namespace's webhooks may reach, on top of the nodes' configuration. Networks
+    /// are added to the current lists, and `none` clears a list
     Networks {
         #[arg(value_name = "NAME")]
         name: String,
-        /// Networks that they may go to although they are denied; but not to addresses of the link, nor to nodes
+        /// Networks to allow although they are denied; link-local addresses and the nodes stay denied
         #[arg(long, value_name = "NETWORK,...", value_delimiter = ',')]
         allow: Vec<String>,
-        /// Networks that they may not go to
+        /// Networks to deny
         #[arg(long, value_name = "NETWORK,...", value_delimiter = ',')]
         deny: Vec<String>,
-        /// Networks to take off these lists
+        /// Networks to remove from both lists
         #[arg(long, value_name = "NETWORK,...", value_delimiter = ',')]
         remove: Vec<String>,
-        /// Proxy that they go through, such as http://proxy.example:3128
+        /// Proxy for the webhooks, such as http://proxy.example:3128
         #[arg(long, value_name = "URL", value_parser = limit::<String>)]
         proxy: Option<Limit<String>>,
     },
-    /// Delete one that is empty
+    /// Delete an empty namespace
     Delete {
         #[arg(value_name = "NAME")]
         name: String,
@@ -120,7 +121,7 @@ impl Namespace {
     }
 }
 
-/// Writes other rules, if there are any, and says what they were.
+/// Writes `put`, if there is one, and prints what changed. Then prints the namespace.
 async fn update_and_print(
     client: &Client,
     output: &mut Output,
@@ -134,7 +135,7 @@ async fn update_and_print(
     output.print(&new, show)
 }
 
-/// A list of networks without those that go, and with those that come. `none` takes away all that there were.
+/// Returns the list without `removed` and with `added`. An added `none` first clears the list.
 fn edit_list(current: &[String], removed: &[String], added: Vec<String>) -> Vec<String> {
     let clears_list = added.iter().any(|network| network == "none");
     let mut networks: Vec<String> = current.to_vec();
@@ -147,12 +148,12 @@ fn edit_list(current: &[String], removed: &[String], added: Vec<String>) -> Vec<
     networks
 }
 
-/// How many there are, and how many there may be.
+/// Formats a count with its quota, such as `3 of 10`.
 fn format_usage(used: u64, allowed: Option<u64>) -> String {
     allowed.map_or_else(|| used.to_string(), |allowed| format!("{used} of {allowed}"))
 }
 
-/// Everything of one.
+/// Formats all details of one namespace.
 fn show(namespace: &NamespaceView) -> String {
     let quota = namespace.quota.unwrap_or_default();
     let networks = namespace.networks.clone().unwrap_or_default();

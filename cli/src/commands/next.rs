@@ -1,4 +1,4 @@
-//! `next`: when an expression is due. Pure arithmetic on this machine, by the code that nodes fire by.
+//! The `next` command: computes the next occurrences of an expression locally, with the same code that the nodes use.
 
 use campanile_model::{Dst, Schedule, TaskSpec, Timestamp};
 use campanile_timer::{Anchors, Plan, cron_warnings, parse_expression, render};
@@ -11,8 +11,8 @@ use super::words::{DST, words};
 
 #[derive(Debug, Args)]
 pub struct Next {
-    /// A cron expression of 5, 6 (seconds first) or 7 (years last) fields, @daily and the like, or an ISO 8601 repeat
-    /// such as R3/2026-01-31T09:00:00+08:00/P1M
+    /// A cron expression of 5, 6 (seconds first) or 7 (year last) fields, a nickname such as @daily, or an ISO 8601
+    /// repeating interval such as R3/2026-01-31T09:00:00+08:00/P1M
     #[arg(value_name = "EXPR")]
     expression: String,
 
@@ -24,11 +24,11 @@ pub struct Next {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     count: u16,
 
-    /// Show those after this RFC 3339 instant instead of from now on
+    /// Show occurrences after this RFC 3339 instant [default: now]
     #[arg(long, value_name = "INSTANT")]
     after: Option<Timestamp>,
 
-    /// What happens to times that a clock change skips or repeats
+    /// How to treat a time that a clock change skips or repeats
     #[arg(long, value_name = "POLICY", default_value = "vixie", value_parser = words::<Dst>(DST))]
     dst: Dst,
 }
@@ -36,7 +36,7 @@ pub struct Next {
 /// One occurrence.
 #[derive(Debug, Serialize)]
 struct Occurrence {
-    /// With the offset of the schedule's zone.
+    /// The instant, with the UTC offset of the schedule's time zone.
     at: String,
     utc: Timestamp,
 }
@@ -61,12 +61,12 @@ impl Next {
     }
 }
 
-/// Up to `count` occurrences of a schedule that is written at `after`.
+/// Returns up to `count` occurrences of a schedule, as if its task were created at `after`.
 fn upcoming(schedule: &Schedule, after: Timestamp, count: usize) -> Result<Vec<Occurrence>, Failure> {
     let anchors = Anchors::new(after, 0);
     let spec = TaskSpec::new(vec![schedule.clone()], super::definition::http_target(String::new()));
     let plan = Plan::compile(&spec, anchors).map_err(|rejection| {
-        // The expression is the whole of the input here; a path into a task would only puzzle.
+        // Drop the field path: the user gave an expression, not a task.
         Failure::rejected(rejection.code, rejection.message)
     })?;
     let instants = std::iter::successors(plan.next_after(after), |previous| plan.next_after(*previous));

@@ -1,5 +1,4 @@
-//! Standard output: tables and lines for people, or one JSON document. A reader that has gone away ends the program
-//! quietly.
+//! Writes to standard output: text for people, or JSON under `--json`. A closed pipe ends the program quietly.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
@@ -21,7 +20,7 @@ impl Output {
         Self { writer: BufWriter::new(io::stdout()), json }
     }
 
-    /// The document itself under `--json`, else what `people` makes of it.
+    /// Prints `document` as JSON under `--json`, and otherwise as formatted by `to_text`.
     pub fn print<T: Serialize + ?Sized>(
         &mut self,
         document: &T,
@@ -38,7 +37,7 @@ impl Output {
         self.bytes(text.as_bytes())
     }
 
-    /// One of many documents that come as they happen: a line each, at once.
+    /// Prints one document of a stream on a single line, and flushes.
     pub fn line<T: Serialize + ?Sized>(
         &mut self,
         document: &T,
@@ -53,18 +52,18 @@ impl Output {
         self.flush()
     }
 
-    /// One of many documents, as a line of JSON, for people and programs alike.
+    /// Prints a document as one line of JSON, with or without `--json`.
     pub fn json_line<T: Serialize>(&mut self, document: &T) -> Result<(), Failure> {
         let text = serde_json::to_string(document).map_err(|error| Failure::failed(error.to_string()))?;
         self.bytes(format!("{text}\n").as_bytes())
     }
 
-    /// A part of what a command has printed, where it printed it.
+    /// Prints a chunk of a command's captured output to the stream that the command wrote it to.
     pub fn log(&mut self, line: &LogLine) -> Result<(), Failure> {
         if self.json {
             return self.line(line, |_| String::new());
         }
-        // A file or a pipe gets the bytes as they were printed.
+        // Only a terminal needs sanitizing. A file or pipe gets the original bytes.
         let is_terminal = if line.error { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
         let text = if is_terminal { sanitize(&line.text, true) } else { line.text.clone() };
         if line.error {
@@ -76,7 +75,8 @@ impl Output {
         self.flush()
     }
 
-    /// Parts of a log are missing here: what was before and what comes are no one line. Under `--json` their numbers say it.
+    /// Marks omitted output, with a line break so that the text around the gap does not look like one line. Under
+    /// `--json` the line numbers show the gap.
     pub fn gap(&mut self) -> Result<(), Failure> {
         if self.json {
             return Ok(());
@@ -95,10 +95,10 @@ impl Output {
         exit_on_broken_pipe(self.writer.flush())
     }
 
-    /// A remark beside the output, for people only: under `--json` the document says it already.
+    /// Prints a remark to standard error. Does nothing under `--json`, where the document has the information.
     pub fn note(&mut self, text: &str) {
         if !self.json {
-            // A remark is not worth failing for.
+            // A lost remark must not fail the command.
             let _ = writeln!(io::stderr(), "{}", sanitize(text, false));
         }
     }
@@ -110,14 +110,14 @@ impl Output {
 
 fn exit_on_broken_pipe(result: io::Result<()>) -> Result<(), Failure> {
     match result {
-        // As `head` or a pager does; there is nothing left to say to it.
+        // The reader, such as `head` or a pager, wants no more output.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => Err(Failure::unreadable("standard output", &error)),
         Ok(()) => Ok(()),
     }
 }
 
-/// A table without frames, so that it can be read and cut.
+/// Formats a table without borders, so that it is easy to read and to parse.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -128,7 +128,7 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
     trimmed(&table)
 }
 
-/// Names and values, one pair a line. Empty values are left out.
+/// Formats names and values, one pair per line. Omits empty values.
 pub fn key_values(pairs: Vec<(&str, String)>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -140,22 +140,22 @@ pub fn key_values(pairs: Vec<(&str, String)>) -> String {
     trimmed(&table)
 }
 
-/// The table without the padding around its lines.
+/// Renders a table without leading and trailing padding.
 fn trimmed(table: &Table) -> String {
     table.lines().map(|line| format!("{}\n", line.trim_end().strip_prefix(' ').unwrap_or(&line).trim_end())).collect()
 }
 
-/// What is there, or a dash.
+/// Formats a value, or `-` for `None`.
 pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
-/// Keys and values on one line.
+/// Formats a map on one line.
 pub fn pairs(map: &BTreeMap<String, String>, separator: &str) -> String {
     map.iter().map(|(key, value)| format!("{key}{separator}{value}")).collect::<Vec<_>>().join(", ")
 }
 
-/// The JSON word of an enum (`timed_out`).
+/// Returns the JSON name of an enum value, such as `timed_out`.
 pub fn json_name(value: impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,

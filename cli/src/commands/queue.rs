@@ -1,6 +1,6 @@
-//! `queue`: where runs wait for workers, and how many of them may be claimed.
+//! The `queue` command: queue settings, queued runs and dead letters.
 //!
-//! A change is of what is named and nothing else: the other settings are read first and put back as they were.
+//! An update changes only the settings that are named: it reads the others and writes them back.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -16,57 +16,57 @@ use super::output::{Output, or_dash, table};
 
 #[derive(Debug, Subcommand)]
 pub enum Queue {
-    /// List all
+    /// List queues
     List,
-    /// Show one
+    /// Show a queue
     #[command(alias = "get")]
     Show {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Change what is named; one that is not there is created
+    /// Change the named settings of a queue; creates the queue if it is missing
     Set(Set),
-    /// Let workers claim nothing from one until it is resumed
+    /// Stop workers from claiming from a queue until it is resumed
     Pause {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Let workers claim from a paused one again
+    /// Let workers claim from a paused queue again
     Resume {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// List runs that wait in one or are with its workers, oldest first
+    /// List the waiting and leased runs of a queue, oldest first
     Runs {
         #[arg(value_name = "NAME")]
         name: String,
-        /// Where a list before this one ended
+        /// Continue a previous listing from this token
         #[arg(long, value_name = "TOKEN")]
         page_token: Option<String>,
     },
-    /// List runs that failed for good, oldest first
+    /// List dead letters (runs that failed permanently), oldest first
     Dead {
         /// A queue, or @http for webhooks
         #[arg(value_name = "NAME")]
         name: String,
-        /// Only those of this task
+        /// Only dead letters of this task
         #[arg(long, value_name = "NAME")]
         task: Option<String>,
-        /// Where a list before this one ended
+        /// Continue a previous listing from this token
         #[arg(long, value_name = "TOKEN")]
         page_token: Option<String>,
     },
-    /// Start runs again that failed for good, oldest first
+    /// Run dead letters again, oldest first
     Replay {
         #[command(flatten)]
         dead: DeadLetterFilter,
-        /// JSON in the place of the payload that they had
+        /// Use this JSON instead of the original payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
     },
-    /// Take runs that failed for good off that list; their tasks keep them as long as other runs
+    /// Remove dead letters from the list; the runs stay in their tasks' history
     Purge(DeadLetterFilter),
-    /// Delete one in which no run waits, and of which no worker has a run
+    /// Delete a queue that has no waiting or leased runs
     Delete {
         #[arg(value_name = "NAME")]
         name: String,
@@ -78,16 +78,16 @@ pub struct DeadLetterFilter {
     /// A queue, or @http for webhooks
     #[arg(value_name = "NAME")]
     name: String,
-    /// Only those of this task
+    /// Only dead letters of this task
     #[arg(long, value_name = "NAME", conflicts_with = "run")]
     task: Option<String>,
-    /// Only this run; may be given several times
+    /// Only this run; repeatable
     #[arg(long, value_name = "ID")]
     run: Vec<RunId>,
-    /// At most so many
+    /// Maximum number of dead letters
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     max: u32,
-    /// Only show which
+    /// Show the matching dead letters without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -104,22 +104,23 @@ impl DeadLetterFilter {
 pub struct Set {
     #[arg(value_name = "NAME")]
     name: String,
-    /// Runs claimed in some time, at most, such as 1000/s, 10/m or 5/15m; none for as many as there are
+    /// Maximum rate of claimed runs, such as 1000/s, 10/m or 5/15m; `none` for no limit
     #[arg(long, value_name = "RATE", value_parser = limit::<Rate>)]
     rate: Option<Limit<Rate>>,
-    /// Runs that workers have at one time, at most; none for as many as they take
+    /// Maximum number of runs leased at once; `none` for no limit
     #[arg(long, value_name = "COUNT", value_parser = limit::<u32>)]
     concurrency: Option<Limit<u32>>,
-    /// How long a worker may be silent before it loses its runs, whatever its lease; none for a minute
+    /// How long a worker may be silent before it loses its runs, whatever its lease; `none` for the default of 1m
     #[arg(long, value_name = "TIME", value_parser = limit::<Millis>)]
     lost_after: Option<Limit<Millis>>,
-    /// How long it may be silent with its runs before it gets little more; none for three quarters of that
+    /// How long a worker with runs may be silent before it is suspected dead and gets few new ones; `none` for three
+    /// quarters of --lost-after
     #[arg(long, value_name = "TIME", value_parser = limit::<Millis>)]
     weak_after: Option<Limit<Millis>>,
-    /// How long its dead letters stay at least, such as 30d; none for as long as their tasks keep them
+    /// Minimum time to keep dead letters, such as 30d; `none` to keep them as long as their tasks' other runs
     #[arg(long, value_name = "TIME", value_parser = limit::<Millis>)]
     retention: Option<Limit<Millis>>,
-    /// Let workers claim nothing
+    /// Stop workers from claiming
     #[arg(long, conflicts_with = "resume")]
     pause: bool,
     /// Let workers claim again
@@ -127,7 +128,7 @@ pub struct Set {
     resume: bool,
 }
 
-/// A limit, or that there is none. By a name of its own, because clap takes an option in an option for something else.
+/// A limit, where `None` means no limit. An alias, because clap gives a literal `Option<Option<T>>` a special meaning.
 pub type Limit<T> = Option<T>;
 
 pub fn limit<T: FromStr<Err: Display>>(text: &str) -> Result<Limit<T>, String> {
@@ -151,7 +152,7 @@ impl Queue {
             }
             Self::Runs { name, page_token } => {
                 let mut page = client.list_queued(&name, page_token.as_deref()).await?;
-                // Very many of other queues may come before the first one.
+                // A page can be empty if the scan met only runs of other queues.
                 while page.items.is_empty()
                     && let Some(token) = page.next_page_token.take()
                 {
@@ -162,7 +163,7 @@ impl Queue {
             }
             Self::Dead { name, task, page_token } => {
                 let mut page = client.list_dead(&name, task.as_deref(), page_token.as_deref()).await?;
-                // A page may be empty, and others follow: dead letters of deleted tasks are passed over.
+                // A page can be empty if the scan met only dead letters of deleted tasks.
                 while page.items.is_empty()
                     && let Some(token) = page.next_page_token.take()
                 {
@@ -217,7 +218,7 @@ impl Set {
     }
 }
 
-/// Pauses or resumes a queue that is there: one that is not would be a misspelt one.
+/// Pauses or resumes a queue. Fails if the queue does not exist, so that a typo does not create one.
 async fn pause(client: &Client, name: &str, paused: bool) -> campanile_client::Result<QueueView> {
     let current = client.get_queue(name).await?.settings();
     client.put_queue(name, &QueueSettings { paused, ..current }).await

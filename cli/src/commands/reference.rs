@@ -1,4 +1,4 @@
-//! `docs/reference/cli.md`, made from the command tree, and the test that holds the page to it.
+//! Generates the command line reference page from the command tree, and tests that the page is current.
 
 use clap::{Command, CommandFactory};
 
@@ -27,7 +27,7 @@ fn page() -> String {
 }
 
 fn append(text: &mut String, command: &mut Command, path: &str) {
-    // The program's own arguments stand once, under its name.
+    // Global options are listed only once, under `campanile`.
     let help = if path == "campanile" { command.render_help() } else { without_globals(command).render_help() };
     let help: String = help.to_string().lines().map(|line| format!("{}\n", line.trim_end())).collect();
     text.push_str(&format!("\n## `{path}`\n\n```text\n{}\n```\n", help.trim_end()));
@@ -39,7 +39,7 @@ fn append(text: &mut String, command: &mut Command, path: &str) {
     }
 }
 
-/// What the variables are set to where this runs is not for the page.
+/// Hides the current values of environment variables, which must not end up on the page.
 fn without_env_values(command: Command) -> Command {
     command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(without_env_values)
 }

@@ -1,4 +1,4 @@
-//! `run`: runs, one by one. `task runs` lists them.
+//! The `run` command, which acts on single runs. `task runs` lists them.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use super::output::{Output, json_name, key_values, or_dash, table};
 use super::task::{executed_by, print_triggered, random_key};
 use super::words::{self, words};
 
-/// Between two looks for a run's next attempt.
+/// How often `run logs --follow` polls for a run's next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// For so long a node is to wait for something new. When it falls silent, that is noticed only afterwards.
+/// How long a long poll waits. Kept short, because an unresponsive node is noticed only after this time.
 const LONG_POLL_WAIT: Millis = Millis::from_secs(2);
-/// Bytes of an output or an error in a table. --json has all of it.
+/// The most bytes of an output or error to show in a table. `--json` prints all of it.
 const MAX_CELL_BYTES: usize = 120;
 
 #[derive(Debug, Subcommand)]
@@ -28,12 +28,12 @@ pub enum Run {
         /// The run's id, such as r81923
         id: RunId,
     },
-    /// List the parts that a run is done in (--shards, --broadcast), with what each has left
+    /// List the parts of a run (--shards, --broadcast), with the output or error of each
     Parts {
         /// The run's id, such as r81923
         id: RunId,
     },
-    /// Show what a run is waiting for
+    /// Explain what a run is waiting for
     Why {
         /// The run's id, such as r81923
         id: RunId,
@@ -42,51 +42,51 @@ pub enum Run {
     Logs {
         /// The run's id, such as r81923
         id: RunId,
-        /// Print all attempts, and go on until the run has ended
+        /// Print all attempts, and keep printing until the run ends
         #[arg(short, long)]
         follow: bool,
-        /// Print this attempt, counted from 1; with --follow, begin with it
+        /// Print this attempt, counted from 1; with --follow, start at it
         #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
         attempt: Option<u32>,
     },
-    /// Follow what happens to runs, a line for each event, until Ctrl-C
+    /// Stream run events, one per line, until Ctrl-C
     Follow {
-        /// Of this task
+        /// Only runs of this task
         #[arg(long, value_name = "NAME")]
         task: Option<String>,
-        /// Only runs that come to this state
+        /// Only runs that enter this state
         #[arg(long, value_parser = words::<RunState>(words::RUN_STATES))]
         state: Option<RunState>,
-        /// Go on after this event, such as 81923-0, or after this index of the log [default: from now on]
+        /// Resume after this event id, such as 81923-0, or after this log index [default: from now]
         #[arg(long, value_name = "ID")]
         after: Option<EventId>,
     },
-    /// Start a finished run again, as a new run of its task as the task is now
+    /// Retry a finished run, as a new run of the task's current definition
     Retry {
         /// The run's id, such as r81923
         id: RunId,
-        /// JSON in the place of the payload that the run had
+        /// Use this JSON instead of the original payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
     },
-    /// Begin the next attempt of a run that waits for it after a failed one
+    /// Start the next attempt of a retrying run now, skipping its backoff
     RetryNow {
         /// The run's id, such as r81923
         id: RunId,
     },
-    /// End a live run; an attempt that was already sent cannot be recalled
+    /// Cancel a live run; an attempt that was already sent cannot be recalled
     Cancel {
         /// The run's id, such as r81923
         id: RunId,
-        /// Give the worker that has it this long to end it by itself
+        /// Give the run's worker this long to stop by itself
         #[arg(long, value_name = "SPAN", default_value = "0s")]
         grace: Millis,
     },
-    /// Change who goes before a run that waits, and whom it goes before
+    /// Set the priority of a waiting run
     Prioritize {
         /// The run's id, such as r81923
         id: RunId,
-        /// -100 to 100
+        /// From -100 to 100; higher goes first
         #[arg(allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-100..=100))]
         priority: i8,
     },
@@ -103,7 +103,7 @@ impl Run {
             }
             Self::Follow { task, state, after } => {
                 let mut query = EventQuery { task, state, after };
-                // The first answer says from where to go on, whichever node is asked then.
+                // The first request returns at once, with a position that is valid on every node.
                 let mut wait = Millis(0);
                 loop {
                     let page = client.run_events(&query, wait).await?;
@@ -136,7 +136,7 @@ impl Run {
     }
 }
 
-/// What went to standard error goes there again.
+/// Prints the output of one attempt. The command's standard error goes to standard error.
 async fn logs(client: &Client, id: RunId, attempt: Option<u32>, output: &mut Output) -> Result<(), Failure> {
     let log = client.attempt_logs(id, attempt, 0, Millis(0)).await?;
     if log.items.is_empty() {
@@ -183,7 +183,7 @@ async fn follow_logs(client: &Client, id: RunId, first: Option<u32>, output: &mu
     Ok(())
 }
 
-/// Prints a page of output that was asked for from line `next` on.
+/// Prints a page of output that was requested from line `next`, and marks any gaps.
 fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), Failure> {
     for line in &log.items {
         if line.number > next {
@@ -195,7 +195,7 @@ fn print_lines(log: &RunLog, mut next: u64, output: &mut Output) -> Result<(), F
     Ok(())
 }
 
-/// All of them: there are a thousand at most.
+/// Prints all parts of a run, from every page. A run has at most a thousand parts.
 async fn print_parts(client: &Client, id: RunId, output: &mut Output) -> Result<(), Failure> {
     let mut all = Page { items: Vec::new(), next_page_token: None };
     loop {
@@ -241,7 +241,7 @@ fn describe_part_counts(parts: PartsView) -> String {
 }
 
 fn describe(run: &RunView) -> String {
-    // What workers do, no node does; nor what is done in parts.
+    // A run has no node if a worker executes it, or if it is split into parts.
     let node = if run.node.0 > 0 { format!(" on node {}", run.node) } else { String::new() };
     let mut text = key_values(vec![
         ("run", run.id.to_string()),

@@ -1,4 +1,4 @@
-//! `secret`: values that tasks use by name and nobody can read back.
+//! The `secret` command: values that tasks refer to by name, and that cannot be read back.
 
 use campanile_client::Client;
 use campanile_model::Millis;
@@ -10,24 +10,24 @@ use super::output::{Output, or_dash, table};
 
 #[derive(Debug, Subcommand)]
 pub enum Secret {
-    /// List the names of all
+    /// List secrets, without their values
     List,
-    /// Give one a value, which is read from standard input: tasks name it as {{ secrets.NAME }}
+    /// Set a secret from standard input; tasks refer to it as {{ secrets.NAME }}
     Set {
         #[arg(value_name = "NAME")]
         name: String,
-        /// Sign webhooks with the old value, too, for so long
+        /// Also sign webhooks with the old value for this long
         #[arg(long, value_name = "SPAN")]
         keep_old: Option<Millis>,
-        /// Let it go only to this host, such as api.example, api.example:8443 or *.corp.example, and to no command; may be
-        /// given several times. Without --host or --any-host, the hosts stay as they are
+        /// Allow sending it only to this host, such as api.example, api.example:8443 or *.corp.example, and not to
+        /// commands; repeatable. Without --host or --any-host, the hosts are unchanged
         #[arg(long, value_name = "HOST")]
         host: Vec<String>,
-        /// Let it go to any host, and to commands
+        /// Allow sending it to any host, and to commands
         #[arg(long, conflicts_with = "host")]
         any_host: bool,
     },
-    /// Delete one. Tasks that name it fail from then on
+    /// Delete a secret; tasks that refer to it will fail
     Delete {
         #[arg(value_name = "NAME")]
         name: String,
@@ -41,7 +41,7 @@ impl Secret {
             Self::Set { name, keep_old, host, any_host } => {
                 let value = crate::files::text_from(std::io::stdin());
                 let value = value.map_err(|error| Failure::usage(format!("standard input: {error}")))?;
-                // An editor and `echo` end it with a line's end, which is no part of it.
+                // Editors and `echo` add a trailing newline, which is not part of the secret.
                 let value = value.strip_suffix('\n').map_or(value.as_str(), |value| value.trim_end_matches('\r'));
                 let mut put = SecretBody::from(PutSecret { value: value.to_owned(), keep_old });
                 put.hosts = (any_host || !host.is_empty()).then_some(host);

@@ -1,4 +1,4 @@
-//! `serve`: gathers the configuration, starts logging and runs the node.
+//! The `serve` command: resolves the configuration, starts logging and runs the node.
 
 use std::path::PathBuf;
 
@@ -15,11 +15,11 @@ use crate::process::{self, ServeError};
 
 #[derive(Debug, Args)]
 pub struct Serve {
-    /// TOML file with settings; flags and CAMPANILE_* variables win over it
+    /// TOML configuration file; flags and CAMPANILE_* variables override it
     #[arg(long, env = "CAMPANILE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Print the settings in effect as TOML, for finding out where one comes from, and exit
+    /// Print the effective settings as TOML, and exit
     #[arg(long)]
     print_config: bool,
 
@@ -56,10 +56,10 @@ impl Serve {
     }
 }
 
-/// Ends the process without running destructors. What a node has acknowledged is on disk, so nothing needs them; and
-/// those of the C++ library's globals would run while threads of RocksDB still use them.
+/// Exits without running destructors. They are not needed, because everything that the node acknowledged is on disk.
+/// They are also unsafe: the destructors of C++ globals would run while RocksDB's threads still use them.
 fn exit_immediately(exit: Exit) -> ! {
-    // SAFETY: `_exit` takes any status, touches no memory of ours, and does not return.
+    // SAFETY: `_exit` accepts any status, touches no Rust memory, and does not return.
     unsafe { libc::_exit(exit as i32) }
 }
 

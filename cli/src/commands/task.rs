@@ -1,4 +1,4 @@
-//! `task`: tasks, and what became of their occurrences.
+//! The `task` command: manages tasks, and lists their runs and ledgers.
 
 use campanile_client::{Client, Condition, DeleteTask, LedgerQuery, NamedTask, RunQuery, RunsOnDelete, TaskQuery};
 use campanile_model::api::{BatchLine, LedgerView, RunView, TaskView, TaskWritten, TriggerRequest, Triggered};
@@ -15,11 +15,12 @@ mod show;
 
 #[derive(Debug, Subcommand)]
 pub enum Task {
-    /// Create a task, or all of a file that `task list --json` has written; refused if the name is taken
+    /// Create a task, or all tasks in a file from `task list --json`; fails if the name is in use
     Create {
-        /// Its name; without one, and without one in the file, the cluster gives an id only
+        /// Name of the task; with no name here or in the file, the task has only an id
         name: Option<String>,
-        /// Makes repeating this command safe for ten minutes; a random one is used otherwise, for repeats inside this call
+        /// Key that makes it safe to repeat this command for ten minutes [default: a random key, used for internal
+        /// retries]
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
         #[command(flatten)]
@@ -28,14 +29,14 @@ pub enum Task {
     /// Show a task
     #[command(alias = "show")]
     Get {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
     },
-    /// List tasks by name
+    /// List tasks, sorted by name
     List(List),
-    /// Change parts of a task by flags, or all of it by a file
+    /// Update single fields of a task with flags, or replace its definition with a file
     Update {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
         /// Only if the task is at this version
         #[arg(long, value_name = "NUMBER")]
@@ -45,7 +46,7 @@ pub enum Task {
     },
     /// Delete a task; its live runs finish unless they are cancelled
     Delete {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
         /// Cancel its live runs
         #[arg(long)]
@@ -54,70 +55,70 @@ pub enum Task {
         #[arg(long, value_name = "NUMBER")]
         version: Option<u32>,
     },
-    /// Stop firing a task until it is resumed; a one-shot is held until then
+    /// Stop firing a task until it is resumed; a one-time task is held until then
     Pause {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
     },
-    /// Fire a paused task again
+    /// Resume a paused task
     Resume {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
-        /// Record a one-shot that came due during the pause as paused, instead of firing it
+        /// If a one-time occurrence came due during the pause, record it as paused instead of firing it
         #[arg(long)]
         skip: bool,
     },
-    /// Fire a task now, beside its schedules
+    /// Start a run of a task now, in addition to its schedules
     Trigger {
-        /// Its name, or its id
+        /// Task name or id
         name: String,
-        /// JSON in the place of the task's payload
+        /// Use this JSON instead of the task's payload
         #[arg(long, value_name = "JSON")]
         payload: Option<String>,
-        /// Makes repeating this command safe; a random one is used otherwise, for repeats inside this call
+        /// Key that makes it safe to repeat this command [default: a random key, used for internal retries]
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
     },
-    /// Show the occurrences to come of a task, or of a definition that is not written yet
+    /// Show the upcoming occurrences of a task, or of a definition that is not saved yet
     Preview(Preview),
     /// List a task's runs, newest first
     Runs(Runs),
-    /// Show what became of each occurrence of a task, oldest first
+    /// Show the outcome of each occurrence of a task, oldest first
     Ledger(Ledger),
 }
 
-/// Which part of a list.
+/// The pagination flags of a list.
 #[derive(Clone, Debug, Args)]
 pub struct Paging {
-    /// Items on a page
+    /// Maximum items per page
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Go on where the page with this token ended
+    /// Continue a previous listing from this token
     #[arg(long, value_name = "TOKEN")]
     page_token: Option<String>,
-    /// Follow the pages to the end
+    /// Fetch all pages
     #[arg(long)]
     all: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct List {
-    /// Names that begin with this
+    /// Only tasks whose name starts with this
     #[arg(long)]
     prefix: Option<String>,
-    /// In this state
+    /// Only tasks in this state
     #[arg(long, value_parser = words::<TaskStatus>(words::TASK_STATES))]
     state: Option<TaskStatus>,
-    /// Due at or after this instant
+    /// Only tasks due at or after this instant
     #[arg(long, value_name = "INSTANT")]
     due_after: Option<Timestamp>,
-    /// Due before this instant
+    /// Only tasks due before this instant
     #[arg(long, value_name = "INSTANT")]
     due_before: Option<Timestamp>,
-    /// With this label
+    /// Only tasks with this label
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     label: Option<(String, String)>,
-    /// Accept a slightly old answer from any node
+    /// Read from any node, and accept a slightly stale result
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
@@ -126,13 +127,13 @@ pub struct List {
 
 #[derive(Debug, Args)]
 pub struct Preview {
-    /// Name or id of a task, with the changes given; without one the definition given is previewed
+    /// Task name or id, previewed with the given changes; omit it to preview a new definition
     #[arg(required_unless_present_any = ["file", "url", "queue", "exec", "shell", "handler"])]
     name: Option<String>,
     /// How many occurrences to show
     #[arg(long, value_name = "N", default_value_t = 5)]
     count: usize,
-    /// Show those after this instant instead of from now on
+    /// Show occurrences after this instant [default: now]
     #[arg(long, value_name = "INSTANT")]
     after: Option<Timestamp>,
     #[command(flatten)]
@@ -141,9 +142,9 @@ pub struct Preview {
 
 #[derive(Debug, Args)]
 pub struct Runs {
-    /// The task's name, or its id
+    /// Task name or id
     name: String,
-    /// In this state
+    /// Only runs in this state
     #[arg(long, value_parser = words::<RunState>(words::RUN_STATES))]
     state: Option<RunState>,
     #[command(flatten)]
@@ -152,12 +153,12 @@ pub struct Runs {
 
 #[derive(Debug, Args)]
 pub struct Ledger {
-    /// The task's name, or its id
+    /// Task name or id
     name: String,
-    /// Occurrences at or after this instant
+    /// Only occurrences at or after this instant
     #[arg(long, value_name = "INSTANT")]
     after: Option<Timestamp>,
-    /// Occurrences before this instant
+    /// Only occurrences before this instant
     #[arg(long, value_name = "INSTANT")]
     before: Option<Timestamp>,
     #[command(flatten)]
@@ -168,7 +169,7 @@ impl Task {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Create { name, idempotency_key, definition } => {
-                // With a key the call can be repeated inside when an answer is lost.
+                // The key lets the client retry safely if a response is lost.
                 let key = idempotency_key.unwrap_or_else(random_key);
                 create(client, output, definition.into_tasks(name)?, &key).await
             }
@@ -206,7 +207,7 @@ impl Task {
     }
 }
 
-/// The run that was started, or the one in whose favour none was.
+/// Prints the run that was started, or the existing run that the trigger was deduplicated against.
 pub(super) fn print_triggered(output: &mut Output, triggered: &Triggered) -> Result<(), Failure> {
     if triggered.deduplicated {
         output.note("no run was started: this one has the task's dedup key");
@@ -243,7 +244,7 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
             }
         }
     }
-    // Those that were made, whatever became of the others.
+    // Print the created tasks even if others failed.
     output.print(&written[..], |written| written.iter().map(|task| show::written(task) + "\n").collect())?;
     let failure = match failed {
         Some(failure) => failure,
@@ -256,12 +257,12 @@ async fn create(client: &Client, output: &mut Output, tasks: Vec<NamedTask>, key
     if written.is_empty() && failure.exit() != Exit::OutcomeUnknown {
         return Err(failure);
     }
-    // Those without a name would be made a second time.
+    // Without the key, a second try would create the unnamed tasks again.
     let hint = "send the corrected list again with this key, and nothing is made twice that is in its old place";
     Err(failure.with_hint(format!("within {}, {hint}: --idempotency-key {key}", limits::IDEMPOTENCY_TTL)))
 }
 
-/// An idempotency key that nobody else has.
+/// Returns a new random idempotency key.
 pub fn random_key() -> String {
     format!("cli-{:032x}", rand::random::<u128>())
 }
@@ -313,7 +314,7 @@ impl List {
     }
 }
 
-/// Tells people that a list goes on.
+/// Tells the user how to get the next page, if there is one.
 pub fn note_more(output: &mut Output, token: Option<&str>) {
     if let Some(token) = token {
         output.note(&format!("there are more: --page-token {token}, or --all"));
@@ -370,11 +371,11 @@ impl Runs {
     }
 }
 
-/// Who makes a run's attempt, or made its last: a node, or the worker that claimed it.
+/// Returns the node or worker that executes a run's current attempt, or executed its last one.
 pub fn executed_by(run: &RunView) -> String {
     match &run.queue {
         None if run.node.0 > 0 => format!("node {}", run.node),
-        // What is done in parts is done by nobody itself.
+        // A run that is split into parts has neither a node nor a worker.
         _ => or_dash(run.worker.as_ref()),
     }
 }
@@ -391,7 +392,7 @@ impl Ledger {
         while self.paging.all && ledger.next_page_token.is_some() {
             query.page_token = ledger.next_page_token.take();
             let next = client.ledger(&self.name, &query).await?;
-            // Totals are those of the last page read, which is the latest.
+            // Use the totals of the last page, which are the most recent.
             let items = ledger.items.into_iter().chain(next.items).collect();
             ledger = LedgerView { items, ..next };
         }

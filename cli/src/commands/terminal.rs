@@ -1,8 +1,9 @@
-//! Keeps other people's text from controlling the terminal.
+//! Keeps untrusted text from controlling the terminal.
 
-/// A text that others have written, without what a terminal obeys: it could hide the lines around it.
+/// Replaces control and text-direction characters, with which untrusted text could hide or reorder the output around
+/// it. Keeps newlines and tabs if `keep_lines` is set.
 pub fn sanitize(text: &str, keep_lines: bool) -> String {
-    // They change the direction of writing: a terminal shows the columns behind them in another order.
+    // Bidirectional controls, which make a terminal reorder the columns after them, and Unicode line separators.
     let bidi_controls =
         ['\u{61c}'..='\u{61c}', '\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
     let replace = |c: char| match c {

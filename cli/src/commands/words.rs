@@ -1,27 +1,27 @@
-//! Parsers for arguments that are one of a fixed list of words, shown in help and completed by shells.
+//! Argument parsers, mainly for fixed lists of values, which appear in the help and in shell completions.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 
-/// Reads one of `words` as the JSON word of `T`.
+/// Returns a parser that accepts one of `words`, and deserializes it as `T`.
 pub fn words<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
 where
     T: DeserializeOwned + Clone + Send + Sync + 'static,
 {
     PossibleValuesParser::new(words).try_map(|given| {
-        // Where an argument ignores case, its type does not.
+        // An argument may ignore case, but deserialization does not.
         let word = words.iter().find(|word| word.eq_ignore_ascii_case(&given)).copied().unwrap_or(&given);
         serde_json::from_value(word.into())
     })
 }
 
-/// `key=value`.
+/// Parses `key=value`.
 pub fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected key=value")?;
     Ok((key.into(), value.into()))
 }
 
-/// `Name: value`.
+/// Parses `Name: value`.
 pub fn header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once(':').ok_or("expected 'Name: value'")?;
     Ok((name.trim().into(), value.trim().into()))

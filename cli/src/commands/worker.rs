@@ -1,4 +1,4 @@
-//! `worker`: who claims runs from queues. Workers register themselves by claiming.
+//! The `worker` command. Workers register themselves with their first claim.
 
 use campanile_client::Client;
 use campanile_model::WorkerOrder;
@@ -10,19 +10,19 @@ use super::output::{Output, json_name, or_dash, pairs, table};
 
 #[derive(Debug, Subcommand)]
 pub enum Worker {
-    /// List all that were heard in the last day
+    /// List the workers seen in the last day
     List,
-    /// Give one nothing more until it is resumed
+    /// Stop giving runs to a worker until it is resumed
     Pause {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Give one nothing more, and tell it to end when it has done what it has
+    /// Stop giving runs to a worker, and tell it to exit after its current runs
     Drain {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Let one claim again
+    /// Let a paused or drained worker claim again
     Resume {
         #[arg(value_name = "NAME")]
         name: String,

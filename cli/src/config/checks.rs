@@ -1,4 +1,4 @@
-//! What no single value shows: ranges, settings that contradict each other, and who reaches a node.
+//! Validates a resolved configuration: ranges, contradictory settings, and unprotected public ports.
 
 use campanile_model::{LEASE_CLOCK_MARGIN, Level, Millis};
 use campanile_server::{Port, Ports, Proxies, Rules};
@@ -6,7 +6,7 @@ use campanile_server::{Port, Ports, Proxies, Rules};
 use super::{ConfigError, ServeConfig, values};
 
 impl ServeConfig {
-    /// What no single value shows: ranges, and settings that contradict each other.
+    /// Checks ranges, and settings that contradict each other.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         ensure(self.node.0 > 0, "node", "must be positive")?;
         let levels = Level::FIRST..=Level::NEWEST;
@@ -63,7 +63,7 @@ impl ServeConfig {
         ensure(self.election_max > self.election_min, "election_max", "must be greater than election_min")
     }
 
-    /// Whether other machines reach a port that lets in anyone.
+    /// Fails if other machines can reach a port that lacks authentication or TLS.
     pub(super) fn check_exposure(&self) -> Result<(), ConfigError> {
         let ports = Ports {
             api: Some(&self.listen),

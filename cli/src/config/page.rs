@@ -1,4 +1,4 @@
-//! `docs/reference/configuration.md` is made from the table of settings; this test holds the page to it.
+//! Generates the configuration reference page from [`Settings`], and tests that the page is current.
 
 use clap::{Args, Command};
 
@@ -68,7 +68,7 @@ fn page() -> String {
     text + TAIL
 }
 
-/// Holds a page to what it is made from, or writes it.
+/// Asserts that the file at `path` equals `page`. With `UPDATE_DOCS` set, writes the file first.
 pub(crate) fn assert_page_is_current(path: &str, page: &str) {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, page).unwrap();

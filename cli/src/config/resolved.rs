@@ -1,4 +1,4 @@
-//! What a node runs with: every setting has its value, and they fit together.
+//! Resolves settings into the complete, validated configuration that a node runs with.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use campanile_server::Networks;
 use super::values::{parse_networks, tls_files};
 use super::{ConfigError, LogFormat, Settings, required};
 
-/// What a node runs with.
+/// A node's configuration, with defaults filled in and all checks passed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServeConfig {
     pub node: NodeId,
@@ -21,68 +21,68 @@ pub struct ServeConfig {
     pub peer: String,
     /// Peer addresses of the nodes that form the cluster.
     pub cluster: BTreeMap<NodeId, String>,
-    /// Wait to be taken into a cluster that exists, rather than form one.
+    /// Wait to be added to an existing cluster, instead of bootstrapping one.
     pub join: bool,
-    /// The newest feature level that this node says it knows.
+    /// The highest feature level that this node advertises.
     pub max_level: Level,
-    /// The API address others are told, where it is not `listen`.
+    /// The API address to advertise, if it differs from `listen`.
     pub advertise_api: Option<String>,
-    /// What is logged, in `tracing`'s filter syntax.
+    /// The log filter, in `tracing`'s syntax.
     pub log: String,
     pub log_format: LogFormat,
     pub max_clock_skew: Millis,
     /// Overdue occurrences fired per second after an outage.
     pub catch_up_rate: u32,
-    /// The share of the webhooks that this node delivers, beside the others'.
+    /// This node's share of webhook deliveries, relative to the other nodes' weights.
     pub delivery_weight: u16,
-    /// Deliveries this node has in flight at once.
+    /// The most webhooks that this node has in flight.
     pub http_connections: usize,
-    /// Of these, to one host.
+    /// The most webhooks in flight to one host.
     pub http_connections_per_host: usize,
-    /// What this node is, for tasks that are done by every node with some label.
+    /// The labels by which commands and handlers select nodes.
     pub labels: Labels,
-    /// Programs that tasks may have this node run, and as whom.
+    /// Path patterns of the programs that tasks may run on this node.
     pub exec_allow: Vec<String>,
     pub exec_users: Vec<String>,
-    /// Whether tasks may have it run lines of shell.
+    /// Whether tasks may run shell commands.
     pub exec_shell: bool,
-    /// Commands that it runs at one time.
+    /// The most commands that run at once.
     pub exec_at_once: usize,
-    /// How long running attempts are waited for on shutdown.
+    /// How long to wait for running attempts at shutdown.
     pub drain_timeout: Millis,
-    /// With less free space under `data`, writes are refused.
+    /// Writes are rejected when `data` has fewer free bytes than this.
     pub min_free_disk: u64,
-    /// Signs webhooks whose task has no secret of its own.
+    /// The signing secret for webhooks whose task has none.
     pub webhook_secret: Option<String>,
-    /// Tokens that are in no log. With them, callers are asked who they are.
+    /// The file of tokens that are not stored in the Raft log. Setting it turns on authentication.
     pub tokens: Option<PathBuf>,
-    /// Who else vouches for callers.
+    /// The file of identity providers.
     pub issuers: Option<PathBuf>,
-    /// With what secrets are sealed.
+    /// The source of the keys that encrypt secrets: a file, `env:NAME` or `exec:PROGRAM`.
     pub secret_keys: Option<PathBuf>,
-    /// Where webhooks may go.
+    /// The networks that webhooks may and may not reach.
     pub networks: Networks,
-    /// The proxy that they go through; the environment's, where nothing is said.
+    /// The proxy for webhooks. If unset, the proxy environment variables apply.
     pub webhook_proxy: Option<String>,
-    /// What receivers want of TLS, by their names.
+    /// The file of TLS settings for webhooks, by host name.
     pub receivers: Option<PathBuf>,
-    /// How long it is remembered who has done what.
+    /// How long to keep the audit log.
     pub audit_retention: Millis,
-    /// Requests of one caller that are answered in a second; 0 for all.
+    /// The most requests per second from one caller, or 0 for no limit.
     pub requests_per_caller: u32,
     pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// What the API shows of itself: HTTPS instead of HTTP.
+    /// The API's certificate and key. Setting them turns on HTTPS.
     pub tls: Option<TlsFiles>,
-    /// What nodes show each other.
+    /// The files for mutual TLS between nodes.
     pub peer_tls: Option<TlsFiles>,
-    /// Somebody has insisted that it may be reached by anyone.
+    /// Whether other machines can reach an unprotected port, which only `--insecure` allows.
     pub insecure: bool,
     /// A snapshot is taken after this much log, and half as much is kept behind it.
     pub snapshot_log_bytes: u64,
     /// A snapshot is taken this long after the last one, if anything was written.
     pub snapshot_interval: Millis,
     pub heartbeat: Millis,
-    /// A follower that hears nothing stands for election after a random time between these two.
+    /// The election timeout is random, between `election_min` and `election_max`.
     pub election_min: Millis,
     pub election_max: Millis,
 }

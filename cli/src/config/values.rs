@@ -1,5 +1,4 @@
-//! The kinds of value a setting can have beyond numbers and text, each with one text form for flags, variables and the
-//! file.
+//! The types of settings other than numbers and strings. Each has one text form for flags, variables and the file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,8 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ConfigError, required};
 
-/// What a setting begins with that names no file with keys: a variable that has them, or a program that prints them.
+/// The prefix of a `--secret-keys` value that names an environment variable instead of a file.
 pub const ENV_PREFIX: &str = "env:";
+/// The prefix of a `--secret-keys` value that names a program that prints the keys.
 pub const EXEC_PREFIX: &str = "exec:";
 
 /// The nodes of a cluster and their peer addresses: `1=host:port,2=host:port`.
@@ -88,7 +88,7 @@ impl<'de> Deserialize<'de> for Cluster {
     }
 }
 
-/// Some texts: with commas between them, or as a list in the file.
+/// A list of strings: comma-separated, or an array in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct List(pub Vec<String>);
@@ -116,7 +116,7 @@ impl<'de> Deserialize<'de> for List {
     }
 }
 
-/// What a node is: `zone=eu,disk=ssd`, or a table in the file.
+/// A node's labels: `zone=eu,disk=ssd`, or a table in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct NodeLabels(pub Labels);
@@ -158,7 +158,7 @@ pub struct ByteSize(pub u64);
 const UNITS: [(&str, u32); 4] = [("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
 impl fmt::Display for ByteSize {
-    /// In the largest unit that divides it.
+    /// Formats the size in the largest unit that divides it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match UNITS.iter().find(|(_, bits)| self.0.trailing_zeros() >= *bits && self.0 != 0) {
             Some((unit, bits)) => write!(f, "{}{unit}", self.0 >> bits),
@@ -202,27 +202,27 @@ impl<'de> Deserialize<'de> for ByteSize {
     }
 }
 
-/// The log's form.
+/// The format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// Lines for people
+    /// Human-readable text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
-/// Checks the shape of `host:port`; whether the host exists shows when it is used.
+/// Checks the syntax of `host:port`, without resolving the host.
 pub fn check_address(text: &str) -> Result<(), String> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        // A bare IPv6 address would be ambiguous, so it stands in brackets.
+        // An IPv6 address must be in brackets, because its colons would be ambiguous.
         let bracketed = host.starts_with('[') && host.ends_with(']');
         !host.is_empty() && (bracketed || !host.contains([':', '/', '@'])) && port.parse::<u16>().is_ok()
     });
     if is_valid { Ok(()) } else { Err(format!("{text:?} is not host:port")) }
 }
 
-/// Networks such as `10.0.0.0/8`, or single addresses.
+/// Parses a list of networks such as `10.0.0.0/8`, or single addresses.
 pub(super) fn parse_networks(key: &'static str, all: Option<List>) -> Result<Vec<IpNet>, ConfigError> {
     let parse = |text: &String| {
         let address = |_| text.parse::<IpAddr>().map(IpNet::from);
@@ -232,7 +232,7 @@ pub(super) fn parse_networks(key: &'static str, all: Option<List>) -> Result<Vec
     required(key, all)?.0.iter().map(parse).collect()
 }
 
-/// Files that belong together: all, or none.
+/// Collects the TLS files that belong together. Either all of them or none must be set.
 pub(super) fn tls_files(
     cert: (&'static str, &Option<PathBuf>),
     key: (&'static str, &Option<PathBuf>),

@@ -1,4 +1,4 @@
-//! Commands: real programs under a real runner, which is this program; and a task that runs one on a real node.
+//! Tests of command execution: real programs under the real runner, and tasks that run them on real nodes.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ fn commands() -> Commands {
     commands_with_isolation().0
 }
 
-/// And by what they are limited here, once their runner has said so.
+/// Starts a runner, and returns a channel on which it reports how it isolates programs.
 fn commands_with_isolation() -> (Commands, std::sync::mpsc::Receiver<Isolation>) {
     let rules = Rules { programs: vec!["/bin/*".into()], shell: true, ..Rules::default() };
     let (report, reports) = std::sync::mpsc::channel();
@@ -47,7 +47,7 @@ fn program(exec: ExecTarget, mark: u64, timeout: Millis) -> Program {
     Program { exec, input: b"what it reads".to_vec(), run_env: env, timeout, grace: Millis(300) }
 }
 
-/// What a program has printed: its output, and its errors.
+/// A program's standard output and standard error.
 type CapturedOutput = Arc<Mutex<(String, String)>>;
 
 fn start(commands: &Commands, program: Program, lease: Duration) -> (Running, CapturedOutput) {
@@ -68,7 +68,7 @@ async fn run_to_end(exec: ExecTarget, mark: u64, timeout: Millis, lease: Duratio
     (end, output, errors)
 }
 
-/// Processes that have this among their variables (`environ`) or arguments (`cmdline`).
+/// Counts the processes that have `text` among their variables (`environ`) or arguments (`cmdline`).
 fn count_processes(file: &str, text: &str) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let texts = processes.filter_map(|process| std::fs::read(process.path().join(file)).ok());
@@ -107,7 +107,7 @@ async fn failure_names_why_a_program_cannot_run() {
         (ExecTarget::new(vec!["/etc/passwd".into()]), "exec_allow"),
         (ExecTarget { cwd: Some("/nowhere".into()), ..shell("true") }, "/nowhere"),
         (ExecTarget { user: Some("nobody".into()), ..shell("true") }, "exec_users"),
-        // As when its secrets are in their places.
+        // A variable can grow this large when secrets are substituted.
         (ExecTarget { env: [("A".to_owned(), "x".repeat(5 << 20))].into(), ..shell("true") }, "is the most"),
         (
             ExecTarget { limits: ExecLimits { cpu: Some(Millis(1)), ..no_limits }, ..shell("while :; do :; done") },
@@ -141,7 +141,7 @@ async fn invalid_executable_is_not_passed_to_a_shell() {
     let name = job.display().to_string();
     let rules = Rules { programs: vec![name.clone()], ..Rules::default() };
     let commands = Commands::new(CAMPANILE.into(), rules, Clock::system(), Arc::new(|_: &Isolation| {}));
-    // As it is when its copy has failed, in which a shell would find nothing wrong; and as an editor of Windows leaves it.
+    // An empty file, as a failed copy leaves it, which a shell would accept; and a script with Windows line endings.
     for (mark, content, expected) in [(1003, "", "format"), (1004, "#!/bin/sh\r\n", "interpreter")] {
         std::fs::write(&job, content).unwrap();
         let (mut running, _) = start(&commands, program(ExecTarget::new(vec![name.clone()]), mark, LONG), MINUTE);
@@ -166,16 +166,16 @@ async fn program_does_not_inherit_ignored_signals() {
 async fn timeout_ends_any_program() {
     let short = Millis(300);
     assert_eq!(run_to_end(shell("sleep 60"), 1010, short, MINUTE).await.0, End::TimedOut);
-    // It does not want to.
+    // The program ignores SIGTERM.
     assert_eq!(
         run_to_end(shell("trap '' TERM; while :; do sleep 1; done"), 1011, short, MINUTE).await.0,
         End::TimedOut
     );
-    // It prints for ever, and is not listened to all the time.
+    // The program prints without end, and its output is throttled.
     let (end, output, _) = run_to_end(shell("while :; do echo yes; done"), 1012, short, MINUTE).await;
     assert_eq!(end, End::TimedOut);
     assert!(output.len() < 4 << 20, "{} bytes", output.len());
-    // Nobody says that it may go on.
+    // The lease is not renewed.
     assert_eq!(
         run_to_end(shell("trap '' TERM; sleep 60"), 1013, LONG, Duration::from_millis(300)).await.0,
         End::Abandoned
@@ -188,7 +188,7 @@ async fn program_with_an_expired_lease_is_not_started() {
     let folder = tempfile::tempdir().unwrap();
     let begun = folder.path().join("begun");
     let (commands, line) = (commands(), format!("echo >{}", begun.display()));
-    // One that is begun and killed at once does something now and then.
+    // Repeat, because a program that is started and killed at once only sometimes has an effect.
     for _ in 0..40 {
         let (mut late, _) = start(&commands, program(shell(&line), 1014, LONG), Duration::ZERO);
         assert_eq!(late.ended().await, End::Abandoned);
@@ -203,7 +203,7 @@ async fn slow_start_does_not_block_other_programs() {
     std::fs::write(&job, "#!/bin/sh\n").unwrap();
     set_permissions(&job, Permissions::from_mode(0o755)).unwrap();
     let name = job.display().to_string();
-    // Who has a lease on a file (F_SETLEASE) is given 45 seconds before another may open it.
+    // A file lease (F_SETLEASE) blocks other processes from opening the file for 45 seconds.
     let script = "open F, '+<', $ARGV[0]; fcntl F, 1024, 1 or exit 1; fork and exit; sleep 1 while -e $ARGV[0]";
     let mut perl = Command::new("perl");
     perl.args(["-e", script, &name]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -241,7 +241,7 @@ async fn leftover_processes_are_killed_with_their_program() {
         assert!(matches!(&end, End::ExitedLeaving(0, killed) if killed.contains("sleep")), "{line}: {end:?}");
         assert_eq!((count_marked(mark), count_processes("cmdline", "60.1")), (0, 0), "{line}");
     }
-    // One that closes its streams lives on until it ends.
+    // A program that closes its streams keeps running until it exits.
     let began = Instant::now();
     assert_eq!(run_to_end(shell("exec >&- 2>&-; sleep 0.5"), 1022, LONG, MINUTE).await.0, End::Exited(0));
     assert!(began.elapsed() >= Duration::from_millis(500));
@@ -267,7 +267,8 @@ async fn program_runs_at_lower_priority_than_its_node() {
     let (_, printed, _) = run_to_end(shell("nice; cat /proc/self/autogroup"), 1026, LONG, MINUTE).await;
     let mut lines = printed.lines();
     assert_eq!(lines.next(), Some((own + 10).min(19).to_string().as_str()));
-    // Not every kernel has such groups. Without CAP_SYS_ADMIN it takes only one change in a tenth of a second, from anybody.
+    // Not every kernel has autogroups. Without CAP_SYS_ADMIN, the kernel allows only one change per 100 ms,
+    // system-wide.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let capabilities =
         status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
@@ -329,7 +330,7 @@ async fn program_is_renewed_stopped_and_killed_with_its_node() {
     stopped.stop(Instant::now() + MINUTE);
     assert_eq!(stopped.ended().await, End::Stopped);
     assert_eq!(renewed.ended().await, End::Exited(0));
-    // Another node may have its run.
+    // The lease has expired, so another node may have the run.
     let (mut lost, _) = start(&commands, program(shell("trap '' TERM; sleep 60"), 1033, LONG), MINUTE);
     lost.renew(Instant::now());
     assert_eq!(lost.ended().await, End::Abandoned);
@@ -349,7 +350,7 @@ async fn program_is_renewed_stopped_and_killed_with_its_node() {
 #[tokio::test]
 async fn stopped_program_gets_the_requested_grace() {
     let commands = commands();
-    // Its own time, after a time-out, is 300 ms.
+    // The program's own grace period, which applies after a timeout, is 300 ms.
     let line = "trap 'sleep 3; echo tidy; exit 0' TERM; echo here; while :; do sleep 0.05; done";
     let begin = async |mark, timeout| {
         let (running, printed) = start(&commands, program(shell(line), mark, timeout), MINUTE);
@@ -365,7 +366,7 @@ async fn stopped_program_gets_the_requested_grace() {
         assert_eq!(running.ended().await, End::Stopped);
         assert_eq!(printed.lock().unwrap().0, expected, "with a time-out of {timeout}");
     }
-    // Somebody else has less patience.
+    // A second stop with an earlier deadline wins.
     let (mut running, printed) = begin(1062, LONG).await;
     running.stop(Instant::now() + 20 * second);
     running.stop(Instant::now() + second / 5);
@@ -400,19 +401,19 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Signals processes, with spaces between their ids.
+/// Sends a signal to processes, given as space-separated ids.
 fn signal(name: &str, processes: &str) {
     assert!(Command::new("/bin/sh").args(["-c", &format!("kill -{name} {processes}")]).status().unwrap().success());
 }
 
-/// The process that clears up after a runner.
+/// Returns the process id of the watchdog that cleans up after a runner.
 fn watchdog_pid(runner: &str) -> Option<String> {
     let children = std::fs::read_to_string(format!("/proc/{runner}/task/{runner}/children")).unwrap();
     let name = |pid: &str| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     children.split_whitespace().find(|pid| name(pid) == "keeper\n").map(str::to_owned)
 }
 
-/// The runner of a program that prints whose child it is.
+/// Returns the runner's process id, from a program that prints `$PPID`.
 async fn runner_pid(printed: &CapturedOutput) -> String {
     wait_until("it prints", || printed.lock().unwrap().0.ends_with('\n')).await;
     printed.lock().unwrap().0.trim().to_owned()
@@ -421,7 +422,7 @@ async fn runner_pid(printed: &CapturedOutput) -> String {
 #[tokio::test]
 async fn frozen_runner_is_killed_with_its_programs() {
     let commands = commands();
-    // In time for the first whose time is over, and soon in any case.
+    // The runner is killed before the earliest lease expires, and soon even if all leases are long.
     for (mark, lease) in [(1080, Duration::from_secs(4)), (1082, MINUTE)] {
         let line = "setsid sleep 60.5 & echo $PPID; wait";
         let (mut running, printed) = start(&commands, program(shell(line), mark, LONG), lease);
@@ -446,7 +447,7 @@ async fn program_survives_a_pause_of_the_whole_machine() {
     wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
     let both = format!("{runner} {}", watchdog_pid(&runner).unwrap());
     signal("STOP", &both);
-    // Longer than a runner alone may stand still.
+    // Longer than the watchdog tolerates a frozen runner.
     tokio::time::sleep(Duration::from_secs(9)).await;
     signal("CONT", &both);
     assert_eq!(running.ended().await, End::Exited(0));
@@ -459,7 +460,7 @@ async fn command_of_a_frozen_node_dies_before_another_node_retries() {
     let mut cluster = ProcessCluster::start(options).await.unwrap();
     let client = cluster.client().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    // All that a command has started has its lock, too.
+    // The command's children inherit the lock, so it is held while any of them lives.
     let line = "exec 9>lock; if flock -n 9; then echo alone; else echo beside another; fi >>begun; sleep 60";
     let exec = ExecTarget { cwd: Some(folder.path().display().to_string()), ..shell(line) };
     client.put_task("locks", &TaskSpec::new(Vec::new(), Target::Exec(exec)), Condition::None).await.unwrap();
@@ -489,7 +490,7 @@ async fn nothing_outlives_a_node_that_is_killed_with_its_runner() {
     let runner = || std::fs::read_to_string(&file).unwrap_or_default().trim().to_owned();
     wait_until("it runs", || !runner().is_empty() && count_processes("cmdline", "60.4") == 2).await;
     let runner = runner();
-    // One that is killed alone is replaced.
+    // A killed watchdog is replaced.
     wait_until("the runner has a keeper", || watchdog_pid(&runner).is_some()).await;
     let first = watchdog_pid(&runner).unwrap();
     signal("KILL", &first);
@@ -501,7 +502,7 @@ async fn nothing_outlives_a_node_that_is_killed_with_its_runner() {
     wait_until("the keeper is gone", || std::fs::read(&watchdog_cmdline).unwrap_or_default().is_empty()).await;
 }
 
-/// All events that a node tells there after this one, until there are no more.
+/// Reads a node's server-sent events after the event id `last`, until the stream ends.
 fn read_events(endpoint: &str, path: &str, last: &str) -> String {
     let mut stream = TcpStream::connect(endpoint).unwrap();
     let head = format!("host: localhost\r\naccept: text/event-stream\r\nconnection: close\r\nlast-event-id: {last}");
@@ -544,12 +545,12 @@ async fn task_runs_a_command_and_its_output_is_readable() {
         assert!(matches!(run["state"].as_str(), Some("pending" | "running" | "retrying")), "{run}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // Whichever node is asked.
+    // Every node serves the output.
     for endpoint in &endpoints {
         let (output, errors) = call(endpoint, &["run", "logs", &run]);
         assert_eq!((output.as_str(), errors.as_str()), ("hello world, attempt 2\n", "from a task"));
         let path = format!("/v1/namespaces/default/runs/{run}/logs");
-        // The last one is of the attempt before: what that has printed is gone.
+        // `1-7` is an event of the previous attempt, so the stream starts at the beginning of the latest one.
         for last in ["", "1-7"] {
             let events = read_events(endpoint, &path, last);
             assert!(events.contains("attempt 2") && events.contains("id: 2-1\nevent: line"), "{events}");
@@ -584,7 +585,7 @@ async fn task_runs_a_command_and_its_output_is_readable() {
     cluster.shutdown(MINUTE).await.unwrap();
 }
 
-/// As it may be with embedded nodes: others reach nothing of the one that runs the command but its peer port.
+/// An embedded node may have no API, so other nodes reach it only through its peer port.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_of_a_node_without_api_is_served_by_another() {
     let folder = tempfile::tempdir().unwrap();
@@ -610,7 +611,7 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     let log = loop {
         match client.run_logs(run, 0, Millis::from_secs(20)).await {
             Ok(log) if !log.items.is_empty() => break log,
-            // No node has begun it yet.
+            // No node has started the run yet.
             result => assert!(began.elapsed() < MINUTE, "{result:?}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -618,7 +619,7 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     assert_eq!((log.node, log.ended, log.items[0].text.as_str()), (NodeId(1), false, "first\n"));
     let path = format!("/v1/namespaces/default/runs/{run}/logs");
     let following = tokio::task::spawn_blocking(move || read_events(&api, &path, ""));
-    // By then it waits for more.
+    // Give the stream time to start waiting for more output.
     tokio::time::sleep(Duration::from_millis(300)).await;
     std::fs::write(&go, "").unwrap();
     let events = following.await.unwrap();
@@ -629,7 +630,7 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     assert_eq!((whole.ended, text.as_str()), (true, "first\nlast\n"));
 }
 
-/// How a run ends. With `waits`, what it waits for is looked at until then.
+/// Waits for a run to end, and meanwhile collects its `run why` details in `waits`.
 async fn wait_for_end(client: &Client, run: RunId, waits: &mut Vec<String>) -> RunView {
     let began = Instant::now();
     loop {
@@ -664,7 +665,7 @@ async fn command_waits_for_the_only_node_that_allows_it() {
     cluster.wait_all_ready(MINUTE).await.unwrap();
 
     let client = cluster.client().unwrap();
-    // Before, the log cannot be told who has refused a run.
+    // Older feature levels cannot record which nodes were unable to execute a run.
     while client.cluster().await.unwrap().level < Level::NEWEST {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -705,7 +706,7 @@ async fn a_broadcast_does_not_wait_for_a_node_that_was_killed() {
         if !all_nodes_up {
             cluster.kill9(NodeId(3)).unwrap();
         }
-        // The killed one may have led.
+        // The killed node may have been the leader, so the trigger needs a key to be retried.
         let key = format!("whole-{all_nodes_up}");
         let run = client.trigger_task("all", Some(&key)).await.unwrap().run;
         let ended = wait_for_end(&client, run, &mut Vec::new()).await;

@@ -1,5 +1,5 @@
-//! Faults that a cluster of real processes must survive: nothing lost, nothing doubled, nothing early, every ledger
-//! balanced. What was due is known here, from what was submitted; the cluster is never asked.
+//! Faults that a cluster of real processes must survive: no occurrence is lost, duplicated or early, and every ledger
+//! balances. The tests compute the expected occurrences from what they submitted, and never ask the cluster for them.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpStream};
@@ -21,7 +21,7 @@ use campanile_model::{
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-/// One cluster at a time: three nodes and a receiver are enough for two cores.
+/// Runs one cluster at a time, because three nodes and a receiver fill two cores.
 static MACHINE: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ fn webhook_task(receiver: &Receiver, schedule: Schedule) -> TaskSpec {
     TaskSpec::new(vec![schedule], Target::Http(target))
 }
 
-/// A cluster, a receiver, and what is due.
+/// A cluster, a webhook receiver, and the expected occurrences.
 struct Fixture {
     cluster: ProcessCluster,
     client: Client,
@@ -70,7 +70,7 @@ impl Fixture {
         Self { cluster, client, receiver, expected: Expected::default(), tasks: Vec::new() }
     }
 
-    /// One-shots at equal distances over a span that begins at `from`.
+    /// Submits `count` one-time tasks, evenly spaced over the span `over` that starts at `from`.
     async fn submit_one_shots(&mut self, count: i64, from: Timestamp, over: Millis) {
         let instants = (0..count).map(|n| from.saturating_add(Millis(over.0 * n as u64 / count as u64)));
         let instants: Vec<Timestamp> = instants.collect();
@@ -105,7 +105,8 @@ impl Fixture {
         self.cluster.ids().into_iter().find(|id| *id != leader).unwrap()
     }
 
-    /// Waits until all has arrived and ended, then judges it. Panics unless everything holds.
+    /// Waits until every expected webhook has arrived and every run has ended, then checks the guarantees. Panics if
+    /// one is violated.
     async fn settle(&self) -> Verdict {
         let expected_count = self.expected.must_fire();
         assert!(
@@ -123,7 +124,7 @@ impl Fixture {
         verdict
     }
 
-    /// Every running node comes to the same state.
+    /// Waits until all nodes have the same state digest.
     async fn converge(&self) {
         let deadline = std::time::Instant::now() + TIMEOUT;
         loop {
@@ -187,8 +188,8 @@ async fn all_three_killed_at_once() {
     fixture.converge().await;
 }
 
-/// An outage that spans due times: what is older than the grace when the cluster is back follows each task's policy,
-/// and the ledger accounts for every occurrence.
+/// After the outage, occurrences older than the catch-up grace follow each task's policy, and the ledger accounts for
+/// every occurrence.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_outage_follows_each_catch_up_policy() {
     let _machine = MACHINE.lock().await;
@@ -202,7 +203,7 @@ async fn full_outage_follows_each_catch_up_policy() {
         ("short", CatchUpPolicy::FireAll, Millis::from_secs(30)),
     ];
     let start_at = Timestamp::from_millis((now().as_millis() / 5000 + 1) * 5000);
-    // Eighteen occurrences: the outage takes most of them.
+    // There are eighteen occurrences, and the outage covers most of them.
     let end_at = start_at.saturating_add(Millis::from_secs(90));
     let mut ids = BTreeMap::new();
     for (name, policy, window) in policies {
@@ -254,7 +255,7 @@ async fn a_wiped_follower_comes_back_as_a_new_node() {
     let follower = fixture.follower().await;
     fixture.cluster.kill9(follower).unwrap();
     fixture.cluster.wipe(follower).unwrap();
-    // Under its old id it would be a voter that has forgotten its votes: it must not take part.
+    // Under its old id, the node would be a voter that has forgotten its votes, so it must not take part.
     fixture.cluster.spawn(follower).unwrap();
     let exit = fixture.cluster.wait_exit(follower, TIMEOUT).await;
     if let Ok(status) = exit {
@@ -282,7 +283,7 @@ async fn new_node_is_not_ready_before_it_is_marked_up() {
         cluster.spawn(id).unwrap();
         let client = cluster.node(id).client.clone();
         pollers.push(tokio::spawn(async move {
-            // Without a pause: the moment is short.
+            // Poll without sleeping, because the window for the race is short.
             while client.ready().await.is_err() {}
             let view = client.cluster().await.unwrap();
             assert!(view.nodes.iter().any(|node| node.id == id && node.up), "{view:?}");
@@ -306,7 +307,7 @@ async fn two_wiped_nodes_form_no_second_cluster() {
         fixture.cluster.wipe(*id).unwrap();
         fixture.cluster.spawn(*id).unwrap();
     }
-    // First without the third, then with it.
+    // First with the third node down, then with it up.
     for third in [false, true] {
         if third {
             fixture.cluster.spawn(ids[2]).unwrap();
@@ -353,7 +354,7 @@ async fn data_of_another_cluster_or_node_is_refused() {
     assert!(log.contains("belongs to node 3"), "{log}");
 }
 
-/// Waits until a node's identity says that there is a log.
+/// Waits until a node's `node.json` records that the node has a log.
 async fn wait_until_log_is_recorded(data: &std::path::Path) {
     let has_log = async {
         while std::fs::read_to_string(data.join("node.json")).unwrap().contains("\"log_until\":null") {
@@ -387,12 +388,12 @@ async fn a_disk_with_a_truncated_log_does_not_vote() {
     wait_until_log_is_recorded(&fixture.cluster.node(id).data).await;
     let newest = loop {
         fixture.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
-        // It answers when it has them too.
+        // A consistent read returns only once this node has the tasks.
         let client = Client::builder([fixture.cluster.node(id).api.as_str()]).build().unwrap();
         client.list_tasks(&Default::default()).await.unwrap();
         fixture.cluster.terminate(id).unwrap();
         fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
-        // What RocksDB has written last stands in its newest write-ahead log, unless it has moved all of it to tables at the end.
+        // RocksDB's latest writes are in its newest write-ahead log, unless it flushed them all at shutdown.
         let files =
             std::fs::read_dir(fixture.cluster.node(id).data.join("log")).unwrap().map(|file| file.unwrap().path());
         let newest = files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap();
@@ -406,7 +407,7 @@ async fn a_disk_with_a_truncated_log_does_not_vote() {
     let status = fixture.cluster.wait_exit(id, TIMEOUT).await.unwrap();
     assert!(!status.success());
     let log = fixture.cluster.node(id).log_tail();
-    // Of a young log all may have stood there.
+    // If the log was short, the truncated file may have held all of it.
     let is_refused = log.contains("log ended at entry") || log.contains("had a log, and it is gone");
     assert!(is_refused && !log.contains("though the node goes on"), "{log}");
 }
@@ -423,7 +424,7 @@ async fn an_older_copy_of_a_disk_does_not_vote() {
     assert!(copied.success());
     fixture.cluster.restart(id, TIMEOUT).await.unwrap();
     fixture.submit_one_shots(50, now().saturating_add(Millis::from_hours(1)), Millis::from_secs(1)).await;
-    // It answers when it has them too.
+    // A consistent read returns only once this node has the tasks.
     let client = Client::builder([fixture.cluster.node(id).api.as_str()]).build().unwrap();
     client.list_tasks(&Default::default()).await.unwrap();
     fixture.cluster.kill9(id).unwrap();
@@ -436,7 +437,7 @@ async fn an_older_copy_of_a_disk_does_not_vote() {
     assert!(log.contains("has acknowledged entries up to") && !log.contains("though the node goes on"), "{log}");
 }
 
-/// Deliveries that are not the first of their run.
+/// Counts the deliveries that are retries.
 fn later_attempts(fixture: &Fixture) -> usize {
     fixture.receiver.received().deliveries.iter().filter(|delivery| delivery.attempt > 1).count()
 }
@@ -448,11 +449,11 @@ async fn sigterm_hands_over_and_lets_attempts_finish() {
     fixture.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(8), ..Behaviour::default() });
     let from = now().saturating_add(Millis::from_secs(1));
     fixture.submit_one_shots(90, from, Millis::from_secs(1)).await;
-    // Every one is on its way, and none is answered yet.
+    // Every webhook has arrived, and none has been answered yet.
     assert!(fixture.receiver.wait_occurrences(90, TIMEOUT).await);
     let leader = fixture.leader().await;
     fixture.cluster.terminate(leader).unwrap();
-    // It says that it goes, and answers on.
+    // The node reports that it is shutting down, but keeps serving reads.
     let stopping = Client::builder([fixture.cluster.node(leader).api.as_str()]).retries(0).build().unwrap();
     let not_ready = async {
         loop {
@@ -465,7 +466,7 @@ async fn sigterm_hands_over_and_lets_attempts_finish() {
     let not_ready = tokio::time::timeout(TIMEOUT, not_ready).await.unwrap();
     assert_eq!(not_ready.code().map(ToString::to_string).as_deref(), Some("shutting_down"), "{not_ready}");
     assert_eq!(stopping.cluster().await.unwrap().nodes.len(), 3);
-    // What comes due while it waits is the others', all shards of it.
+    // The other nodes take over all its shards, and deliver what comes due while it drains.
     fixture.submit_one_shots(60, now().saturating_add(Millis::from_secs(3)), Millis::from_secs(1)).await;
     let status = fixture.cluster.wait_exit(leader, Duration::from_secs(35)).await.unwrap();
     assert!(status.success(), "{status}: {}", fixture.cluster.node(leader).log_tail());
@@ -480,7 +481,7 @@ async fn draining_node_delivers_its_queued_attempts() {
     let _machine = MACHINE.lock().await;
     let mut fixture = Fixture::start_with(&["--http-connections-per-host", "10"]).await;
     fixture.receiver.set_behaviour(Behaviour { delay: Duration::from_secs(1), ..Behaviour::default() });
-    // Two in three wait for a connection, a third of them at the node that stops.
+    // Two thirds of the attempts wait for a connection, a third of those on the node that stops.
     fixture.submit_one_shots(90, now().saturating_add(Millis::from_secs(1)), Millis(100)).await;
     assert!(fixture.receiver.wait_occurrences(30, TIMEOUT).await);
     let follower = fixture.follower().await;
@@ -518,11 +519,11 @@ async fn a_write_of_unknown_outcome_is_safe_to_repeat() {
     fixture.client.delete_task("once", DeleteTask::default()).await.unwrap();
 }
 
-/// Without a token, and without a word.
+/// The connections are unauthenticated and send nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     let _machine = MACHINE.lock().await;
-    // The system allows it few files, and has it ask for most of them.
+    // The hard limit on open files is low, and the node must raise its soft limit to reach it.
     let limited = "ulimit -Sn 64 && ulimit -Hn 256 && exec \"$@\"";
     let [.., high, low] = std::process::id().to_be_bytes();
     let place = NodeNetwork {
@@ -539,14 +540,14 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
     .unwrap();
     let address = &cluster.node(NodeId(1)).api;
     let _silent: Vec<TcpStream> = (0..500).map(|_| TcpStream::connect(address).unwrap()).collect();
-    // Sooner than those are given up that say nothing.
+    // This is shorter than the timeout that closes idle connections.
     cluster.wait_ready(NodeId(1), Duration::from_secs(15)).await.unwrap();
     let client = cluster.client().unwrap();
     let snapshots = async || {
         let metrics = Exposition::new(client.metrics().await.unwrap());
         metrics.value("campanile_raft_snapshots_taken_total").unwrap()
     };
-    // For each of them a database opens files.
+    // Each snapshot makes RocksDB open files.
     let before = snapshots().await;
     client.create_namespace("meanwhile").await.unwrap();
     let another = async {

@@ -1,5 +1,5 @@
-//! The README's first command, with the binary of this build: three processes, the leader killed half way, and an exit
-//! status that says whether every occurrence fired exactly once.
+//! Runs `campanile demo`, the README's first command. It starts three nodes and kills the leader, and its exit status
+//! tells whether every occurrence fired exactly once.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The `campanile` binary, run as its users run it.
+//! End-to-end tests of the `campanile` binary.
 
 mod commands;
 mod crash;

@@ -1,4 +1,4 @@
-//! The real binary, without a cluster: offline commands, the configuration, and how errors are told.
+//! Tests of the binary without a cluster: offline commands, configuration and error messages.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
-/// The binary with none of the caller's own settings.
+/// Returns a command for the binary, without the developer's `CAMPANILE_*` variables.
 fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_campanile"));
     command.args(args).stdin(Stdio::null());
@@ -41,7 +41,8 @@ fn succeeds_json(args: &[&str]) -> Value {
     serde_json::from_str(&succeeds(args)).unwrap()
 }
 
-/// Fails with this status and says this on standard error, and nothing on standard output.
+/// Asserts that the command exits with `status`, prints each expected text to standard error, and prints nothing to
+/// standard output.
 #[track_caller]
 fn fails(args: &[&str], status: i32, expected: &[&str]) {
     let output = run(args);
@@ -71,7 +72,7 @@ fn init_configures_an_additional_node_to_join() {
         settings.contains("join = true")
     };
     assert_eq!(["node-1", "node-2"].map(joins), [false, true]);
-    // As if it had broken off: those that are missing form the cluster, too.
+    // After an interrupted `init`, the missing nodes still bootstrap the cluster instead of joining it.
     for missing in [&["node-1", "node-2"][..], &["node-2"]] {
         missing.iter().for_each(|node| std::fs::remove_dir_all(directory.path().join(node)).unwrap());
         init("1=node-1:7801,2=10.0.0.2:7801");
@@ -92,7 +93,7 @@ fn interrupted_init_reuses_the_ca_key_and_token() {
     init();
     let before = files();
     std::fs::remove_dir_all(directory.path().join("node-1")).unwrap();
-    // Each is written after the file that it goes with.
+    // `init` writes these after `ca.key` and `admin.token`, so an interruption can leave them missing.
     ["ca.pem", "tokens.toml"].iter().for_each(|name| std::fs::remove_file(directory.path().join(name)).unwrap());
     assert!(init().contains("node-1"));
     assert_eq!(files(), before);
@@ -230,7 +231,7 @@ fn help_names_every_command_and_the_exit_statuses() {
 
 #[test]
 fn a_node_that_cannot_be_reached_exits_with_3() {
-    // Bound and dropped: nobody listens there.
+    // The listener is dropped at once, so nothing listens on the port.
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let endpoint = format!("http://127.0.0.1:{port}");
     for args in [&["task", "list"][..], &["cluster", "status"], &["task", "trigger", "a"], &["task", "delete", "a"]] {
@@ -240,7 +241,7 @@ fn a_node_that_cannot_be_reached_exits_with_3() {
 
 #[test]
 fn a_write_whose_response_is_lost_exits_with_4() {
-    // Reads a request and hangs up.
+    // This fake node reads a request and closes the connection.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let node = std::thread::spawn(move || {
@@ -306,7 +307,7 @@ fn a_crontab_is_checked_without_a_cluster() {
     assert!(lines.iter().any(|line| line["name"] == "nightly-report"));
     assert!(succeeds(&dry_run).contains("nightly-report"));
 
-    // Each name draws a minute of its own.
+    // A random range such as `0~59` picks a value for each task name.
     let dir = tempfile::tempdir().unwrap();
     let random = ["a", "b", "c"].map(|name| format!("# name: {name}\n0~59 0~23 * * * http://127.0.0.1:9000/\n"));
     let random = write(&dir, "drawn", &random.concat());
@@ -361,7 +362,7 @@ fn definitions_come_from_standard_input_too() {
         child.stdin.take().unwrap().write_all(definition.as_bytes()).unwrap();
         child.wait_with_output().unwrap()
     };
-    // Understood, and so the cluster is asked.
+    // Exit status 3 shows that the definition was parsed, and the request was attempted.
     let output = send(r#"{"schedules": [{"every": "1m"}], "target": {"http": {"url": "http://127.0.0.1:9/"}}}"#);
     assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
     let output = send(r#"{"shedules": []}"#);

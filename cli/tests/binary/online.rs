@@ -1,4 +1,4 @@
-//! The real binary against a scripted API: what it asks, in which order, and what it makes of the answers.
+//! Tests of the binary against a scripted API: which requests it sends, in which order, and what it prints.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-/// Answers each request with the next of its script and remembers them. One connection a request.
+/// A mock API that answers each request with the next scripted response, and records the requests. It serves one
+/// request per connection.
 struct MockApi {
     endpoint: String,
     requests: Arc<Mutex<Vec<Request>>>,
@@ -35,7 +36,7 @@ impl MockApi {
                 let request = read_request(&mut socket);
                 recorded.lock().unwrap().push(request);
                 let (status, body) = script.pop_front().unwrap_or((500, json!("the script has ended")));
-                // A text is the answer as it is.
+                // A JSON string is sent as the raw body.
                 let body = body.as_str().map_or_else(|| body.to_string(), str::to_owned);
                 let length = body.len();
                 write!(socket, "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}")
@@ -84,7 +85,7 @@ fn read_request(socket: &mut TcpStream) -> Request {
     let line = line.trim().trim_end_matches(" HTTP/1.1").to_owned();
     let values = serde_json::Deserializer::from_slice(&body).into_iter();
     let mut values: Vec<Value> = values.map_while(Result::ok).collect();
-    // Of several lines, all of them.
+    // A body of several JSON lines becomes an array.
     let body = if values.len() > 1 { values.into() } else { values.pop().unwrap_or_default() };
     Request { line, headers, body }
 }
@@ -102,7 +103,7 @@ fn task_view(name: &str, version: u32) -> Value {
     })
 }
 
-/// The same of a task that has come from a crontab called `crontab`.
+/// Returns the view of a task that was imported from a crontab named `crontab`.
 fn imported(name: &str, version: u32) -> Value {
     let mut view = task_view(name, version);
     view["labels"] = json!({"crontab": "crontab"});
@@ -138,7 +139,7 @@ fn create_posts_the_definition_with_an_idempotency_key() {
     assert_eq!((&request.body["name"], &request.body["schedules"]), (&json!("a"), &json!([{"every": "1m"}])));
 }
 
-/// The line of a batch's answer about a task that was created.
+/// Returns the item of a batch response for a created task.
 fn created_item(line: usize, name: &str) -> Value {
     json!({"line": line, "status": 201, "task": written(name, "created")})
 }
@@ -164,13 +165,13 @@ fn create_accepts_the_output_of_task_list() {
     let requests = api.requests();
     assert_eq!(requests[0].line, "POST /v1/namespaces/default/tasks:batch");
     assert_eq!([0, 1, 2].map(|line| requests[0].body[line]["name"].clone()), ["a", "b", "c"]);
-    // What was only too much for now is sent again, with all that was made.
+    // After a transient error, the whole batch is resent with the same key.
     let key = |index: usize| {
         let mut headers = requests[index].headers.lines();
         headers.find(|header| header.starts_with("idempotency-key: cli-")).unwrap().to_owned()
     };
     assert_eq!((requests.len(), &requests[0].body, key(0)), (2, &requests[1].body, key(1)));
-    // Each part of the list has a key of its own, made of this one.
+    // Each batch has its own key, derived from the key in the hint.
     let (_, hinted_key) = printed.split_once("--idempotency-key ").expect("how to send the rest");
     assert_eq!(key(0), format!("idempotency-key: {}-0", hinted_key.trim()));
 }
@@ -467,11 +468,11 @@ fn import_creates_updates_skips_and_prunes() {
     assert_eq!(requests.len(), 8);
     assert!(requests[5].headers.contains("if-none-match: *"));
     assert!(requests[6].headers.contains("if-match: \"5\""));
-    // What a crontab cannot say is kept.
+    // Fields that a crontab cannot express are kept.
     assert_eq!((&requests[6].body["payload"], &requests[6].body["priority"]), (&json!({"kept": true}), &json!(3)));
     assert_eq!(requests[6].body["schedules"][0]["cron"], "0 * * * *");
 
-    // The next time only one line is left.
+    // In the next import, only one line is left.
     std::fs::write(&file, "# name: same\n* * * * * GET http://127.0.0.1:9000/a\n").unwrap();
     let page = json!({"items": [imported("same", 1), imported("gone", 1)]});
     let answers = || vec![(200, imported("same", 1)), (200, page.clone()), (200, written("gone", "deleted"))];
@@ -508,7 +509,7 @@ fn import_dry_run_reports_changes_and_writes_nothing() {
         assert_eq!(json!(results), json!(["would_create", "unchanged", "would_update", gone]));
         assert!(api.request_lines().iter().all(|line| line.starts_with("GET ")), "{:?}", api.request_lines());
     }
-    // A name that another task has is refused as the import would refuse it.
+    // A dry run reports a name conflict just as a real import does.
     let mut answers = existing();
     answers[1] = (200, task_view("same", 1));
     let output = MockApi::start(answers).run(&dry_run);
@@ -516,7 +517,7 @@ fn import_dry_run_reports_changes_and_writes_nothing() {
     assert!(output.status.code() == Some(1) && printed.contains("task_exists"), "{printed}");
 }
 
-/// One with three tasks.
+/// Returns the view of a namespace with three tasks.
 fn namespace(quota: Value) -> Value {
     json!({"name": "default", "state": "active", "tasks": 3, "live_runs": 0, "idempotency_keys": 0, "quota": quota})
 }
@@ -544,7 +545,7 @@ fn import_over_quota_writes_nothing() {
     }
 }
 
-/// A task that an import has made of a command.
+/// Returns the view of an imported task that runs a command.
 fn imported_command(exec: Value) -> Value {
     let mut task = imported("job", 1);
     task["target"] = json!({ "exec": exec });
@@ -662,7 +663,7 @@ fn crontabs_with_the_same_file_name_or_piped_stay_distinct() {
         std::fs::write(&file, "").unwrap();
         file.to_str().unwrap().to_owned()
     });
-    // Which tasks a `--prune` would delete.
+    // The list request shows which tasks `--prune` would delete.
     let requests_of = |args: &[&str]| {
         let api = MockApi::start(vec![(200, json!({"items": []}))]);
         api.succeeds(&[&["import", "crontab", "--prune"][..], args].concat());
@@ -764,7 +765,7 @@ fn paused_task_shows_no_next_time() {
     assert_eq!(text, "paused a (t65536), version 1, paused, fires again when it is resumed\n");
 }
 
-/// A cluster that nobody leads, of nodes with these API addresses.
+/// Returns the status of a leaderless cluster whose nodes have these API addresses.
 fn leaderless(apis: impl IntoIterator<Item = String>) -> Value {
     let nodes = (1..).zip(apis).map(|(id, api)| {
         json!({"id": id, "role": "follower", "api": api, "peer": "p:1", "lag": null, "clock_skew_ms": null, "up": false,
@@ -784,7 +785,7 @@ fn doctor_reports_an_invalid_api_address() {
 
 #[test]
 fn doctor_queries_unresponsive_nodes_concurrently() {
-    // They take connections, and say nothing.
+    // These listeners accept connections and never respond.
     let silent = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let cluster = leaderless(silent.each_ref().map(|listener| listener.local_addr().unwrap().to_string()));
     let began = std::time::Instant::now();

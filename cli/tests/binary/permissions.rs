@@ -1,5 +1,6 @@
-//! What each command takes, found out by trying: somebody who may do nothing runs it, is told which right is missing, gets that one, and
-//! runs it again until nothing is missing. `docs/reference/access.md` has what came of it. UPDATE_DOCS=1 writes it.
+//! Finds by experiment which permissions each command needs. A caller without permissions runs the command, is granted
+//! the permission that the error names, and retries until none is missing. The result must match the table in the
+//! access reference; `UPDATE_DOCS=1` rewrites that table.
 #![cfg(target_os = "linux")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +16,10 @@ use campanile_model::{Grant, ROLES, Right, built_in_role};
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 const ROLE: &str = "tries";
-/// What is followed never ends by itself.
+/// The timeout of one command, in seconds. `run follow` never ends by itself.
 const TIMEOUT_SECS: &str = "5";
 
-/// Every command that asks a cluster, as somebody would call it. What it is about need not be there.
+/// Every command that calls a cluster, with sample arguments. The resources that they name need not exist.
 const COMMANDS: &[(&str, &str)] = &[
     ("task create", "a --url http://127.0.0.1:9/"),
     ("task get", "a"),
@@ -81,10 +82,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ("import crontab", "- --source a"),
 ];
 
-/// Those that ask none.
+/// The commands that call no cluster.
 const OFFLINE: [&str; 8] = ["serve", "init", "dev", "demo", "bench", "next", "runner", "completions"];
 
-/// What a command says to somebody who shows this token.
+/// Runs a command with this token, and returns everything that it printed.
 fn run_as(url: &str, (ca, token): (&str, &str), command: &str, args: &str) -> String {
     let mut process = Command::new("timeout");
     process.args([TIMEOUT_SECS, CAMPANILE]).args(command.split(' ')).args(args.split_whitespace());
@@ -94,13 +95,13 @@ fn run_as(url: &str, (ca, token): (&str, &str), command: &str, args: &str) -> St
         ("CAMPANILE_TOKEN", token),
     ]);
     let mut child = process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // Some do not read it.
+    // Some commands do not read standard input.
     let _ = child.stdin.take().unwrap().write_all(b"0 0 * * * http://127.0.0.1:9/\n");
     let output = child.wait_with_output().unwrap();
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// The right that is missing, if one is.
+/// Returns the missing permission that a command's output names, if any.
 fn missing_permission(output: &str) -> Option<Right> {
     let (_, rest) = output.split_once("this takes the right ")?;
     let name = rest.split_whitespace().next()?;
@@ -159,7 +160,8 @@ async fn reference_lists_the_permissions_of_each_command() {
     let (admin, url) = (cluster.client().unwrap(), cluster.urls().remove(0));
     admin.put_role(ROLE, &PutRole { rights: Vec::new() }).await.unwrap();
     let grant = |role: &str| Grant { role: role.into(), ..Grant::default() };
-    // With a queue that nobody has, so that namespaces are some business of his: of others he would not be told what is missing.
+    // The grant on an unused queue gives the caller some access to namespaces. Without any, the error would not name
+    // the missing permission.
     let grants = vec![grant(ROLE), Grant { queues: vec!["nobody".into()], ..grant("worker") }];
     let create = CreateToken { name: "tries".into(), grants, expires_in: None };
     let token = admin.create_token(&create).await.unwrap().secret;

@@ -1,4 +1,4 @@
-//! A cluster of real processes with tokens and TLS, set up by `campanile init`.
+//! Tests of real clusters with authentication and TLS, set up by `campanile init`.
 #![cfg(target_os = "linux")]
 
 use std::io::Write;
@@ -14,10 +14,10 @@ use serde_json::Value;
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Nodes look at their files each second, and there is no other sign of it.
+/// How long to wait for nodes to reload their files. They poll every second, and the API does not show a reload.
 const RELOAD_WAIT: Duration = Duration::from_secs(3);
 
-/// The program with no variables but these.
+/// Runs the binary with only these client variables set.
 fn call(variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(CAMPANILE);
     for name in ["ENDPOINT", "NAMESPACE", "TOKEN", "CA", "REASON"] {
@@ -30,7 +30,7 @@ fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// Triggers a task, and answers its run.
+/// Triggers a task, and returns the id of its run.
 fn trigger(variables: &[(&str, &str)], task: &str) -> String {
     let triggered = call(variables, &["task", "trigger", task, "--json"]);
     let response: Value =
@@ -38,7 +38,7 @@ fn trigger(variables: &[(&str, &str)], task: &str) -> String {
     response["run"].as_str().unwrap().to_owned()
 }
 
-/// Waits until a run is in this state, and answers what is said of it then.
+/// Waits until a run is in `state`, and returns the output of `run get`.
 async fn wait_for_state(variables: &[(&str, &str)], run: &str, state: &str) -> String {
     let waits = async {
         loop {
@@ -53,7 +53,7 @@ async fn wait_for_state(variables: &[(&str, &str)], run: &str, state: &str) -> S
     waited.unwrap_or_else(|_| panic!("not {state}: {}", output_text(&call(variables, &["run", "get", run]))))
 }
 
-/// Files of the nodes in which a text is to be read.
+/// Returns the files under `directory` that contain `text`.
 fn files_containing(text: &str, directory: &Path) -> String {
     let found = Command::new("grep").args(["-rlaF", text]).arg(directory).output().unwrap();
     String::from_utf8(found.stdout).unwrap()
@@ -98,7 +98,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     let denied = call(&as_ci, &["task", "create", "x", "--exec", "/bin/echo"]);
     assert!(output_text(&denied).contains("this takes the right exec"), "{}", output_text(&denied));
 
-    // What a command prints is fetched from the node that ran it, whichever is asked.
+    // Any node serves a command's output, by fetching it from the node that ran the command.
     let created = call(&as_admin, &["task", "create", "greet", "--exec", "/bin/echo", "--arg", "hello"]);
     assert!(created.status.success(), "{}", output_text(&created));
     let run = trigger(&as_ci, "greet");
@@ -120,7 +120,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     let audit = output_text(&call(&as_admin, &["audit", "--to", "greet", "--export"]));
     assert!(audit.lines().count() > 1 && audit.lines().all(|line| line.contains("\"request\":\"cli-")), "{audit}");
 
-    // A node with another cluster's certificate is none, until it has its own again.
+    // A node with another cluster's certificate is rejected until it has a valid one again.
     let third = NodeId(3);
     let node_dir = keys.join("node-3");
     let init = |directory: &Path| {
@@ -139,7 +139,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     assert!(cluster.wait_ready(third, Duration::from_secs(3)).await.is_err(), "nobody vouches for it");
     let logs: String = [1, 2].map(|id| std::fs::read_to_string(&cluster.node(NodeId(id)).log).unwrap()).concat();
     assert!(logs.contains("did not prove that it is a node of this cluster"), "{logs}");
-    // Whose certificate it was, both sides say, and by which CA.
+    // Both sides log the certificate's subject and issuer.
     let third_log = std::fs::read_to_string(&cluster.node(third).log).unwrap();
     for (side, logs) in [("the others", &logs), ("the third", &third_log)] {
         for expected in ["that is of another cluster, or its CA is missing", "CN=node-", "CN=Campanile cluster CA"] {
@@ -159,7 +159,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
-    // Nodes say all that they can.
+    // Log at trace level, to catch any leak into the logs.
     let serve_args = ["--exec-allow=/bin/*", "--log=trace", "--snapshot-interval=1s"].map(str::to_owned).into();
     let options = ClusterOptions { serve_args, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
@@ -198,7 +198,7 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     let denied = wait_for_state(&as_admin, &trigger(&as_admin, "signed"), "failed").await;
     assert!(denied.contains("where webhooks may not go"), "{denied}");
 
-    // All of it is in files of the databases when each node has taken two more snapshots: one may have begun before.
+    // After two more snapshots on each node, all data is in the database files. The first may have started too early.
     let client_of =
         |url: &String| Client::builder([url.as_str()]).ca(ca_text.as_str()).token(&admin).unwrap().build().unwrap();
     let nodes: Vec<Client> = urls.iter().map(client_of).collect();
@@ -216,7 +216,7 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
             if snapshots().await.iter().zip(&before).all(|(now, before)| *now >= before + 2.0) {
                 break;
             }
-            // There is none where nothing was written.
+            // A node takes no snapshot unless something was written.
             nodes[0].create_namespace(&format!("after-{round}")).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -230,11 +230,11 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     assert_eq!(Path::new(found.trim()), token, "nor is the token that came with each request");
 }
 
-/// Files of each node, put in place of those that it has.
+/// Replaces files in a node's directory.
 fn replace_files(keys: &Path, node: NodeId, files: &[(&str, &[u8])]) {
     for (name, content) in files {
         let node_dir = keys.join(format!("node-{node}"));
-        // As a whole: a node reads its files at any moment.
+        // Replace atomically, because the node may read the file at any moment.
         std::fs::write(node_dir.join("new"), content).unwrap();
         std::fs::rename(node_dir.join("new"), node_dir.join(name)).unwrap();
     }
@@ -257,7 +257,7 @@ async fn ca_can_be_rotated_without_downtime() {
     let (old_ca, new_ca) = (read(keys.join("ca.pem")), read(new.path().join("ca.pem")));
     let both = [&old_ca[..], &new_ca[..]].concat();
 
-    // Callers believe both from here on, as the nodes do.
+    // From here on, clients trust both CAs, as the nodes do.
     let (ca, token) = (String::from_utf8(both.clone()).unwrap(), read(keys.join("admin.token")));
     let token = String::from_utf8(token).unwrap();
     let client_of =
@@ -297,7 +297,7 @@ async fn ca_can_be_rotated_without_downtime() {
         replace_files(&keys, node, &[("ca.pem", &new_ca)]);
     }
     tokio::time::sleep(RELOAD_WAIT).await;
-    // Those that begin anew have nothing but the new ones.
+    // A restarted node has only the new CA and certificate.
     for node in nodes {
         cluster.kill9(node).unwrap();
         cluster.spawn(node).unwrap();

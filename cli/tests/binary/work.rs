@@ -1,4 +1,4 @@
-//! A queue from end to end: the real binary gives a real node a task for workers, and a worker does it through the SDK.
+//! An end-to-end test of a queue: the binary creates a task on a real node, and a worker executes it through the SDK.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, CompleteRequest, 
 use campanile_model::{Json, Ratio};
 use serde_json::{Value, json};
 
-/// What the command line prints about a cluster.
+/// Runs the binary against these endpoints.
 struct Cli(String);
 
 impl Cli {
@@ -29,7 +29,7 @@ impl Cli {
         serde_json::from_str(&self.text(&[args, &["--json"]].concat())).unwrap()
     }
 
-    /// All of it is in what is printed.
+    /// Asserts that the command's output contains all of `texts`.
     #[track_caller]
     fn assert_prints(&self, args: &[&str], texts: &[&str]) {
         let printed = self.text(args);

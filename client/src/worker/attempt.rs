@@ -1,6 +1,6 @@
-//! One attempt at a run: its handler at work, in a task of its own, for as long as the run is the worker's.
+//! Runs the handler of one attempt in its own tokio task, for as long as the worker holds the lease.
 //!
-//! A handler may panic, hang, or go on for ever. None of that may reach the worker, or outlive the lease.
+//! A handler may panic, hang or never end. None of that may affect the worker or outlive the lease.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -15,13 +15,13 @@ use super::job::JobError;
 use super::lease::Lease;
 
 pub(super) type Outcome = std::result::Result<Option<Json>, JobError>;
-/// A handler at work.
+/// The future of a running handler.
 pub(super) type HandlerFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// A handler has ended; without an outcome, because it was dropped.
+/// A handler that has ended. The outcome is `None` if the handler was dropped.
 pub(super) type HandlerExit = (Held, Option<Outcome>);
 
-/// Lets a handler work until it ends, is to be dropped, or the worker is gone.
+/// Drives a handler until it ends, its lease requires dropping it, or the worker is gone. Then reports the exit.
 pub(super) async fn run_handler(
     held: Held,
     mut work: HandlerFuture,
@@ -29,16 +29,16 @@ pub(super) async fn run_handler(
     exits: mpsc::Sender<HandlerExit>,
 ) {
     let outcome = drive_handler(&mut work, lease).await;
-    // Its place is free when nothing of it is left. That what it had can panic, too, is nobody's concern any more.
+    // Drop the handler before its slot is freed. Its destructors may panic too, which no longer matters.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(work)));
     let _ = exits.send((held, outcome)).await;
 }
 
 async fn drive_handler(work: &mut HandlerFuture, mut lease: watch::Receiver<Lease>) -> Option<Outcome> {
     let current_lease = lease.clone();
-    // Caught here and not where the task is joined: in the simulator a task that panics takes all others with it.
+    // Catch panics here instead of at the join: in the simulator, a panicking task aborts all other tasks.
     let mut outcome = std::future::poll_fn(|cx| {
-        // When the process has stood still, what the handler waits for may be there before the timer has rung.
+        // After the process was suspended, the handler may wake before the lease timer fires.
         if current_lease.borrow().drop_at() <= Instant::now() {
             return Poll::Pending;
         }
@@ -81,7 +81,7 @@ mod tests {
             cx.waker().wake_by_ref();
             Poll::Pending
         }));
-        // In a task of its own: that goes on before anybody looks at timers.
+        // Use a separate task, which the runtime polls again before it checks timers.
         let ended = tokio::spawn(async move { drive_handler(&mut work, lease).await }).await.unwrap();
         assert!(ended.is_none() && !resumed.load(Ordering::SeqCst));
     }

@@ -1,8 +1,8 @@
-//! Takes runs: a claim, and the first beat for what it brings.
+//! Claims runs, and confirms them with a first heartbeat.
 //!
-//! Until that beat is answered nobody knows whose the runs are: the claim may have waited long for them, and the
-//! cluster takes back what is not confirmed in time. So no handler may see a run before. It costs one more round trip,
-//! and in return an attempt that is not counted has never begun.
+//! No handler may see a run before that heartbeat succeeds. Until then the worker cannot know that it holds the run:
+//! the claim may have waited a long time, and the cluster takes back runs that are not confirmed in time. This costs
+//! one more round trip, and guarantees that an attempt that is not counted never started.
 
 use std::time::Duration;
 
@@ -16,23 +16,23 @@ use super::lease::Lease;
 use crate::client::Client;
 use crate::error::Result;
 
-/// Between two beats for the same runs, if the first one fails.
+/// The delay before a failed heartbeat is retried.
 pub(super) const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// What a claim has brought.
+/// The result of a claim and its first heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct ConfirmedClaim {
-    /// The worker's own for certain.
+    /// Runs whose leases the heartbeat confirmed.
     pub runs: Vec<(ClaimedRun, Lease)>,
-    /// Not the worker's any more.
+    /// Runs claimed earlier that have since been cancelled.
     pub cancelled: Vec<Held>,
     pub order: WorkerOrder,
-    /// Queues that it does not serve.
+    /// Queues that the cluster rejected.
     pub refused: Vec<RefusedQueue>,
 }
 
-/// Waits for runs, until the worker is to drain. After an error the same request has to be made again: it may have
-/// runs.
+/// Waits for runs and confirms them. Returns without runs if the worker starts to drain during the wait. After an
+/// error, the caller must repeat the same request, because the cluster may have assigned runs to it.
 pub(super) async fn claim_and_confirm(
     client: Client,
     request: ClaimRequest,
@@ -41,7 +41,7 @@ pub(super) async fn claim_and_confirm(
 ) -> Result<ConfirmedClaim> {
     let claimed = tokio::select! {
         biased;
-        // What the cluster gives to nobody goes back by itself.
+        // If the abandoned claim gets runs, the cluster takes them back when they are not confirmed.
         () = drain_requested(drain) => return Ok(ConfirmedClaim::default()),
         claimed = client.claim(&request) => claimed?,
     };
@@ -58,7 +58,7 @@ pub(super) async fn claim_and_confirm(
     let heartbeat = BeatRequest { worker: request.worker, runs: claimed.runs.iter().map(item).collect() };
     loop {
         let sent_at = Instant::now();
-        // Three silent nodes may be asked before the runs go back.
+        // Leave time for three unresponsive nodes before the cluster takes the runs back.
         match client.heartbeat_within(&heartbeat, claimed.beat_within.to_std() / 3).await {
             Ok(response) => {
                 let runs = claimed.runs.into_iter().zip(response.runs).filter_map(|(run, item_result)| {
@@ -68,7 +68,7 @@ pub(super) async fn claim_and_confirm(
                 return Ok(ConfirmedClaim { runs: runs.collect(), ..confirmed });
             }
             Err(error) if sent_at >= give_up_at => return Err(error),
-            // It may have made them the worker's, without an answer.
+            // The heartbeat may have confirmed the runs although its response was lost, so keep trying.
             Err(error) => on_error(&error),
         }
         tokio::time::sleep(HEARTBEAT_RETRY_DELAY).await;

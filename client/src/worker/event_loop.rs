@@ -1,8 +1,8 @@
-//! The worker at work: one loop that claims, beats and tells how runs ended, with at most one call of each kind on its
-//! way.
+//! The worker's event loop: it claims runs, sends heartbeats and reports completions, with at most one call of each
+//! kind in flight.
 //!
-//! It must never wait for anything but all of them at once: while a claim waits for runs, and while no node answers a
-//! completion, the leases of the other runs are renewed. Handlers run in tasks of their own ([`super::attempt`]).
+//! The loop must never block on a single call: leases are renewed while a claim waits for runs and while a completion
+//! gets no response. Handlers run in their own tasks ([`super::attempt`]).
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -25,46 +25,47 @@ use super::job::{Job, JobError, PendingUpdate};
 use super::lease::Lease;
 use crate::error::{Error, ErrorKind, Result};
 
-/// How long a claim waits for runs.
+/// How long a claim long-polls for runs.
 const CLAIM_WAIT: Millis = Millis::from_secs(20);
-/// After a call that failed, beside the client's own back-off; and between two claims that bring nothing.
+/// The delay after a failed call (on top of the client's own back-off), and the minimum interval between empty claims.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Completions of one call.
+/// The maximum number of completions in one call.
 const MAX_COMPLETION_BATCH: usize = 250;
-/// Bytes of checkpoints or outputs in one call. The rest of the largest body is for what goes with them.
+/// The maximum bytes of checkpoints or outputs in one call. The other half of the body limit is for the remaining
+/// fields.
 const MAX_ATTACHED_BYTES: usize = limits::BODY_BYTES / 2;
 
-/// A call on its way.
+/// A call in flight, if there is one.
 type InFlight<T> = Option<Pin<Box<dyn Future<Output = T> + Send>>>;
-/// When it was sent, what was said, and what the cluster says to that.
+/// A finished heartbeat call: when it was sent, the request, and the response.
 type HeartbeatExchange = (Instant, BeatRequest, Result<Beaten>);
 type CompletionExchange = (CompleteRequest, Result<Completed>);
 
 pub(super) struct EventLoop {
     worker: Worker,
-    /// Names the next claim, until it is answered.
+    /// The id of the next claim. It changes only after a response, so that a retried claim is idempotent.
     claim_id: ClaimIds,
-    /// Queues that the last claim was refused.
+    /// The queues that the cluster rejected in the last claim.
     refused_queues: Vec<RefusedQueue>,
     attempts: BTreeMap<Held, Attempt>,
-    /// Of handlers, with room for one of each.
+    /// Carries handler exits. Its capacity is the worker's, so a send never waits.
     exits: (mpsc::Sender<HandlerExit>, mpsc::Receiver<HandlerExit>),
-    /// Rings when a handler has left something for the next attempt.
+    /// Notified when a handler saves a checkpoint.
     checkpoint_saved: Arc<Notify>,
     claim_call: InFlight<Result<ConfirmedClaim>>,
     heartbeat_call: InFlight<HeartbeatExchange>,
     completion_call: InFlight<CompletionExchange>,
-    /// Completions of the next call. Fewer while one among them is refused.
+    /// The maximum number of completions in the next call. Reduced while a call is rejected as too large.
     completion_batch: usize,
     claim_at: Instant,
-    /// Without runs there is nothing to beat for.
+    /// When the next heartbeat is due. `None` while there is no lease to renew, or a heartbeat is in flight.
     heartbeat_at: Option<Instant>,
     complete_at: Instant,
 }
 
-/// Names for claims that no other process has used under the worker's name.
+/// Generates claim ids that no other process has used under this worker's name.
 struct ClaimIds {
-    /// Drawn.
+    /// A random number that identifies this process.
     process: u64,
     number: u64,
 }
@@ -75,21 +76,21 @@ impl ClaimIds {
     }
 }
 
-/// A run that takes up a place: until the cluster knows how it ended, or has given it to somebody else.
+/// A run that occupies a slot, until the cluster has its result or has taken the lease away.
 struct Attempt {
     lease: watch::Sender<Lease>,
     update: Arc<PendingUpdate>,
     ownership: Ownership,
-    /// Its handler has ended, and this is what to say of it.
+    /// The result to report, once the handler has ended.
     completion: Option<CompleteRun>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ownership {
     Leased,
-    /// Ours, and to go back because the worker stops.
+    /// Still leased, but the run must return to its queue because the drain deadline has passed.
     Releasing,
-    /// The cluster has said that it is not ours.
+    /// The cluster has reported that this worker no longer holds the lease.
     Lost,
 }
 
@@ -103,7 +104,8 @@ impl Attempt {
         self.lease.send_modify(|lease| lease.cancel(Instant::now()));
     }
 
-    /// What can be told: a checkpoint has to arrive before the end, after which it would be refused.
+    /// Returns the completion if it can be sent now. Unless the run succeeded, a pending checkpoint must be sent first,
+    /// because the cluster rejects it after the completion.
     fn ready_completion(&self) -> Option<&CompleteRun> {
         self.completion
             .as_ref()
@@ -147,7 +149,7 @@ impl EventLoop {
                 return;
             }
             let wakes = [Some(self.claim_at), self.heartbeat_at, Some(self.complete_at), drain_until];
-            // What is past has been looked at just now.
+            // Deadlines in the past were handled above.
             let wake_at = wakes.into_iter().flatten().filter(|at| *at > now).min();
             tokio::select! {
                 biased;
@@ -162,7 +164,7 @@ impl EventLoop {
         }
     }
 
-    /// Asks for as many runs as there are free places, if there are any.
+    /// Starts a claim for as many runs as there are free slots, if there are any.
     fn start_claim(&mut self, now: Instant, is_draining: bool) {
         let free = self.worker.capacity().saturating_sub(self.attempts.len() as u32);
         if self.claim_call.is_some() || free == 0 || is_draining || now < self.claim_at {
@@ -190,7 +192,7 @@ impl EventLoop {
         }
         self.refused_queues = refused;
         if order == WorkerOrder::Drain {
-            // Nobody is in a hurry, and the caller that asked first has said how long it may take.
+            // A drain ordered by an operator has no deadline of its own. Keep the deadline of an earlier local drain.
             let until = now + limits::WORK_TIMEOUT_MAX.to_std();
             self.worker.drain.send_if_modified(|drain| drain.is_none().then(|| *drain = Some(until)).is_some());
         }
@@ -203,7 +205,7 @@ impl EventLoop {
         }
         self.schedule_heartbeat(now);
         if is_cancelled {
-            // A beat tells whether there is time to end them.
+            // The heartbeat response says whether the cancelled runs have a grace period.
             self.heartbeat_at = Some(now);
         }
     }
@@ -217,7 +219,7 @@ impl EventLoop {
             attempt.completion = Some(CompleteRun { result: WorkResult::Decline, ..release_completion(held) });
         } else if let Some(handler) = self.worker.handler(&run) {
             let job = Job::new(run, lease_receiver.clone(), update);
-            // Called in its task: what a handler does before it first waits may panic as well.
+            // Call the handler inside its task, because it may also panic before its first `await`.
             let work = Box::pin(async move { handler(job).await });
             tokio::spawn(run_handler(held, work, lease_receiver, self.exits.0.clone()));
         } else {
@@ -233,9 +235,9 @@ impl EventLoop {
         attempt.completion = match (attempt.ownership, outcome) {
             (Ownership::Leased, Some(outcome)) => Some(outcome_completion(held, outcome)),
             (Ownership::Releasing, Some(Ok(output))) => Some(outcome_completion(held, Ok(output))),
-            // An error is how a handler says that it has stopped when it was told to.
+            // A cancelled handler reports that it has stopped by returning an error.
             (Ownership::Releasing, _) => Some(release_completion(held)),
-            // Its lease is over: what is said of it now would be refused.
+            // The lease is gone, so the cluster would reject a completion.
             (Ownership::Leased, None) | (Ownership::Lost, _) => None,
         };
         if attempt.completion.is_none() {
@@ -243,13 +245,13 @@ impl EventLoop {
         }
     }
 
-    /// One sign of life, for all runs that the worker has.
+    /// Starts one heartbeat for all leased runs, if one is due.
     fn start_heartbeat(&mut self, now: Instant) {
         if self.heartbeat_call.is_some() || self.heartbeat_at.is_none_or(|at| now < at) {
             return;
         }
         let leased = self.attempts.iter().filter(|(_, attempt)| attempt.ownership != Ownership::Lost);
-        // The cluster may have granted less than the worker asked for.
+        // The cluster may have granted shorter leases than the worker requested.
         let default_timeout = self.worker.claim.lease.to_std() / 6;
         let limit = leased
             .clone()
@@ -277,7 +279,7 @@ impl EventLoop {
                 self.drop_expired_completions(now);
                 self.heartbeat_at = Some(now + HEARTBEAT_RETRY_DELAY);
                 if error.is_too_large() {
-                    // Better without a checkpoint than without the run.
+                    // Losing a checkpoint is better than losing the run.
                     request.runs.iter().for_each(|item| self.forget_checkpoint(item));
                 }
                 return (self.worker.on_error)(&error);
@@ -291,7 +293,7 @@ impl EventLoop {
                 (self.worker.on_error)(&refused);
             }
             if item_result.state == Holding::Refused {
-                // Nothing was renewed: the lease goes on to its end.
+                // The lease was not renewed, and keeps its current expiry.
                 continue;
             }
             let held = Held { run: item.run, token: item.token };
@@ -313,7 +315,7 @@ impl EventLoop {
         }
     }
 
-    /// It need not be sent again.
+    /// Stops resending the checkpoint in this heartbeat item.
     fn forget_checkpoint(&self, BeatRun { run, token, checkpoint, .. }: &BeatRun) {
         let attempt = self.attempts.get(&Held { run: *run, token: *token });
         if let (Some(attempt), Some(checkpoint)) = (attempt, checkpoint) {
@@ -326,18 +328,19 @@ impl EventLoop {
         self.heartbeat_at = leased.map(|attempt| attempt.heartbeat_at(now)).min();
     }
 
-    /// The cluster says that a run is not the worker's any more.
+    /// Handles the cluster's report that this worker no longer holds a run.
     fn on_lease_lost(&mut self, held: Held) {
         let Some(attempt) = self.attempts.get_mut(&held) else { return };
         if attempt.completion.is_some() {
-            // Its end has been taken in, or comes too late.
+            // The completion has already been accepted, or would come too late.
             self.attempts.remove(&held);
         } else {
             attempt.stop(Ownership::Lost);
         }
     }
 
-    /// Tells how runs ended. It is said again until it is answered, for as long as the leases can be renewed.
+    /// Starts a call that reports the finished runs. Completions are resent until there is a response, for as long as
+    /// their leases can be renewed.
     fn start_completion(&mut self, now: Instant) {
         if self.completion_call.is_some() || now < self.complete_at {
             return;
@@ -378,15 +381,15 @@ impl EventLoop {
         self.completion_batch = MAX_COMPLETION_BATCH;
         for (CompleteRun { run, token, result, .. }, item_result) in request.runs.into_iter().zip(completed.runs) {
             if item_result.status == 403 {
-                // The right may be known in a moment: it is said again until the lease is over.
+                // The permission may take effect in a moment, so resend until the lease expires.
                 let now = Instant::now();
                 self.complete_at = now + RETRY_DELAY;
                 self.drop_expired_completions(now);
             } else {
-                // Taken in or refused: either is the last word on the attempt.
+                // Whether accepted or rejected, the attempt is over.
                 self.attempts.remove(&Held { run, token });
             }
-            // What was to go back has gone, one way or the other.
+            // A rejected release is not an error: the worker no longer holds the run either way.
             let is_release = matches!(result, WorkResult::Release | WorkResult::Decline);
             if let Some(detail) = item_result.detail.filter(|_| !is_release) {
                 let refused = Error::new(ErrorKind::Refused, format!("how run {run} ended: {detail}"));
@@ -395,8 +398,9 @@ impl EventLoop {
         }
     }
 
-    /// Nobody takes so much. The next call is for half of them, until the one at fault is alone: it has failed,
-    /// as another attempt would do its work twice. If that is refused as well, there is nothing to say of it.
+    /// Handles a completion call that was too large. Halves the batch until the oversized completion is alone, then
+    /// reports that run as failed permanently, because another attempt would repeat its work. If that report is
+    /// rejected too, forgets the run.
     fn split_oversized_batch(&mut self, runs: &[CompleteRun], error: &Error) {
         self.complete_at = Instant::now();
         let [CompleteRun { run, token, result, .. }] = runs else {
@@ -414,12 +418,12 @@ impl EventLoop {
         }
     }
 
-    /// Ends that could not be told while the lease was the worker's.
+    /// Drops the completions that could not be delivered before their leases expired.
     fn drop_expired_completions(&mut self, now: Instant) {
         self.attempts.retain(|_, attempt| attempt.completion.is_none() || now < attempt.lease.borrow().expires_at());
     }
 
-    /// The time to drain is over: what still runs is to stop, and goes back.
+    /// Cancels the handlers that are still running at the drain deadline, so that their runs are released.
     fn release_running(&mut self) {
         let running = |attempt: &&mut Attempt| attempt.ownership == Ownership::Leased && attempt.completion.is_none();
         self.attempts.values_mut().filter(running).for_each(|attempt| attempt.stop(Ownership::Releasing));
@@ -445,7 +449,7 @@ fn outcome_completion(held: Held, outcome: Outcome) -> CompleteRun {
     }
 }
 
-/// The answer to a call, which is then no longer on its way. Without a call there is none, ever.
+/// Waits for the call in flight and clears it. Never resolves if there is none.
 async fn wait_for_call<T>(call: &mut InFlight<T>) -> T {
     let Some(in_flight) = call else { return std::future::pending().await };
     let output = in_flight.await;

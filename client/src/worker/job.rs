@@ -1,7 +1,7 @@
-//! What a handler is given, and what it gives back.
+//! A handler's input ([`Job`]) and error type ([`JobError`]).
 //!
-//! Nothing here talks to the cluster: what a handler has to say of its run waits in [`PendingUpdate`] for the worker's next
-//! beat.
+//! Nothing here calls the cluster: progress and checkpoints wait in a [`PendingUpdate`] for the worker's next
+//! heartbeat.
 
 use std::any::Any;
 use std::fmt;
@@ -18,12 +18,13 @@ use tokio::time::Instant;
 use super::lease::Lease;
 use crate::error::{Error, ErrorKind, Result};
 
-/// The cluster refuses a longer time until the next attempt.
+/// The longest retry delay that the cluster accepts.
 const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
-/// What a run leaves stands so deep in the request that takes it along: in a line, of a list, of the body.
+/// The JSON nesting levels around an output or checkpoint in a request: the body, its list and the list item.
 const ENVELOPE_LEVELS: usize = 3;
 
-/// A run that a handler is to do. Clones are the same job, for parts of the handler that run by themselves.
+/// A claimed run, as passed to a handler. Clones refer to the same job, so a handler can pass them to tasks or threads
+/// that it spawns.
 #[derive(Clone, Debug)]
 pub struct Job {
     run: Arc<ClaimedRun>,
@@ -36,93 +37,100 @@ impl Job {
         Self { run: Arc::new(run), lease, update }
     }
 
+    /// Returns the run's id.
     pub fn run(&self) -> RunId {
         self.run.run
     }
 
-    /// The attempt's fencing token. Give it to whatever the run changes: who keeps the highest one it has seen of a run
-    /// can refuse a worker that comes too late.
+    /// Returns the attempt's fencing token. Pass it to the systems that the run changes: a system that remembers the
+    /// highest token of each run can reject writes from a stale worker.
     pub fn token(&self) -> Token {
         self.run.token
     }
 
-    /// The task's name.
+    /// Returns the task's name.
     pub fn task(&self) -> &str {
         &self.run.task
     }
 
+    /// Returns the name of the queue that the run was claimed from.
     pub fn queue(&self) -> &str {
         &self.run.queue
     }
 
-    /// Counted from 1.
+    /// Returns the attempt's number, starting at 1.
     pub fn attempt(&self) -> u32 {
         self.run.attempt
     }
 
+    /// Returns the time at which the run was due.
     pub fn scheduled_at(&self) -> Timestamp {
         self.run.scheduled_at
     }
 
-    /// Names the effect that the run is to have, over all attempts: the key under which to remember that it was made.
+    /// Returns the occurrence's id, which is the same for all attempts. Use it as the idempotency key for the run's
+    /// side effects.
     pub fn occurrence(&self) -> OccurrenceId {
         self.run.occurrence
     }
 
-    /// That of the request which the run came from (W3C Trace Context), if it had one: the parent of what the handler does, and
-    /// of what it asks others for. See [`Client::with_trace`](crate::Client::with_trace).
+    /// Returns the `traceparent` (W3C Trace Context) of the request that caused the run, if it had one. Use it as the
+    /// parent of the handler's spans and outgoing calls. See [`Client::with_trace`](crate::Client::with_trace).
     pub fn traceparent(&self) -> Option<&str> {
         self.run.traceparent.as_deref()
     }
 
-    /// Which part of another run it is, if it is one.
+    /// Returns which part of its parent this run is, if it is a child run of a fan-out.
     pub fn part(&self) -> Option<Part> {
         self.run.part
     }
 
-    /// The task's payload. A task without one has `null`. As a [`Json`] it is the text that came, whatever numbers are in it.
+    /// Deserializes the task's payload, which is `null` if the task has none. Deserialize to [`Json`] to get the
+    /// original text, with its numbers unchanged.
     pub fn payload<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         serde_json::from_str(self.run.payload.as_ref().map_or("null", Json::as_str))
     }
 
-    /// What an attempt before this one has saved last.
+    /// Deserializes the last checkpoint that an earlier attempt saved, if there is one.
     pub fn checkpoint<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         self.run.checkpoint.as_ref().map(|json| serde_json::from_str(json.as_str())).transpose()
     }
 
-    /// Leaves something for the next attempt, if there has to be one. It goes to the cluster at once, without the
-    /// handler waiting for it; of several the last one stays. Fails on what is no JSON, on more than 64 KiB of it, and on
-    /// more than 124 arrays and objects in each other.
+    /// Saves a checkpoint for the next attempt, replacing any earlier one. The worker sends it to the cluster
+    /// immediately, but this method does not wait for that.
+    ///
+    /// Fails if the value cannot be serialized as JSON, is larger than 64 KiB, or is nested deeper than 124 levels.
     pub fn save_checkpoint(&self, value: &impl Serialize) -> Result<()> {
         self.update.save(to_json(value)?);
         Ok(())
     }
 
-    /// Says how much is done, from 0 to 1. It goes with the next beat.
+    /// Reports progress as a fraction from 0 to 1. It is sent with the next heartbeat.
     pub fn set_progress(&self, done: f64) {
         self.update.lock().progress = Some(Ratio((done.clamp(0.0, 1.0) * 1000.0).round() as u32));
     }
 
-    /// Waits until the handler is to stop: the run was cancelled, is not this worker's any more, or the worker shuts
-    /// down. A moment later the handler is dropped, wherever it is.
+    /// Waits until the handler should stop: the run was cancelled, the worker lost the lease, or the worker is shutting
+    /// down. Shortly afterwards, the handler's future is dropped at whichever `await` it has reached.
     pub async fn cancelled(&self) {
         let mut lease = self.lease.clone();
-        // An error says that the worker is gone, and that is a reason to stop as well.
+        // An error means that the worker is gone, which is also a reason to stop.
         let _ = lease.wait_for(Lease::is_cancelled).await;
     }
 
-    /// Whether the handler is to stop, or should have by now: for parts of it that cannot be dropped, such as a thread.
+    /// Returns whether the handler should stop, including because its lease has expired. Poll this from work that
+    /// cannot be dropped, such as a thread.
     pub fn is_cancelled(&self) -> bool {
         let lease = *self.lease.borrow();
         lease.is_cancelled() || lease.expires_at() <= Instant::now() || self.lease.has_changed().is_err()
     }
 }
 
-/// What a handler has said of its run, until the cluster knows it.
+/// The progress and checkpoint of a run, held for the next heartbeat.
 #[derive(Debug)]
 pub(super) struct PendingUpdate {
     state: Mutex<UpdateState>,
-    /// Calls the worker when there is a checkpoint for the cluster. However often handlers save one, it is one call until it is heard.
+    /// Wakes the worker when there is a checkpoint to send. Several notifications collapse into one.
     checkpoint_saved: Arc<Notify>,
 }
 
@@ -148,12 +156,13 @@ impl PendingUpdate {
         }
     }
 
-    /// Whether there is a checkpoint that the cluster does not have yet.
+    /// Returns whether there is a checkpoint that the cluster has not acknowledged.
     pub fn has_checkpoint(&self) -> bool {
         self.lock().checkpoint.is_some()
     }
 
-    /// The run's line of a beat, with its checkpoint if that is no longer than what is left of `room`.
+    /// Builds the run's heartbeat item. Includes the checkpoint only if it fits in `budget` bytes, and subtracts its
+    /// size from `budget`.
     pub fn heartbeat_item(&self, Held { run, token }: Held, budget: &mut usize) -> BeatRun {
         let state = self.lock();
         let checkpoint = state.checkpoint.clone().filter(|checkpoint| checkpoint.len() <= *budget);
@@ -161,15 +170,15 @@ impl PendingUpdate {
         BeatRun { run, token, progress: state.progress, checkpoint }
     }
 
-    /// The cluster has this checkpoint. There may be a newer one.
+    /// Stops sending this checkpoint. A newer one stays pending.
     pub fn clear_checkpoint(&self, checkpoint: &Json) {
         let mut state = self.lock();
         state.checkpoint = state.checkpoint.take().filter(|newer| newer != checkpoint);
     }
 }
 
-/// Why a run failed, and when to try it again. Every error becomes one with `?`, and is tried again as the task's
-/// policy says.
+/// A handler's failure: a message, and when to retry the run. `?` converts any error into a `JobError` that follows the
+/// task's retry policy.
 ///
 /// ```
 /// use std::time::Duration;
@@ -185,17 +194,17 @@ pub struct JobError {
 }
 
 impl JobError {
-    /// To be tried again as the task's policy says.
+    /// Creates an error that follows the task's retry policy.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), retry: RetryAsked::Auto }
     }
 
-    /// The same, not to be tried again.
+    /// Makes the failure permanent: the run is not retried.
     pub fn never(self) -> Self {
         Self { retry: RetryAsked::Never, ..self }
     }
 
-    /// The same, to be tried again after this time, a week at most, if the task's policy leaves an attempt.
+    /// Retries the run after this delay (at most a week), if the task's retry policy allows another attempt.
     pub fn after(self, pause: Duration) -> Self {
         Self { retry: RetryAsked::After(Millis::from(pause).min(MAX_RETRY_DELAY)), ..self }
     }
@@ -218,22 +227,23 @@ impl<E: std::error::Error> From<E> for JobError {
     }
 }
 
-/// What a run leaves: an output, or a checkpoint.
+/// Serializes an output or a checkpoint, and checks its size and nesting depth.
 fn to_json(value: &impl Serialize) -> Result<Json> {
     let invalid = |reason: String| Error::new(ErrorKind::InvalidRequest, reason);
     let json = Json::of(value).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
     if json.len() > limits::OUTPUT_BYTES {
         return Err(invalid(format!("it has {} bytes as JSON, the limit is {}", json.len(), limits::OUTPUT_BYTES)));
     }
-    // The cluster would refuse the line that carried it.
+    // The cluster would reject the item that carried it.
     json::check(json.as_str().as_bytes(), json::MAX_DEPTH - ENVELOPE_LEVELS)
         .map_err(|error| invalid(error.to_string()))?;
     Ok(json)
 }
 
-/// What a handler answers, as the cluster keeps it: `()` and other values that are `null` in JSON are no output.
+/// Converts a handler's return value to the run's output. `()` and other values that serialize to `null` mean no
+/// output.
 pub(super) fn to_output(value: &impl Serialize) -> std::result::Result<Option<Json>, JobError> {
-    // The work is done; another attempt would do it twice.
+    // Do not retry: the work is done, and another attempt would repeat it.
     let json = to_json(value).map_err(|error| JobError::new(format!("its output: {}", error.message())).never())?;
     Ok(Some(json).filter(|json| json.as_str() != "null"))
 }

@@ -1,27 +1,27 @@
-//! How long a run is a worker's, by the worker's own clock: when to beat, and when to let go. Pure.
+//! Lease timing on the worker's clock: when to send a heartbeat, and when to drop the handler. This module does no I/O.
 //!
-//! The cluster counts a lease from when a beat arrives, the worker from when it sent it. So the worker lets go first,
-//! however long either of them waited for the other.
+//! The cluster counts a lease from the arrival of a heartbeat, the worker from its sending. The lease therefore expires
+//! on the worker first, however long the request or response was delayed.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Beats are at least so far apart: near the end of an attempt's time a lease gets shorter with every one.
+/// Keeps heartbeats from speeding up without limit: near an attempt's timeout, each renewal grants a shorter lease.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// A beat may always take so long: there are other runs in it than the one that has hardly any time left.
+/// A heartbeat covers all of the worker's runs, so one nearly expired lease must not shorten its timeout below this.
 const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
-/// What a handler has to come to an end once it is told to stop.
+/// How long a cancelled handler has to end before it is dropped.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
-    /// When the beat was sent that renewed it.
+    /// When the heartbeat that last renewed the lease was sent.
     renewed_at: Instant,
     duration: Duration,
     /// When the handler was told to stop.
     cancelled_at: Option<Instant>,
-    /// It has all the time that the lease lasts for that.
+    /// Whether the handler has the rest of the lease to stop, instead of only `GRACE`.
     is_graceful: bool,
 }
 
@@ -41,7 +41,7 @@ impl Lease {
         self.cancelled_at.get_or_insert(now);
     }
 
-    /// The run is still the worker's, and its handler is to bring it to an end.
+    /// Tells the handler to stop, and gives it the rest of the lease to do so: the worker still holds the run.
     pub fn cancel_gracefully(&mut self, now: Instant) {
         self.is_graceful |= self.cancelled_at.is_none();
         self.cancelled_at.get_or_insert(now);
@@ -51,23 +51,24 @@ impl Lease {
         self.cancelled_at.is_some()
     }
 
-    /// When the next beat is due: two may fail before the lease ends.
+    /// Returns when the next heartbeat is due: after a third of the lease, so that two may fail before it expires.
     pub fn heartbeat_at(&self) -> Instant {
         self.renewed_at + (self.duration / 3).max(MIN_HEARTBEAT_INTERVAL)
     }
 
-    /// How long a beat for it may take: with a third of the lease gone, three silent nodes may be asked before it ends.
+    /// Returns the timeout for a heartbeat. It leaves time for three unresponsive nodes in the remaining two thirds of
+    /// the lease.
     pub fn heartbeat_timeout(&self) -> Duration {
         (self.duration / 6).max(MIN_HEARTBEAT_TIMEOUT)
     }
 
-    /// When nothing may be done for the run any more: a little before the lease ends, because timers are late and what
-    /// is dropped takes a moment to go.
+    /// Returns when all work on the run must stop. This is a little before the lease ends, because timers fire late and
+    /// dropping a handler takes time.
     pub fn expires_at(&self) -> Instant {
         self.renewed_at + self.duration - self.duration / 10
     }
 
-    /// When the handler is dropped, if it has not ended by then.
+    /// Returns when the handler is dropped if it has not ended.
     pub fn drop_at(&self) -> Instant {
         let stops_at = self.cancelled_at.filter(|_| !self.is_graceful).map(|at| at + GRACE);
         stops_at.map_or(self.expires_at(), |at| self.expires_at().min(at))

@@ -1,8 +1,8 @@
-//! The worker: claims runs from queues, has handlers do them, and keeps their leases.
+//! The worker: claims runs from queues, passes them to handlers, and renews their leases.
 //!
-//! What its parts must never do: begin a run that may be another's, go on with one whose lease is over, hold more runs
-//! than there are places, or stop because the cluster does not answer. `lease` is the arithmetic, `take` a claim,
-//! `attempt` a handler at work, `rounds` the loop that has them all.
+//! It must never start a run that another worker may hold, continue a run whose lease has expired, exceed its capacity,
+//! or stop because the cluster is unreachable. `lease` computes the timing, `claim` claims runs, `attempt` runs one
+//! handler, and `event_loop` drives them all.
 
 mod attempt;
 mod claim;
@@ -28,7 +28,7 @@ use crate::error::{Error, ErrorKind, Result};
 type Handler = Arc<dyn Fn(Job) -> attempt::HandlerFuture + Send + Sync>;
 type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 
-/// Does the runs of queues, a bounded number at one time.
+/// Claims runs from queues and passes them to handlers, up to its capacity at a time.
 ///
 /// ```no_run
 /// # async fn example(client: campanile_client::Client) -> Result<(), campanile_client::Error> {
@@ -38,32 +38,34 @@ type OnError = Arc<dyn Fn(&Error) + Send + Sync>;
 ///     .capacity(16)
 ///     .on_queue("mail", |job: Job| async move {
 ///         let address: String = job.payload()?;
-///         println!("a mail to {address}, the effect {}", job.occurrence());
+///         println!("sending an email to {address} for {}", job.occurrence());
 ///         Ok(())
 ///     })
 ///     .build()?;
 /// let handle = worker.handle();
-/// worker.run().await; // until somebody calls `handle.drain(…)`
+/// worker.run().await; // returns after `handle.drain(…)`
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// A handler runs in a task of its own. When its run is cancelled, or the lease ends because no node can be reached,
-/// the handler is dropped where it waits; see [`Job::cancelled`]. What it has spawned goes on unless it sees to it.
-/// Work that keeps a thread busy belongs in `spawn_blocking`: beats must get their turn.
+/// Each handler runs in its own tokio task. If its run is cancelled, or its lease expires because no node is reachable,
+/// the handler is dropped at its current `await`; see [`Job::cancelled`]. Tasks that it has spawned keep running unless
+/// it stops them.
+///
+/// Put blocking or CPU-heavy work in `spawn_blocking`, so that it does not delay heartbeats.
 pub struct Worker {
     client: Client,
-    /// What all its claims have in common.
+    /// The template for all of this worker's claims.
     claim: ClaimRequest,
     by_task: BTreeMap<String, Handler>,
     by_queue: BTreeMap<String, Handler>,
     on_error: OnError,
-    /// Until when handlers may go on, once the worker is to stop.
+    /// The drain deadline, set once the worker is to stop.
     drain: watch::Sender<Option<Instant>>,
 }
 
 impl Worker {
-    /// A worker of this name, which is its own: no other process may use it at the same time.
+    /// Returns a builder for a worker with this name. No other process may use the name at the same time.
     pub fn builder(client: Client, name: impl Into<String>) -> WorkerBuilder {
         let claim = ClaimRequest { capacity: Some(1), ..ClaimRequest::new(name, Vec::new()) };
         let (by_task, by_queue) = (BTreeMap::new(), BTreeMap::new());
@@ -72,13 +74,13 @@ impl Worker {
         WorkerBuilder { worker: Worker { client, claim, by_task, by_queue, on_error, drain } }
     }
 
-    /// What stops it.
+    /// Returns a handle that can stop the worker.
     pub fn handle(&self) -> WorkerHandle {
         WorkerHandle { drain: self.drain.clone() }
     }
 
-    /// Works until it has drained. Dropped before that, it drops its handlers, and their runs are tried again when
-    /// their leases have ended.
+    /// Processes runs until the worker has drained. Dropping this future earlier drops the handlers, and their runs are
+    /// retried when their leases expire.
     pub async fn run(self) {
         event_loop::EventLoop::new(self).run().await;
     }
@@ -92,33 +94,36 @@ impl Worker {
     }
 }
 
-/// Stops a [`Worker`].
+/// Stops a [`Worker`] gracefully. Created by [`Worker::handle`].
 #[derive(Clone, Debug)]
 pub struct WorkerHandle {
     drain: watch::Sender<Option<Instant>>,
 }
 
 impl WorkerHandle {
-    /// The worker claims nothing more, and its handlers have this time to end. Those that have not are told to stop and
-    /// dropped a moment later, and their runs go back to their queues without an attempt being counted; those that are
-    /// delivered at most once have failed. Then [`Worker::run`] returns. Said again, the new time counts.
+    /// Stops claiming runs, and gives the running handlers `within` to finish. [`Worker::run`] returns when the drain
+    /// is complete.
+    ///
+    /// Handlers that miss the deadline are cancelled, and dropped shortly afterwards. Their runs return to their queues
+    /// without using up an attempt, except that at-most-once runs fail. Calling `drain` again replaces the deadline.
     pub fn drain(&self, within: Duration) {
-        // No attempt takes longer.
+        // No attempt can take longer than this.
         let within = within.min(limits::WORK_TIMEOUT_MAX.to_std());
         self.drain.send_replace(Some(Instant::now() + within));
     }
 }
 
-/// Makes a [`Worker`].
+/// Builds a [`Worker`]. Created by [`Worker::builder`].
 #[must_use]
 pub struct WorkerBuilder {
     worker: Worker,
 }
 
 impl WorkerBuilder {
-    /// Claims from this queue, and does its runs with this handler, unless their task has one of its own.
+    /// Claims from this queue, and passes its runs to `handler`, unless their task has its own handler (see
+    /// [`on_task`](Self::on_task)).
     ///
-    /// What the handler answers is kept with the run as its output; `()` is none.
+    /// The handler's return value is stored as the run's output; `()` means no output.
     pub fn on_queue<F, W, T>(mut self, queue: impl Into<String>, handler: F) -> Self
     where
         F: Fn(Job) -> W + Send + Sync + 'static,
@@ -130,7 +135,7 @@ impl WorkerBuilder {
         self.queues([queue])
     }
 
-    /// Does the runs of this task with this handler. The worker has to claim from the task's queue: see
+    /// Passes the runs of this task to `handler`. The worker must also claim from the task's queue: see
     /// [`queues`](Self::queues).
     pub fn on_task<F, W, T>(mut self, task: impl Into<String>, handler: F) -> Self
     where
@@ -142,8 +147,8 @@ impl WorkerBuilder {
         self
     }
 
-    /// Claims from these queues as well. They are looked into in the order in which they were named. One that is not there
-    /// is left out, and asked for again half a minute later.
+    /// Adds queues to claim from. Queues are checked in the order in which they were added. A queue that does not exist
+    /// is skipped, and tried again about half a minute later.
     pub fn queues(mut self, queues: impl IntoIterator<Item = impl Into<String>>) -> Self {
         for queue in queues.into_iter().map(Into::into) {
             if !self.worker.claim.queues.contains(&queue) {
@@ -153,49 +158,54 @@ impl WorkerBuilder {
         self
     }
 
-    /// Runs at one time (1). The worker never claims more than it has places for.
+    /// Sets how many runs the worker processes at a time. It never claims more than it has free slots for. Default: 1.
     pub fn capacity(mut self, runs: u32) -> Self {
         self.worker.claim.capacity = Some(runs);
         self
     }
 
-    /// How long a run stays the worker's if nothing is heard of it (30 s, at most a minute). After this time another
-    /// worker gets the run of one that has died; and a worker that no node answers has to let go of its own.
+    /// Sets how long the worker keeps a run without a successful heartbeat. Default: 30 s; maximum: 1 minute.
+    ///
+    /// After this time, the runs of a crashed worker go to another worker, and a worker that cannot reach any node
+    /// drops its handlers.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.worker.claim.lease = lease.into();
         self
     }
 
-    /// Shown with the worker. It gets the runs of tasks that want it, beside those that want none.
+    /// Adds a label, which is shown with the worker. The worker gets runs of tasks whose label selector it matches, and
+    /// of tasks without a selector.
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.worker.claim.labels.insert(key.into(), value.into());
         self
     }
 
-    /// Where it runs. Shown with the worker.
+    /// Sets the zone that the worker runs in, which is shown with the worker.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.worker.claim.zone = Some(zone.into());
         self
     }
 
-    /// Of the program. Shown with the worker.
+    /// Sets the version of the worker's program, which is shown with the worker.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.worker.claim.version = Some(version.into());
         self
     }
 
-    /// Is told of calls that failed, and of runs whose end came too late. The worker goes on by itself, so this is for
-    /// a log. By default they are warnings of the crate `tracing`.
+    /// Sets a callback for failed calls and for results that the cluster rejected, for example because they came too
+    /// late. The worker recovers by itself, so the callback only needs to log. By default, errors are logged as
+    /// `tracing` warnings.
     pub fn on_error(mut self, on_error: impl Fn(&Error) + Send + Sync + 'static) -> Self {
         self.worker.on_error = Arc::new(on_error);
         self
     }
 
-    /// Fails without queues, and on a capacity or a lease that no worker can have.
+    /// Builds the worker. Fails if the number of queues, the capacity or the lease is out of range; at least one queue
+    /// is required.
     pub fn build(self) -> Result<Worker> {
         let ClaimRequest { queues, lease, .. } = &self.worker.claim;
         let (capacity, lease) = (self.worker.capacity(), *lease);
-        // The cluster takes longer ones, and cuts them to this.
+        // The cluster accepts longer leases, but shortens them to this maximum.
         let leases = limits::LEASE_MIN..=limits::WORKER_LOST_AFTER;
         let message = if queues.is_empty() || queues.len() > limits::CLAIM_QUEUES {
             format!("a worker claims from 1 to {} queues, and not {}", limits::CLAIM_QUEUES, queues.len())

@@ -1,4 +1,4 @@
-//! The client against scripted nodes: which endpoint is asked, what is repeated, and what an error says.
+//! Tests the client against scripted nodes: endpoint failover, retries and errors.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ async fn a_leaderless_node_is_skipped() {
     let client = client(&[&leaderless, &leader]).build().unwrap();
     client.trigger_task("a", None).await.unwrap();
     assert_eq!((leaderless.requests().len(), leader.requests().len()), (1, 1));
-    // The one that answered is asked first from now on.
+    // Later calls start at the node that responded.
     client.pause_task("a", None).await.unwrap();
     assert_eq!((leaderless.requests().len(), leader.requests().len()), (1, 2));
 }
@@ -228,7 +228,7 @@ async fn http_to_a_tls_node_suggests_https() {
     let endpoint = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            // As TLS refuses what is none: an alert (RFC 8446, section 6).
+            // Respond as a TLS server does to plain text: with an alert (RFC 8446, section 6).
             let _ = stream.read(&mut [0; 1024]).await;
             let _ = stream.write_all(&[21, 3, 3, 0, 2, 2, 70]).await;
         }

@@ -1,4 +1,4 @@
-//! The SDK against scripted servers.
+//! Tests the SDK against mock servers.
 
 mod calls;
 mod node;

@@ -1,4 +1,4 @@
-//! A scripted node: answers each request with the next line of its script and remembers what it was asked.
+//! A scripted mock node: it responds to each request with the next step of its script, and records the requests.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -19,9 +19,9 @@ pub enum Step {
         body: String,
         retry_after_secs: Option<u64>,
     },
-    /// The connection breaks after the request was read.
+    /// Read the request, then close the connection.
     Disconnect,
-    /// The request is read and nothing comes back.
+    /// Read the request, and never respond.
     Hang,
 }
 
@@ -84,7 +84,7 @@ impl Node {
                 let shared = shared.clone();
                 tokio::spawn(async move {
                     let service = service_fn(move |request| respond(shared.clone(), request));
-                    // A cut connection ends in an error here, which is what the script wants.
+                    // A scripted disconnect ends in an error here, as intended.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(socket), service)
                         .await;
@@ -94,7 +94,7 @@ impl Node {
         node
     }
 
-    /// An endpoint that refuses connections.
+    /// Returns an endpoint that refuses connections.
     pub async fn dead() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self { endpoint: format!("http://{}", listener.local_addr().unwrap()), shared: Arc::default() }

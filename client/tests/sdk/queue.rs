@@ -1,5 +1,5 @@
-//! A cluster as a worker sees it, in memory: one queue, and the three calls on it. Tests wait for what they expect of
-//! its state, and never for time to pass.
+//! An in-memory mock cluster with one queue, which serves claims, heartbeats and completions. Tests wait for a
+//! condition on its state, never for time to pass.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,9 +23,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What all runs came from.
+/// The `traceparent` of every run.
 pub const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-/// Longer than anything here takes on a busy machine.
+/// Longer than any test takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -33,24 +33,24 @@ pub struct State {
     pub lease: Millis,
     pub waiting: VecDeque<ClaimedRun>,
     pub leased: BTreeMap<RunId, ClaimedRun>,
-    /// What was said of runs that a worker had, in order.
+    /// The accepted completions, in order.
     pub completions: Vec<CompleteRun>,
-    /// Claims, and how many runs were leased when they came.
+    /// Each claim, with the number of runs that were leased when it arrived.
     pub claims: Vec<(ClaimRequest, usize)>,
     pub cancelled: BTreeSet<RunId>,
-    /// When the last beat came that was answered.
+    /// When the last heartbeat that got a response arrived.
     pub last_heartbeat_at: Option<Instant>,
-    /// Beats get no answer.
+    /// Whether heartbeats get no response.
     pub heartbeats_hang: bool,
-    /// So many answers to claims that bring runs are lost.
+    /// How many more responses to non-empty claims to lose.
     pub responses_to_lose: usize,
-    /// A request with this text in it is too large.
+    /// A request that contains this text is rejected as too large.
     pub too_large_marker: Option<&'static str>,
-    /// There is no such queue.
+    /// The name of a queue that does not exist.
     pub missing_queue: Option<&'static str>,
-    /// What an operator wants of the worker.
+    /// The mode that an operator has set for the worker.
     pub order: WorkerOrder,
-    /// The runs of each claim, by its id.
+    /// The runs given to each claim, by claim id.
     runs_by_claim: BTreeMap<Option<String>, Vec<RunId>>,
     tokens: u64,
 }
@@ -71,7 +71,7 @@ impl Queue {
                 let state = state.clone();
                 tokio::spawn(async move {
                     let service = service_fn(move |request| respond(state.clone(), request));
-                    // A lost answer ends the connection with an error.
+                    // A lost response ends the connection with an error.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(socket), service)
                         .await;
@@ -81,7 +81,7 @@ impl Queue {
         queue
     }
 
-    /// Without retries of its own, so that the worker's are seen.
+    /// Returns a client that does not retry, so that tests see the worker's own retries.
     pub fn client(&self) -> Client {
         Client::builder([self.endpoint.as_str()]).retries(0).build().unwrap()
     }
@@ -218,7 +218,7 @@ async fn heartbeat(state: watch::Sender<State>, request: BeatRequest) -> Result<
     Ok(json(&Beaten { runs }))
 }
 
-/// A run that failed or was released waits again.
+/// Applies completions. A run that failed, or was released or declined, returns to the queue.
 fn complete(state: &watch::Sender<State>, request: CompleteRequest) -> Completed {
     let mut runs = Vec::new();
     state.send_modify(|state| {

@@ -1,4 +1,4 @@
-//! The worker against a queue in memory: what it claims, when it lets go, and what it says of its runs.
+//! Tests the worker against an in-memory queue: claims, lease expiry, draining and completions.
 
 #[allow(dead_code, reason = "its main function")]
 #[path = "../../examples/worker.rs"]
@@ -121,7 +121,7 @@ async fn a_shortened_lease_survives_a_hung_heartbeat() {
             Ok(())
         }
     });
-    // The next one that is asked answers.
+    // After the first heartbeat times out, the next one gets a response.
     let worker = worker.on_error(move |_| given_up.send_modify(|state| state.heartbeats_hang = false)).build().unwrap();
     tokio::spawn(worker.run());
     queue.wait_until("its handler has ended", |state| !state.completions.is_empty()).await;
@@ -175,7 +175,7 @@ async fn a_run_confirmed_during_a_drain_is_declined() {
         .build()
         .unwrap();
     let (handle, running) = (worker.handle(), tokio::spawn(worker.run()));
-    // It has the run, and no answer to its first beat.
+    // The worker has claimed the run, but its first heartbeat got no response.
     has_failed.recv().await.unwrap();
     handle.drain(Duration::ZERO);
     queue.state.send_modify(|state| state.heartbeats_hang = false);
@@ -339,7 +339,7 @@ async fn a_handler_is_notified_of_cancellation() {
     let job = has_begun.recv().await.unwrap();
     assert!(!job.is_cancelled());
     queue.state.send_modify(|state| state.cancelled = [run].into());
-    // Takes the next beat along, so that nobody has to wait for it.
+    // A checkpoint triggers a heartbeat now, so the test need not wait for the next one.
     job.save_checkpoint(&1).unwrap();
     assert_eq!(has_stopped.recv().await, Some(true));
     queue.add("b");

@@ -1,33 +1,33 @@
-//! Tokens, roles and the audit.
+//! API types for tokens, roles, secrets and the audit log.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{AccessToken, AuditRow, Code, Grant, Millis, Right, Role, Secret, Timestamp, built_in_role};
 
-/// `POST /v1/tokens`.
+/// The body of `POST /v1/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// What it is called in lists and in the audit.
+    /// The token's name in lists and in the audit log.
     pub name: String,
     pub grants: Vec<Grant>,
-    /// After this it is refused.
+    /// How long the token is valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<Millis>,
 }
 
-/// The answer to it. The secret is told here, and never again.
+/// A newly created token. Only this response contains its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenCreated {
-    /// To be sent as `Authorization: Bearer cmp_…`.
+    /// Send this as `Authorization: Bearer cmp_…`.
     pub secret: String,
     #[serde(flatten)]
     pub token: TokenView,
 }
 
-/// A token, without its secret, which nobody knows but its owner.
+/// A token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenView {
@@ -37,7 +37,7 @@ pub struct TokenView {
     pub created_by: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
-    /// To within some minutes.
+    /// When the token was last used, accurate to a few minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<Timestamp>,
 }
@@ -49,21 +49,21 @@ impl TokenView {
     }
 }
 
-/// The rights of a role: a [`RoleBody`] that leaves the other settings as they are.
+/// The permissions of a role: a [`RoleBody`] that leaves the other settings unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PutRole {
     pub rights: Vec<Right>,
 }
 
-/// `PUT /v1/roles/{name}`.
+/// The body of `PUT /v1/roles/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PutRole))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RoleBody {
     pub rights: Vec<Right>,
-    /// Whether a token made by a caller with this role must expire no later than the caller. Unchanged if absent.
+    /// Whether a token created by a caller with this role must expire no later than the caller. Unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokens_expire_with_maker: Option<bool>,
 }
@@ -74,15 +74,15 @@ impl From<PutRole> for RoleBody {
     }
 }
 
-/// A role, and what those may do who have it.
+/// A role and its permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RoleView {
     pub name: String,
     pub rights: Vec<Right>,
-    /// It is there in every cluster, and stays as it is.
+    /// The role exists in every cluster and cannot be changed.
     pub built_in: bool,
-    /// A token made by a caller with this role must expire no later than the caller.
+    /// A token created by a caller with this role must expire no later than the caller.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tokens_expire_with_maker: bool,
 }
@@ -93,21 +93,21 @@ impl RoleView {
     }
 }
 
-/// Fields of a [`RoleView`] that the cluster gives; ignored when a client sends them back.
+/// The fields of a [`RoleView`] that the cluster sets. They are ignored when a client sends them back.
 pub const ROLE_READ_ONLY_FIELDS: [&str; 2] = ["name", "built_in"];
 
-/// `PUT …/secrets/{name}`.
+/// The body of `PUT …/secrets/{name}`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PutSecret))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SecretBody {
     pub value: String,
-    /// How long webhooks are signed with the old value, too: as long as receivers take to learn the new one.
+    /// How long webhooks are also signed with the old value, so that receivers have time to switch to the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_old: Option<Millis>,
-    /// The only hosts that the secret may go to, such as `api.example`, `api.example:8443` or `*.corp.example`. Empty: any
-    /// host, and commands. Unchanged if absent.
+    /// The only hosts that the secret may be sent to, such as `api.example`, `api.example:8443` or `*.corp.example`. An
+    /// empty list allows any host, and commands. Unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosts: Option<Vec<String>>,
 }
@@ -118,26 +118,26 @@ impl From<PutSecret> for SecretBody {
     }
 }
 
-/// The value of a secret: a [`SecretBody`] that leaves the other settings as they are.
+/// The value of a secret: a [`SecretBody`] that leaves the other settings unchanged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PutSecret {
     pub value: String,
-    /// How long webhooks are signed with the old value, too: as long as receivers take to learn the new one.
+    /// How long webhooks are also signed with the old value, so that receivers have time to switch to the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_old: Option<Millis>,
 }
 
-/// A secret, without what it is.
+/// A secret, without its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SecretView {
     pub name: String,
     pub changed_at: Timestamp,
-    /// Until then webhooks are signed with the value before, too.
+    /// Until this time, webhooks are also signed with the previous value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_until: Option<Timestamp>,
-    /// The only hosts that it may go to.
+    /// The only hosts that the secret may be sent to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
 }
@@ -153,56 +153,60 @@ impl SecretView {
     }
 }
 
-/// `GET /v1/whoami`.
+/// The response of `GET /v1/whoami`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Whoami {
-    /// As the audit calls the caller.
+    /// The caller's name in the audit log.
     pub name: String,
     pub grants: Vec<Grant>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
 }
 
-/// A page of the audit.
+/// A page of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditPage {
     pub items: Vec<AuditView>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_token: Option<String>,
-    /// Why what is done now does not come to stand here.
+    /// Why new actions are not being recorded, if they are not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
 
-/// Something that somebody did, or that was refused to him.
+/// An action that a caller performed or was denied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditView {
     pub at: Timestamp,
+    /// The caller's name.
     pub by: String,
+    /// The address that the request came from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// The action, such as `put_task`.
     pub did: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The task, run, queue, token or whatever else it was done to. A task that was called by its id is `name (id)`.
+    /// The task, run, queue, token or other resource that was acted on. A task addressed by its id appears as `name
+    /// (id)`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub to: String,
-    /// The task's version that came of it.
+    /// The task version that the action produced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// The error code, if it was refused.
+    /// The error code, if the action was denied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
-    /// How often, one soon after the other.
+    /// How many times the action occurred in quick succession.
     #[serde(default = "default_count", skip_serializing_if = "is_default_count")]
     pub count: u32,
-    /// What `Campanile-Reason` said.
+    /// The request's `Campanile-Reason` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What `X-Request-Id` said.
+    /// The request's `X-Request-Id` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
 }

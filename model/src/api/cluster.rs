@@ -1,40 +1,43 @@
-//! The cluster and its nodes.
+//! API types for the cluster and its nodes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Level, NodeId, Timestamp};
 
-/// The cluster as the answering node sees it.
+/// The cluster as the responding node sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterView {
     pub cluster_id: String,
-    /// The node that answers.
+    /// The responding node.
     pub node: NodeId,
     pub leader: Option<NodeId>,
-    /// Since when the answering node has known no leader that answers it: nothing fires, and nothing is written. Absent while
-    /// there is one.
+    /// Since when the responding node has had no reachable leader. Without a leader, nothing fires and nothing is
+    /// written. Absent while there is a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaderless_since: Option<Timestamp>,
-    /// The answering node was removed from the cluster, for good. What else it says is as it was then.
+    /// The responding node was permanently removed from the cluster. The other fields show the state at its removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
     pub term: u64,
-    /// Last log index this node has applied.
+    /// The last log index that this node has applied.
     pub applied: u64,
     /// Version of the time zone database in use.
     pub tzdb: String,
     pub version: String,
-    /// Feature level: what all members know. It is raised when the last of them runs a build that knows the next.
+    /// The feature level that all members support. It is raised when every member runs a build that supports the next
+    /// one.
     pub level: Level,
-    /// The clocks were set back, and the log's time never is: nothing fires before this instant. Absent if all is well.
+    /// The clocks were set back. The log's time never goes backwards, so nothing fires before this instant. Normally
+    /// absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stands_until: Option<Timestamp>,
-    /// Anyone who reaches the node that answers may do everything, or read everything: somebody has insisted on that.
+    /// An operator has explicitly allowed anyone who reaches the responding node to do everything, or to read
+    /// everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
-    /// A change of members has begun and is not committed yet. Until it is, writes may need a majority of the old voters
-    /// and a majority of the new ones.
+    /// A membership change has begun and is not committed yet. Until it is, writes may need a majority of the old
+    /// voters and a majority of the new ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub membership_pending: bool,
     pub nodes: Vec<NodeView>,
@@ -49,25 +52,27 @@ pub struct NodeView {
     pub role: Role,
     pub api: String,
     pub peer: String,
-    /// Log entries this node is behind the leader; known to the leader, and to a node of itself.
+    /// How many log entries this node is behind the leader. The leader knows this for all nodes, and other nodes only
+    /// for themselves.
     pub lag: Option<u64>,
     /// The node sends heartbeats, but does not receive the log. Only the leader knows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stalled: bool,
     /// This node's clock minus the leader's, as measured on heartbeats.
     pub clock_skew_ms: Option<f64>,
-    /// Delivers runs. Without a leader nobody does.
+    /// Whether the node delivers runs. No node does while there is no leader.
     pub up: bool,
-    /// Whether it answers the node that was asked. Only there while nobody leads.
+    /// Whether the responding node can reach this node. Present only while there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<bool>,
-    /// Why it and the node that was asked do not believe each other. Only there while they do not.
+    /// Why this node and the responding node do not trust each other. Present only while they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub distrust: Option<String>,
-    /// Whether it asks callers who they are (`--tokens`). Each node knows it of itself and of the leader, and the leader of all.
+    /// Whether authentication is on (`--tokens`). The leader knows this for all nodes, and other nodes for themselves
+    /// and the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asks_callers: Option<bool>,
-    /// Shards it owns.
+    /// The number of shards that the node owns.
     pub shards: u32,
 }
 
@@ -77,28 +82,28 @@ pub struct NodeView {
 pub enum Role {
     Leader,
     Follower,
-    /// Receives the log, does not vote.
+    /// Receives the log, but does not vote.
     Learner,
 }
 
-/// The content of a state as one number.
+/// A hash of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DigestView {
-    /// Index of the last log entry in the state.
+    /// The index of the last log entry that the state includes.
     pub index: u64,
     pub digest: String,
 }
 
-/// `POST /v1/cluster/nodes`
+/// The body of `POST /v1/cluster/nodes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddNode {
     pub id: NodeId,
-    /// `host:port` of its peer listener.
+    /// The `host:port` of the node's peer listener.
     pub peer: String,
-    /// Without a vote, it has all the data and delivers, and the others do not wait for it when they write.
+    /// Whether the node votes. A non-voting node has all the data and delivers runs, but writes do not wait for it.
     #[serde(default = "default_votes", skip_serializing_if = "is_default_votes")]
     pub votes: bool,
 }
@@ -107,12 +112,12 @@ fn default_votes() -> bool {
     true
 }
 
-/// What a build says that knows no others.
+/// The default is omitted, so that the request is the same as in builds that have only voters.
 fn is_default_votes(votes: &bool) -> bool {
     *votes
 }
 
-/// `POST /v1/cluster/leader`
+/// The body of `POST /v1/cluster/leader`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! What happens to runs, as it is told.
+//! API types for run events, which report changes of a run's state.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{RunId, RunState, Timestamp};
 
-/// Names an event by its place in the log, the same on every node: `1234-2` is the third of entry 1234. An index alone stands
-/// for the last event of its entry.
+/// Identifies an event by its log position, which is the same on every node: `1234-2` is the third event of entry 1234.
+/// An index alone stands for the last event of that entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventId {
     pub index: u64,
@@ -16,7 +16,7 @@ pub struct EventId {
 }
 
 impl EventId {
-    /// After all events of an entry, and before those of the next.
+    /// Returns the id that sorts after all events of an entry and before those of the next.
     pub fn last_of(index: u64) -> Self {
         Self { index, number: u32::MAX }
     }
@@ -61,7 +61,7 @@ impl<'de> Deserialize<'de> for EventId {
     }
 }
 
-/// A run has come to a state.
+/// A run has entered a state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunEvent {
@@ -75,12 +75,12 @@ pub struct RunEvent {
     pub at: Timestamp,
 }
 
-/// Events in their order.
+/// A page of events, in log order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunEventPage {
     pub items: Vec<RunEvent>,
-    /// Where to go on.
+    /// The id to continue from.
     pub next: EventId,
 }
 

@@ -1,11 +1,11 @@
-//! What commands print.
+//! API types for the captured output of commands.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// `GET …/runs/{id}/logs`: what an attempt has printed, from a line on. Nodes send it to each other, too.
+/// The response of `GET …/runs/{id}/logs`: an attempt's output from a given line on. Nodes also send it to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunLog {
@@ -13,20 +13,20 @@ pub struct RunLog {
     pub node: NodeId,
     /// 0 if no attempt has started.
     pub attempt: u32,
-    /// Nothing more comes.
+    /// No more output will follow.
     pub ended: bool,
     pub items: Vec<LogLine>,
-    /// Ask from here on for what comes next.
+    /// The line number to request next.
     pub next: u64,
 }
 
-/// What a command wrote at one time: a line, or more, or a part of one.
+/// A chunk of output that a command wrote at once: a line, several lines, or part of a line.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogLine {
-    /// Where one is missing, something was left out: only the beginning and the end of much is kept.
+    /// A gap in the numbers means that output was dropped: only the start and the end of long output are kept.
     pub number: u64,
-    /// To its standard error, not to its output.
+    /// The text was written to standard error instead of standard output.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub error: bool,
     pub text: String,

@@ -1,35 +1,36 @@
-//! Namespaces, and what they may have.
+//! API types for namespaces.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{NetworkRules, Quota, Timestamp};
 
-/// A namespace, and what is in it.
+/// A namespace with its usage and settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceView {
     pub name: String,
     pub state: NamespaceState,
-    /// Absent for `default`, which is there from the beginning.
+    /// Absent for `default`, which always exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
     pub tasks: u64,
     pub live_runs: u64,
-    /// Keys that are remembered for a time, those of `dedup` and `rate_limit` among them.
+    /// The number of temporarily remembered keys, including those of `dedup` and `rate_limit`.
     pub idempotency_keys: u64,
-    /// How much it may have, if anybody has said so.
+    /// The namespace's quota, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
-    /// Where its webhooks may go, if anybody has said so.
+    /// The network rules for the namespace's webhooks, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub networks: Option<NetworkRules>,
 }
 
-/// Fields of a [`NamespaceView`] that the cluster gives; ignored when a client sends them back.
+/// The fields of a [`NamespaceView`] that the cluster sets. They are ignored when a client sends them back.
 pub const NAMESPACE_READ_ONLY_FIELDS: [&str; 6] =
     ["name", "state", "created_at", "tasks", "live_runs", "idempotency_keys"];
 
-/// `PUT /v1/namespaces/{ns}`. What is not said stays as it is: without a body nothing but its existence is asked for.
+/// The body of `PUT /v1/namespaces/{ns}`. Absent fields are unchanged; a request without a body only ensures that the
+/// namespace exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -45,11 +46,11 @@ pub struct PutNamespace {
 #[serde(rename_all = "snake_case")]
 pub enum NamespaceState {
     Active,
-    /// It takes no new tasks. If its deletion broke off, delete it again.
+    /// The namespace accepts no new tasks. If the deletion was interrupted, delete it again.
     Deleting,
 }
 
-/// All namespaces, by name.
+/// All namespaces, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Namespaces {

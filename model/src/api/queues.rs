@@ -1,39 +1,40 @@
-//! How a queue reads.
+//! API types for queues.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Millis, QueueSettings, Rate, Timestamp};
 
-/// `PUT …/queues/{name}` and what reads as a queue.
+/// A queue with its settings and counts. `PUT …/queues/{name}` accepts the same form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueView {
     pub name: String,
-    /// Nothing is claimed from it.
+    /// No runs can be claimed from the queue.
     pub paused: bool,
-    /// Runs claimed in some time, at most.
+    /// The maximum rate at which runs are claimed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
-    /// Runs that workers have at one time, at most.
+    /// The maximum number of runs that workers hold at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
-    /// How long a worker may be silent before it loses its runs, whatever its lease: a minute, where nothing is said.
+    /// How long a worker may be silent before it loses its runs, however long its lease. Default: one minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_after: Option<Millis>,
-    /// How long it may be silent before it gets little more: three quarters of that, where nothing is said.
+    /// How long a worker may be silent before it is suspected to be dead and gets few new runs. Default: three quarters
+    /// of `lost_after`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weak_after: Option<Millis>,
-    /// How long its dead letters stay at least, whatever their tasks keep.
+    /// The minimum time that dead letters are kept, whatever their tasks' retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
     pub created_at: Timestamp,
-    /// Runs that wait for a worker.
+    /// The number of runs that wait for a worker.
     pub waiting: u64,
-    /// Runs that workers have.
+    /// The number of runs that workers hold.
     pub leased: u64,
 }
 
-/// Fields of a [`QueueView`] that the cluster gives; ignored when a client sends them back.
+/// The fields of a [`QueueView`] that the cluster sets. They are ignored when a client sends them back.
 pub const QUEUE_READ_ONLY_FIELDS: [&str; 4] = ["name", "created_at", "waiting", "leased"];
 
 impl QueueView {

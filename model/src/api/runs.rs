@@ -1,4 +1,4 @@
-//! Runs, and the ledger that says what became of each occurrence.
+//! API types for runs, and for the ledger that records the outcome of each occurrence.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,28 +7,28 @@ use crate::{
     TaskId, Timestamp, Token,
 };
 
-/// A run as it is read.
+/// A run: one execution of an occurrence, with its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunView {
     pub id: RunId,
     pub occurrence_id: OccurrenceId,
     pub task_id: TaskId,
-    /// The task's name; absent once the task is gone.
+    /// The task's name; absent if the task no longer exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// Version of the task that fired it.
+    /// The version of the task that fired the run.
     pub version: u32,
     pub origin: OriginView,
     pub scheduled_at: Timestamp,
     pub due_at: Timestamp,
-    /// When its fire was stamped by the leader.
+    /// The leader's time when the run fired.
     pub fired_at: Timestamp,
     pub state: RunState,
     /// Number of the current or last attempt, from 1; 0 before the first.
     pub attempt: u32,
     pub fencing_token: Token,
-    /// Node that makes the attempt, or made it; 0, where a worker does.
+    /// The node that makes or made the attempt; 0 if a worker does.
     pub node: NodeId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<Timestamp>,
@@ -39,47 +39,47 @@ pub struct RunView {
     /// How often a worker claimed the run and sent no heartbeat, so that it went back to its queue. These are not attempts.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub returns: u32,
-    /// Where it waits for a worker, or waited.
+    /// The queue in which the run waits or waited for a worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
-    /// By which it waits in its queue, or in line for its `concurrency`.
+    /// The run's priority in its queue, or among the runs that wait for its `concurrency` or `rate_limit` key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i8>,
-    /// Who has it, or had it last.
+    /// The worker that holds the run, or held it last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
-    /// How much is done, from 0 to 1, as the worker said last.
+    /// The progress that the worker last reported, from 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Ratio>,
-    /// What it was given: its own, where a trigger or a retry brought one, or else its task's. Only in the answers for
-    /// one run.
+    /// The run's own payload, if a trigger or a retry gave one, or else its task's. Present only in responses for a
+    /// single run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
-    /// What it left. Only in the answers for one run, and for its parts.
+    /// The run's output. Present only in responses for a single run and in lists of parts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
-    /// The finished run that somebody wanted again, and got this one for.
+    /// The finished run that this run retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<RunId>,
-    /// The run that took its place before it had begun (`dedup` with `replace`).
+    /// The run that replaced this one before it started (`dedup` with `replace`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<RunId>,
-    /// The run after whose end this one was started.
+    /// The run whose end triggered this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caused_by: Option<RunId>,
-    /// Runs that were started when this one had ended.
+    /// The successor runs that this run's end triggered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followed_by: Vec<RunId>,
-    /// The task that calls back.
+    /// The task that delivers this run's callback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback: Option<TaskId>,
-    /// It was cancelled, and ends by then at the latest.
+    /// The run was cancelled, and ends by this time at the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_by: Option<Timestamp>,
-    /// How far its parts are, if it is done in such.
+    /// The progress of the run's parts, if it fans out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<PartsView>,
-    /// Which part of another run it is.
+    /// If the run is a part of another run, which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
 }
@@ -88,15 +88,16 @@ fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-/// How far the parts of a run are: `GET …/runs/{id}/parts` lists them. Their tasks have the label `campanile/part-of`, with the run's id.
+/// The progress of a run's parts. `GET …/runs/{id}/parts` lists them. Their tasks have the label `campanile/part-of`,
+/// set to the run's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PartsView {
     pub total: u32,
-    /// So many have to succeed.
+    /// How many parts must succeed.
     pub needed: u32,
     pub succeeded: u32,
-    /// They have ended in any other way.
+    /// How many parts ended without success.
     pub failed: u32,
 }
 
@@ -151,7 +152,7 @@ impl RunView {
     }
 }
 
-/// What became of a run: the payload of what follows it, and the body of a callback.
+/// The outcome of a run: the payload of its successors and the body of its callback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EndedRun {
@@ -163,12 +164,13 @@ pub struct EndedRun {
     pub attempts: u32,
     pub scheduled_at: Timestamp,
     pub finished_at: Option<Timestamp>,
-    /// Of the last attempt: see [`AttemptRecord::status`] and [`AttemptRecord::error`]. Without one, why there was none.
+    /// The last attempt's [`AttemptRecord::status`]. `error` is its [`AttemptRecord::error`], or says why there was no
+    /// attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<i32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What a worker left.
+    /// The output that the worker reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
     /// For a successor: the payload of the run that began the chain. A callback does not get it.
@@ -197,11 +199,11 @@ impl EndedRun {
         }
     }
 
-    /// As all members write it at this feature level.
+    /// Serializes the outcome exactly as every member does at this feature level.
     pub fn to_json(&self, level: Level) -> Json {
         match Json::of(self) {
             Ok(json) if level >= Level::ROOM => json,
-            // Below, what the worker left was read as a value.
+            // Lower levels pass the output through a parsed value, which does not preserve its text.
             _ => Json::from_value(&serde_json::to_value(self).unwrap_or_default()),
         }
     }
@@ -224,13 +226,13 @@ impl From<crate::Origin> for OriginView {
     }
 }
 
-/// The answer to a trigger.
+/// The response to a trigger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Triggered {
     pub run: RunId,
     pub occurrence_id: OccurrenceId,
-    /// No run was started, and the payload was not taken: this run was there, and has the task's `dedup` key.
+    /// No run was started and the payload was discarded: `run` is an existing run with the same `dedup` key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deduplicated: bool,
 }
@@ -240,11 +242,11 @@ pub struct Triggered {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LedgerView {
     pub task_id: TaskId,
-    /// Every occurrence at or before this instant is counted here; absent when there can be none.
+    /// The watermark: every occurrence at or before this instant is counted. Absent when there can be none.
     pub decided_until: Option<Timestamp>,
-    /// Occurrences enumerated so far: lines and folded ones together, of all pages.
+    /// Counts of all occurrences so far, over all pages, including compacted ones.
     pub tally: Tally,
-    /// The part of `tally` whose lines retention has folded away.
+    /// The part of `tally` whose ledger entries retention has compacted away.
     pub folded: Tally,
     pub items: Vec<LedgerLineView>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -258,9 +260,9 @@ pub struct LedgerLineView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     pub origin: OriginView,
-    /// The first occurrence of the line.
+    /// The entry's first occurrence.
     pub scheduled_at: Timestamp,
-    /// The last occurrence of the line; the first again when it is only one.
+    /// The entry's last occurrence; equal to `scheduled_at` if `count` is 1.
     pub last: Timestamp,
     pub count: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]

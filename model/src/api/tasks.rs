@@ -1,4 +1,4 @@
-//! Tasks, as they are read and written.
+//! API types for reading and writing tasks.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use super::Problem;
 use crate::json::{self, Text};
 use crate::{Json, RunId, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
-/// Fields of a [`TaskView`] that the cluster gives; ignored when a client sends them back with a definition.
+/// The fields of a [`TaskView`] that the cluster sets. They are ignored when a client sends them back with a
+/// definition.
 pub const READ_ONLY_FIELDS: [&str; 12] = [
     "id",
     "namespace",
@@ -25,7 +26,7 @@ pub const READ_ONLY_FIELDS: [&str; 12] = [
     "problem",
 ];
 
-/// A task as it is read: its definition beside what the cluster knows of it.
+/// A task's definition and its current state.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TaskView {
@@ -39,15 +40,15 @@ pub struct TaskView {
     pub updated_at: Timestamp,
     /// The next occurrence; null when there is none.
     pub next: Option<NextView>,
-    /// Every occurrence at or before this instant stands in the ledger.
+    /// The watermark: every occurrence at or before this instant is recorded in the ledger.
     pub decided_until: Option<Timestamp>,
     /// Fires left, if the definition limits them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining_fires: Option<u32>,
-    /// Occurrences so far, by what became of them.
+    /// Counts of the occurrences so far, by outcome.
     pub tally: Tally,
-    /// Why nothing of it fires, where its failures have paused it, or the node's build cannot use the definition. Only
-    /// in the answer for one task.
+    /// Why the task does not fire: failures have paused it, or the node's build cannot use its definition. Present only
+    /// in responses for a single task.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     #[serde(flatten)]
@@ -55,8 +56,8 @@ pub struct TaskView {
 }
 
 impl<'de> Deserialize<'de> for TaskView {
-    /// A definition refuses fields it does not know, which serde cannot combine with flattening; so the two halves are
-    /// taken apart first.
+    /// Splits the fields into state and definition first, because the definition rejects unknown fields and serde
+    /// cannot combine that with `flatten`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Head {
@@ -99,7 +100,7 @@ impl<'de> Deserialize<'de> for TaskView {
     }
 }
 
-/// An occurrence to come.
+/// An upcoming occurrence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NextView {
@@ -115,7 +116,7 @@ impl From<crate::Next> for NextView {
     }
 }
 
-/// The answer to a write of a task.
+/// The response to a write of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TaskWritten {
@@ -126,13 +127,13 @@ pub struct TaskWritten {
     pub state: TaskStatus,
     pub change: Change,
     pub next: Option<NextView>,
-    /// What is accepted but perhaps not meant, such as an `at` in the past.
+    /// Settings that were accepted but may be mistakes, such as an `at` in the past.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
-    /// Only in the answer to a delete: whether the task had ever fired.
+    /// Only in the response to a delete: whether the task ever fired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fired: Option<bool>,
-    /// Only in the answer to a delete: the task's runs that have not ended, at most the newest 1000.
+    /// Only in the response to a delete: the task's unfinished runs, at most the newest 1000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub live_runs: Vec<RunId>,
 }
@@ -166,7 +167,7 @@ impl From<crate::TaskChange> for Change {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Warning {
-    /// Such as `past_at`; `no_workers`: nobody has the labels that it wants.
+    /// For example `past_at`, or `no_workers` if no worker has the labels that the task requires.
     pub code: String,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -184,7 +185,7 @@ impl Warning {
     }
 }
 
-/// One line of the answer to a batch, in the order of the request's lines.
+/// The result for one line of a batch. Results are in the order of the request's lines.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
@@ -193,7 +194,7 @@ pub enum BatchLine {
     Refused { line: usize, status: u16, error: Problem },
 }
 
-/// Occurrences a task would have.
+/// The occurrences that a task would have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Preview {

@@ -1,4 +1,5 @@
-//! What workers and nodes say to each other, and how workers read.
+//! API types for the worker protocol (claims, heartbeats, completions), workers, dead letters and manual actions on
+//! runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,31 +8,31 @@ use crate::{
     Timestamp, Token, WorkerOrder,
 };
 
-/// `POST …/claims`: a worker asks for runs.
+/// The body of `POST …/claims`: a worker's request for runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClaimRequest {
-    /// Its name, which is its own.
+    /// The worker's unique name.
     pub worker: String,
-    /// Names this claim: asked again, it gets the same runs. A worker gives each of its claims another one.
+    /// Makes the claim idempotent: repeating it returns the same runs. Use a new id for each claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim_id: Option<String>,
-    /// Where to look, in this order.
+    /// The queues to claim from, in order.
     pub queues: Vec<String>,
-    /// Runs, at most.
+    /// The maximum number of runs to return.
     #[serde(default = "default_max")]
     pub max: u32,
-    /// How long to wait if there are none.
+    /// How long to wait if no run is available.
     #[serde(default)]
     pub wait: Millis,
-    /// How long they are the worker's after each beat.
+    /// How long the lease lasts after each heartbeat.
     #[serde(default = "default_lease")]
     pub lease: Millis,
-    /// Runs that the worker works on at one time.
+    /// How many runs the worker can execute at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<u32>,
-    /// Some tasks want workers with certain labels.
+    /// The worker's labels, which tasks can require.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +50,7 @@ fn default_lease() -> Millis {
 }
 
 impl ClaimRequest {
-    /// For one run, without waiting.
+    /// Creates a claim for one run that does not wait.
     pub fn new(worker: impl Into<String>, queues: Vec<String>) -> Self {
         Self {
             worker: worker.into(),
@@ -71,20 +72,21 @@ impl ClaimRequest {
     }
 }
 
-/// The answer to a claim: no runs, if there were none in time.
+/// The response to a claim. `runs` is empty if none became available in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Claimed {
     pub runs: Vec<ClaimedRun>,
-    /// The first beat has to come within this time: without one nobody knows that the answer arrived, and the runs go back.
+    /// The first heartbeat must arrive within this time. It confirms that the worker received this response; without it
+    /// the runs return to their queues.
     pub beat_within: Millis,
-    /// Runs of this worker that were cancelled while it waited here.
+    /// This worker's runs that were cancelled while the claim waited.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancelled: Vec<Held>,
-    /// `pause` or `drain`, if an operator has said so: then there are no runs for this worker.
+    /// `pause` or `drain`, if an operator has set that mode. The worker then gets no runs.
     #[serde(default, skip_serializing_if = "is_default_order")]
     pub order: WorkerOrder,
-    /// Queues of the request that were left out: those that are not there, and those for which the caller may not work.
+    /// Requested queues that were skipped because they do not exist or the caller may not claim from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedQueue>,
 }
@@ -93,7 +95,7 @@ pub struct Claimed {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusedQueue {
     pub queue: String,
-    /// See `docs/errors/`.
+    /// The error code; see `docs/errors/`.
     pub code: String,
     pub detail: String,
 }
@@ -102,37 +104,37 @@ fn is_default_order(order: &WorkerOrder) -> bool {
     *order == WorkerOrder::Work
 }
 
-/// A run that the worker has now.
+/// A run that is now leased to the worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClaimedRun {
     pub run: RunId,
-    /// Goes with every call about the run, and to whatever the run changes.
+    /// The fencing token. Send it with every call about the run, and to any system that the run changes.
     pub token: Token,
     /// The task's name.
     pub task: String,
     pub queue: String,
     pub attempt: u32,
     pub scheduled_at: Timestamp,
-    /// Names the effect that the run is to have, over all attempts.
+    /// The run's idempotency key, the same for all attempts.
     pub occurrence: OccurrenceId,
     pub payload: Option<Json>,
-    /// What the attempt before this one left.
+    /// The checkpoint that an earlier attempt saved.
     pub checkpoint: Option<Json>,
-    /// Counted from when the request was sent.
+    /// The time left on the lease, counted from when the request was sent.
     pub expires_in: Millis,
-    /// Of the request that the run came from (W3C Trace Context).
+    /// The `traceparent` of the request that caused the run (W3C Trace Context).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
     /// The `tracestate` that came with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tracestate: Option<String>,
-    /// Which part of another run it is.
+    /// If the run is a part of another run, which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
 }
 
-/// A run as a worker knows it.
+/// A leased run and its fencing token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -141,7 +143,7 @@ pub struct Held {
     pub token: Token,
 }
 
-/// `POST …/beats`: the one sign of life, for all runs that the worker has.
+/// The body of `POST …/beats`: one heartbeat for all runs that the worker holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -156,15 +158,15 @@ pub struct BeatRequest {
 pub struct BeatRun {
     pub run: RunId,
     pub token: Token,
-    /// How much is done, from 0 to 1.
+    /// The run's progress, from 0 to 1.
     #[serde(default, deserialize_with = "Ratio::nearest", skip_serializing_if = "Option::is_none")]
     pub progress: Option<Ratio>,
-    /// What the next attempt gets, if there has to be one. The last one given stays.
+    /// State to pass to the next attempt, if there is one. The latest checkpoint is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Json>,
 }
 
-/// The answer to a beat, run by run in the order of the request.
+/// The response to a heartbeat: one item per run, in the order of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Beaten {
@@ -174,16 +176,17 @@ pub struct Beaten {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BeatenRun {
-    /// `r0` if the line names none.
+    /// `r0` if the request's item names no run.
     pub run: RunId,
     pub state: Holding,
-    /// Counted from when the request was sent. With `cancel` only where the worker may still end the run.
+    /// The time left on the lease, counted from when the request was sent. With `cancel`, present only if the worker
+    /// still has time to end the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<Millis>,
-    /// Why the worker is to stop, and what is wrong with the line.
+    /// Why the worker must stop, or what is wrong with the item, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why the line, or a part of it, was not taken: see `docs/errors/`.
+    /// The error code, if the item or part of it was rejected; see `docs/errors/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
@@ -194,9 +197,9 @@ impl BeatenRun {
         Self { run, state: Holding::Refused, expires_in: None, reason, code }
     }
 
-    /// The same answer to a line of which a part was not taken.
+    /// Adds an error to the response for an item that was only partly accepted.
     pub fn with_error(self, code: Code, message: String) -> Self {
-        // Why the worker is to stop, it has to hear all the same.
+        // Keep the reason to stop: the worker still needs it.
         let reason = match self.reason {
             Some(reason) => format!("{reason}; {message}"),
             None => message,
@@ -205,22 +208,22 @@ impl BeatenRun {
     }
 }
 
-/// What a run is to a worker.
+/// The status of a worker's lease on a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Holding {
-    /// It is the worker's.
+    /// The worker holds the lease.
     Ok,
-    /// Somebody has cancelled it, and the worker is to stop: at once, unless it has time to end the run.
+    /// The run was cancelled. The worker must stop: at once, unless `expires_in` gives it time to end the run.
     Cancel,
-    /// It is not the worker's, or not any more.
+    /// The worker does not hold the lease, or no longer does.
     Lost,
-    /// The line was not taken, and renews no lease.
+    /// The item was rejected, and the lease was not renewed.
     Refused,
 }
 
-/// `POST …/completions`: how runs ended.
+/// The body of `POST …/completions`: the results of runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -236,13 +239,14 @@ pub struct CompleteRun {
     pub run: RunId,
     pub token: Token,
     pub result: WorkResult,
-    /// With `succeed`: kept with the run.
+    /// With `succeed`: the output to store with the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Json>,
     /// With `fail`: what went wrong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// With `fail`: `auto` (as the task's policy says), `never`, or the time until the next attempt, such as `5s`.
+    /// With `fail`: `auto` (follow the task's retry policy), `never`, or the delay before the next attempt, such as
+    /// `5s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryAsked>,
 }
@@ -253,23 +257,25 @@ pub struct CompleteRun {
 pub enum WorkResult {
     Succeed,
     Fail,
-    /// The worker gives the run back, and no attempt is counted. If it had beaten for it, it has begun: what is delivered
-    /// at most once has failed.
+    /// Returns the run without counting an attempt. A run that had a heartbeat counts as started, so an at-most-once
+    /// run then fails.
     Release,
-    /// The same, of a run that it has not begun, though it had beaten for it.
+    /// Like `release`, for a run that the worker has not started even though it sent a heartbeat for it.
     Decline,
 }
 
-/// When a worker wants a failed run to be tried again.
+/// A worker's hint on whether and when to retry a failed run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub enum RetryAsked {
     #[default]
     Auto,
     Never,
     After(Millis),
-    /// As the task's policy says for an attempt that took too long. Only nodes say so, of what they run themselves.
+    /// Follow the task's policy for an attempt that timed out. Only nodes send this, for runs that they execute
+    /// themselves.
     TimedOut,
-    /// This node cannot do it, and another one may: no attempt counts while there is one that has yet to be asked. Only nodes say so.
+    /// This node cannot execute the run, but another might. No attempt is counted while a node remains to be tried.
+    /// Only nodes send this.
     Elsewhere,
 }
 
@@ -297,7 +303,7 @@ impl<'de> Deserialize<'de> for RetryAsked {
     }
 }
 
-/// The answer to a completion, run by run in the order of the request.
+/// The response to a completion: one item per run, in the order of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Completed {
@@ -307,14 +313,15 @@ pub struct Completed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CompletedRun {
-    /// `r0` if the line names none.
+    /// `r0` if the request's item names no run.
     pub run: RunId,
-    /// 200, also for a completion that is repeated; what a request for this run alone would be answered otherwise.
+    /// 200 if the completion was accepted or is a repeat; otherwise the HTTP status that a request for this run alone
+    /// would get.
     pub status: u16,
     /// The run's state, or `lease_lost`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// Why it was refused: see `docs/errors/`.
+    /// The error code, if the item was rejected; see `docs/errors/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -332,27 +339,27 @@ impl CompletedRun {
     }
 }
 
-/// `POST …/runs/{id}/retry`
+/// The body of `POST …/runs/{id}/retry`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct RetryRequest {
-    /// In the place of the task's payload.
+    /// Overrides the task's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
 }
 
-/// `POST …/tasks/{name}/trigger`
+/// The body of `POST …/tasks/{name}/trigger`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct TriggerRequest {
-    /// In the place of the task's payload.
+    /// Overrides the task's payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
 }
 
-/// `POST …/runs/{id}/priority`
+/// The body of `POST …/runs/{id}/priority`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -361,22 +368,22 @@ pub struct PriorityRequest {
     pub priority: i8,
 }
 
-/// `POST …/queues/{name}/dead/replay` and `…/purge`: which dead letters.
+/// The body of `POST …/queues/{name}/dead/replay` and `…/purge`: selects dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct DeadRequest {
-    /// Those of one task.
+    /// Selects only this task's dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// Just these, instead of the oldest ones. An empty list names none.
+    /// Selects exactly these runs instead of the oldest ones. An empty list selects none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<Vec<RunId>>,
-    /// At most so many, the oldest first.
+    /// The maximum number to select, oldest first.
     pub max: u32,
-    /// Only tells which.
+    /// Reports the selection without changing anything.
     pub dry_run: bool,
-    /// For a replay: in the place of the payload that they had.
+    /// For a replay: overrides the runs' payloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Json>,
 }
@@ -387,12 +394,12 @@ impl Default for DeadRequest {
     }
 }
 
-/// What was done with dead letters.
+/// The result of replaying or purging dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeadAnswer {
     pub runs: Vec<DeadRun>,
-    /// There are more.
+    /// More dead letters match the request.
     pub more: bool,
 }
 
@@ -400,25 +407,25 @@ pub struct DeadAnswer {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeadRun {
     pub run: RunId,
-    /// The run that takes its place, if it was replayed: now, or by an earlier request.
+    /// The new run, if this request or an earlier one replayed the dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed_as: Option<RunId>,
-    /// Why it was not, or would not be.
+    /// The error code, if the dead letter was not processed or, in a dry run, would not be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
 
-/// A worker as it reads.
+/// A worker and its status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkerView {
     pub name: String,
     pub state: WorkerLife,
-    /// When it was first heard.
+    /// When the worker was first seen.
     pub since: Timestamp,
-    /// When it was last heard, to within some seconds.
+    /// When the worker was last seen, accurate to a few seconds.
     pub heard_at: Timestamp,
-    /// `pause` or `drain`, if an operator has said so.
+    /// `pause` or `drain`, if an operator has set that mode.
     #[serde(default, skip_serializing_if = "is_default_order")]
     pub order: WorkerOrder,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -429,7 +436,7 @@ pub struct WorkerView {
     pub zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Those that it claims from.
+    /// The queues that the worker claims from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<String>,
 }
@@ -439,10 +446,10 @@ pub struct WorkerView {
 #[serde(rename_all = "snake_case")]
 pub enum WorkerLife {
     Alive,
-    /// Not heard for 45 s, or for its queues' `weak_after`: three quarters of `lost_after`, if they do not say it.
-    /// If it has runs, it gets no more than one with its next claim.
+    /// Suspected to be dead: silent for its queues' `weak_after` (by default three quarters of `lost_after`, or 45 s).
+    /// If it holds runs, its next claim returns at most one.
     Weak,
-    /// Not heard for a minute, or for its queues' `lost_after`: its leases have ended.
+    /// Silent for its queues' `lost_after` (by default one minute). Its leases have ended.
     Lost,
 }
 
@@ -454,46 +461,46 @@ impl WorkerView {
             _ => WorkerLife::Alive,
         };
         let AboutWorker { capacity, mut labels, zone, version, queues } = row.about;
-        // What nodes cannot do is between them and the log.
+        // This label is internal: it marks runs that a node cannot execute.
         labels.remove(EXCLUDED_NODES_LABEL);
         let crate::WorkerState { since, heard_at, order, .. } = row;
         Self { name, state, since, heard_at, order, capacity, labels, zone, version, queues }
     }
 }
 
-/// `GET …/runs/{id}/why`: what a run is waiting for.
+/// The response of `GET …/runs/{id}/why`: what a run is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WhyView {
     pub state: RunState,
     pub why: Why,
-    /// The same in words.
+    /// A human-readable explanation.
     pub detail: String,
-    /// Until when, if that is known.
+    /// When the wait ends, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
 }
 
-/// Why a run is where it is.
+/// The reason for a run's current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Why {
-    /// It has ended: it waits for nothing.
+    /// The run has ended.
     Finished,
-    /// A node delivers it, or a worker works on it.
+    /// A node is delivering the run, or a worker is executing it.
     Running,
     /// An attempt failed, and the next one is due later.
     Retrying,
     /// An earlier run of its task is live (`overlap: buffer_*`).
     EarlierRun,
     QueuePaused,
-    /// As many runs of the queue as may be are with workers, or as many webhooks as may be are under way.
+    /// The limit on the queue's leased runs, or on webhooks in flight, is reached.
     ConcurrencyReached,
-    /// As many runs of the queue as may be were claimed just now.
+    /// The queue's rate limit is reached.
     RateReached,
-    /// No worker has asked for runs in the last minute, or none that has the labels which the task wants.
+    /// No worker with the labels that the task requires has asked for runs in the last minute.
     NoWorkers,
-    /// Others go before it, or a worker is about to take it.
+    /// Other runs are ahead of this one, or a worker is about to claim it.
     InLine,
 }

@@ -1,19 +1,18 @@
-//! What nodes say of many tasks and runs at once, line by line: occurrences that are decided, attempts that have ended, and
-//! those that are to begin.
+//! The items of batched commands: decisions about occurrences, outcomes of attempts, and actions on runs.
 
 use bincode::{Decode, Encode};
 
 use crate::{Millis, Next, Reason, RunId, TaskId, Timestamp, Token};
 
-/// One decision about a task's next occurrence. The line is a no-op unless the task is live, of this version, and its
-/// next occurrence is the one named.
+/// A decision about a task's next occurrence. The item is a no-op unless the task is live, has this version, and its
+/// next occurrence is `scheduled_at`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FireItem {
     pub task: TaskId,
     pub version: u32,
     pub scheduled_at: Timestamp,
     pub decision: Decision,
-    /// The occurrence after it (after `last`, for a range); `None` ends the task.
+    /// The following occurrence (after `last`, for a range). `None` finishes the task.
     pub next: Option<Next>,
 }
 
@@ -29,7 +28,8 @@ pub enum Decision {
     },
 }
 
-/// How an attempt ended. Refused unless it is the run's current attempt, still running, under this token.
+/// The outcome of an attempt. Rejected unless the attempt is the run's current one, is still running, and has this
+/// token.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OutcomeItem {
     pub run: RunId,
@@ -44,20 +44,20 @@ pub struct OutcomeItem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     Succeeded,
-    /// The attempt failed, or there was no answer in time; another one is due this long after the entry's time.
+    /// The attempt failed or timed out. The next one is due `after` the entry's time.
     Retry {
         after: crate::Millis,
         timed_out: bool,
     },
     Failed,
     TimedOut,
-    /// The receiver asks for no more (HTTP 410): the run fails and the task is paused.
+    /// The receiver responded with HTTP 410: the run fails and the task is paused.
     Gone,
-    /// Its node had not sent it by the run's `start_by`: that never begins.
+    /// The node had not sent the webhook by the run's `start_by`, so the run never starts.
     Missed,
 }
 
-/// Start of an attempt after the first. A no-op unless the run's token is still `expected`.
+/// An action on a run after its fire, such as a retry. A no-op unless the run's token is still `expected`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AttemptItem {
     pub run: RunId,
@@ -67,26 +67,26 @@ pub struct AttemptItem {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AttemptAction {
-    /// The run was retrying and its time has come.
+    /// The run's retry is due.
     Retry,
-    /// The owner of its attempt was lost: the attempt counts, with outcome unknown, and the next one starts now.
+    /// The attempt's owner was lost: the attempt counts, with outcome unknown, and the next one starts now.
     Repeat,
     /// The owner was lost and policy allows no further attempt: the run fails, outcome unknown.
     GiveUp,
     /// The run's deadline has passed while it waited for its retry.
     Expire,
-    /// A worker's lease has ended, and it never said that it has the run: it goes back, and no attempt counts. Neither
-    /// does one that was handed out while its shard had no owner.
+    /// The run is requeued without counting an attempt: either a lease ended before the worker's first heartbeat, or
+    /// the attempt was assigned while its shard had no owner.
     Return,
-    /// A worker's lease has ended, but nobody led who could hear its beats: it gets another one.
+    /// A lease ended while there was no leader to receive heartbeats: the worker gets a new lease.
     Extend,
-    /// A worker has taken as long as it may. Another attempt is due after this time, if there is one.
+    /// A worker's attempt timed out. The next one is due after `retry_after`, if that is set.
     TimeOut { retry_after: Option<Millis> },
-    /// The run was cancelled, and its worker has not ended it in time.
+    /// The run was cancelled, and its worker did not end it within the grace period.
     Cancel,
-    /// The run has ended, and something is to follow.
+    /// The run has ended, and its successors and callback must be started.
     Follow,
-    /// Parts of the run are to be made, or to be told that it was cancelled; or, as it has ended, to be taken back.
+    /// The run's parts must be created, notified of its cancellation, or withdrawn because the run has ended.
     Parts,
 }
 
@@ -94,9 +94,9 @@ impl AttemptAction {
     /// See [`super::Command::weight`].
     pub(super) fn weight(self) -> usize {
         match self {
-            // A run for each, and one that takes its place.
+            // A run for each part, and one that it may promote.
             Self::Parts => 2 * crate::PARTS_AT_ONCE as usize,
-            // What follows a run may be four others.
+            // A run's end may start up to four other runs.
             _ => 4,
         }
     }

@@ -1,4 +1,4 @@
-//! What `apply` answers.
+//! The replies of `apply`.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -8,16 +8,16 @@ use bincode::{Decode, Encode};
 use crate::codec::Extended;
 use crate::{Millis, Next, Rejection, RunId, RunState, TaskId, TaskStatus, Token};
 
-/// The answer to one command.
+/// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
     Task(TaskReply),
     Run(RunReply),
-    /// Lines that took effect; the others were no-ops.
+    /// How many items of a batched command took effect. The others were no-ops.
     Lines {
         done: u32,
     },
-    /// Outcomes line by line: whether each was accepted.
+    /// Whether each outcome was accepted, in the order of the items.
     Outcomes {
         accepted: Vec<bool>,
     },
@@ -25,26 +25,27 @@ pub enum Reply {
     Rejected(Rejection),
     Namespace(NamespaceChange),
     Claimed(ClaimReply),
-    /// Beats line by line.
+    /// The result of each heartbeat item.
     Beaten {
         lines: Vec<HeartbeatReply>,
     },
-    /// Completions line by line.
+    /// The result of each completion item.
     Completed {
         lines: Vec<CompleteReply>,
     },
-    /// No run was started: this one has the dedup key.
+    /// No run was started, because this existing run has the same dedup key.
     Deduplicated(RunReply),
 }
 
-/// What a worker got.
+/// The result of a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimReply {
     pub runs: Vec<LeasedRun>,
-    /// There is more, and a queue's rate allows none of it for this long.
+    /// Set if more runs are waiting, but a queue's rate limit allows none for this long.
     pub again_in: Option<Millis>,
 }
 
+/// A run that a claim has leased to the worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LeasedRun {
     pub run: RunId,
@@ -53,34 +54,36 @@ pub struct LeasedRun {
     pub version: u32,
 }
 
-/// What a completion came to.
+/// The result of one completion item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CompleteReply {
-    /// It counts, or did so before; the run's state by now.
+    /// The completion was accepted, now or earlier. Holds the run's current state.
     Taken(RunState),
-    /// The worker has said before that the attempt ended in another way.
+    /// The worker has already reported a different result for this attempt.
     Otherwise(RunState),
+    /// The worker does not hold the lease.
     Lost,
 }
 
-/// What a beat came to.
+/// The result of one heartbeat item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum HeartbeatReply {
-    /// The run is the worker's for this long.
+    /// The lease is renewed for this long.
     Leased(Millis),
-    /// It has ended so, and not by the worker.
+    /// The run has ended in this state, without a completion from the worker.
     Ended(RunState),
+    /// The worker does not hold the lease.
     Lost,
-    /// It was cancelled, and the worker may end it by itself within this time.
+    /// The run was cancelled, and the worker has this long to end it.
     ToStop(Millis),
 }
 
-/// What became of a namespace.
+/// The effect of a command on a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NamespaceChange {
     Created,
     Unchanged,
-    /// It takes no new tasks, and is not empty yet.
+    /// The namespace accepts no new tasks, but is not empty yet.
     Closing,
     Deleted,
 }

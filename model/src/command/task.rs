@@ -1,10 +1,10 @@
-//! What is asked of tasks: to put, pause, resume, delete and trigger them.
+//! The commands that create, update, pause, resume, delete and trigger tasks.
 
 use bincode::{Decode, Encode};
 
 use crate::{Millis, Next, TaskId, TaskSpec, TaskStatus, Timestamp};
 
-/// A task, as clients name it. A name that reads as a [`TaskId`] is one.
+/// A client's reference to a task. A name that parses as a [`TaskId`] is treated as an id.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TaskName {
     pub namespace: String,
@@ -14,39 +14,40 @@ pub struct TaskName {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Idempotency {
     pub key: String,
-    /// Hash of everything the request asks for.
+    /// A hash of the request's content.
     pub fingerprint: u128,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PutTask {
-    /// An empty name makes a new task whose name is its id.
+    /// An empty name creates a task whose name is its id.
     pub task: TaskName,
     pub spec: TaskSpec,
     pub mode: PutMode,
-    /// The state that the task begins in if it is created: `Active`, or what one that is restored was in. A finished one
-    /// has no occurrence left, whatever its schedules say.
+    /// The status of a newly created task: `Active`, or the status that a restored task had. A finished task has no
+    /// occurrence left, whatever its schedules say.
     pub begins: TaskStatus,
     pub idempotency: Option<Idempotency>,
-    /// With a task that is restored, it comes to the leader as [`PreparedPut::restored`].
+    /// Filled in by the leader. For a restored task, the leader receives [`PreparedPut::restored`] here.
     pub prepared: Option<PreparedPut>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PutMode {
-    /// Refused if the name is taken (`POST`, or `PUT` with `If-None-Match: *`).
+    /// Rejected if the name is taken (`POST`, or `PUT` with `If-None-Match: *`).
     Create,
     /// Creates or updates (`PUT`).
     Upsert,
-    /// Refused unless the task is there, at this version (`PUT` with `If-Match`).
+    /// Rejected unless the task exists at this version (`PUT` with `If-Match`).
     UpdateVersion(u32),
-    /// Refused unless the task is there (`PUT` with `If-Match: *`).
+    /// Rejected unless the task exists (`PUT` with `If-Match: *`).
     Update,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PreparedPut {
-    /// The task and version that bore the name, if any; the put is a conflict if that has changed.
+    /// The task and version that had the name when the put was prepared, if any. The put is a conflict if that has
+    /// changed.
     pub expected: Option<(TaskId, u32)>,
     /// The definition equals the current one: nothing is written.
     pub unchanged: bool,
@@ -54,16 +55,16 @@ pub struct PreparedPut {
     pub since: Timestamp,
     /// The first occurrence of the new version.
     pub next: Option<Next>,
-    /// Set if each occurrence of the new version follows the one before by just so much, without end: then nothing has
-    /// to be read to tell the next one.
+    /// Set if the new version's occurrences repeat at exactly this interval without end. The next occurrence can then
+    /// be computed without reading the definition.
     pub period: Option<Millis>,
     /// See [`crate::TaskState::spread`]; an update keeps the task's.
     pub spread: u64,
 }
 
 impl PreparedPut {
-    /// All that is known before the leader has prepared it, of a task that was there before: if it is created now, what lies at or
-    /// before this instant was decided then.
+    /// Returns the placeholder that passes a restored task's watermark to the leader. If the put creates the task,
+    /// occurrences at or before `decided_until` count as already decided.
     pub fn restored(decided_until: Timestamp) -> Self {
         Self { expected: None, unchanged: false, since: decided_until, next: None, period: None, spread: 0 }
     }

@@ -1,4 +1,4 @@
-//! Runs by hand, and what workers say: claims, beats, completions.
+//! The commands for manual runs and for the worker protocol: claims, heartbeats and completions.
 
 use bincode::{Decode, Encode};
 
@@ -6,44 +6,46 @@ use super::{Idempotency, Outcome};
 use crate::api::RetryAsked;
 use crate::{AboutWorker, Json, Millis, RunContext, RunId, Token, WorkerName};
 
-/// Somebody starts a run by hand, and gives it something: a payload, or a trace.
+/// Starts a manual run, optionally with its own payload or trace context.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StartRun {
     pub namespace: String,
     pub what: RunSource,
-    /// In the place of the task's.
+    /// Overrides the task's payload.
     pub payload: Option<Json>,
-    /// The leader adds the keys that the payload makes.
+    /// The trace context. The leader adds the keys that it resolves from the payload.
     pub carried: RunContext,
     pub idempotency: Option<Idempotency>,
 }
 
+/// What a manual run is started from.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RunSource {
     /// A run of this task.
     Task(String),
-    /// Another run in the place of this one, which has finished: of its task as it is now.
+    /// A retry of this finished run, using the task's current version.
     Again(RunId),
-    /// The same of a dead letter, if it is still one: two that replay a queue at one time start each of its letters once.
+    /// A replay of this dead letter. It requires that the run is still a dead letter, so concurrent replays start it
+    /// only once.
     Letter(RunId),
 }
 
-/// Somebody wants a finished run again: as a new one, of the task as it is now.
+/// Retries a finished run as a new run of the task's current version.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RetryRun {
     pub namespace: String,
     pub run: RunId,
-    /// In the place of the task's.
+    /// Overrides the task's payload.
     pub payload: Option<Json>,
     pub idempotency: Option<Idempotency>,
 }
 
-/// A worker asks for runs. `apply` chooses them: those that are most urgent by priority and the time they have waited, and
-/// of these one of each share in turn.
+/// A worker's request for runs. `apply` picks the most urgent ones by priority and waiting time, round-robin over
+/// fairness buckets.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Claim {
     pub worker: WorkerName,
-    /// What it is answered by a second time.
+    /// The claim id. Repeating a claim with the same id returns the same runs.
     pub id: Option<String>,
     pub queues: Vec<String>,
     pub max: u32,
@@ -51,7 +53,7 @@ pub struct Claim {
     pub about: AboutWorker,
 }
 
-/// A worker's sign of life.
+/// A worker's heartbeat, which renews its leases.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Beat {
     pub worker: WorkerName,
@@ -67,7 +69,7 @@ pub struct HeartbeatItem {
     pub checkpoint: Option<Json>,
 }
 
-/// How runs ended that a worker had.
+/// The results of runs that a worker held.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Complete {
     pub worker: WorkerName,
@@ -90,22 +92,24 @@ pub enum Completion {
         /// At most [`crate::limits::ERROR_BYTES`].
         error: String,
         retry: RetryAsked,
-        /// What follows by the task's policy. None, if the run was not the worker's any more.
+        /// The outcome that the leader derived from the task's retry policy. `None` if the worker no longer held the
+        /// run.
         prepared: Option<Outcome>,
     },
-    /// No attempt counts. If the worker had begun, somebody else begins again, unless that may happen once only.
+    /// The worker returns the run, and no attempt is counted. A run that had started starts again, unless it is
+    /// at-most-once.
     Released,
-    /// The same, of a run that its worker had not begun, though it had beaten for it.
+    /// Like `Released`, for a run that the worker has not started even though it sent a heartbeat for it.
     Declined,
 }
 
 impl Completion {
-    /// The worker does not want the run any more.
+    /// Returns whether the worker released or declined the run.
     pub fn gives_back(&self) -> bool {
         matches!(self, Self::Released | Self::Declined)
     }
 
-    /// A node cannot do the run.
+    /// Returns whether a node reports that it cannot execute the run.
     pub(super) fn is_unrunnable(&self) -> bool {
         matches!(self, Self::Failed { retry: RetryAsked::Elsewhere, .. })
     }

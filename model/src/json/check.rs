@@ -1,4 +1,4 @@
-//! Whether a JSON text means the same to everybody who reads it.
+//! Validates that a JSON text means the same to every parser.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,30 +8,30 @@ use serde::{Deserialize, Deserializer};
 
 use super::{RAW, Text};
 
-/// So many arrays and objects in each other all readers of JSON take.
+/// The deepest nesting of arrays and objects that all parsers accept.
 pub const MAX_DEPTH: usize = 127;
 
-/// Why a text is not taken.
+/// Why a JSON text is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJson {
     #[error("it is not JSON: {0}")]
     NotJson(String),
     #[error("nested deeper than {0} levels")]
     TooDeep(usize),
-    /// Most readers keep one of the two, and not all the same one. With its place: `schedules[0].every`.
+    /// A duplicate field, with its path (`schedules[0].every`). Parsers disagree on which of the two values to keep.
     #[error("the field {0:?} is there twice")]
     Repeated(String),
-    /// To serde_json it means that the text behind it is the value.
+    /// A field name that serde_json would take as its marker for raw text.
     #[error("no field can be called {0:?}")]
     Reserved(String),
-    /// Many readers refuse a document for such a number, and with it everything that it stands among. Of an object, it names the
-    /// field.
+    /// A number beyond the range of a double, for which many parsers reject the whole enclosing document. If the text
+    /// is an object, holds the name of the top-level field.
     #[error("a number is larger than any double-precision float; send it as a string")]
     TooLarge(Option<String>),
 }
 
 impl InvalidJson {
-    /// The field at fault, where it is one.
+    /// Returns the invalid field, if the error is about one.
     pub fn field(&self) -> Option<&str> {
         match self {
             Self::Repeated(field) | Self::Reserved(field) | Self::TooLarge(Some(field)) => Some(field),
@@ -40,7 +40,7 @@ impl InvalidJson {
     }
 }
 
-/// Reads a text through: it is JSON of at most so many `levels`, and no object in it has a field twice (RFC 8259, section 4).
+/// Checks that `text` is JSON, is nested at most `max_depth` deep, and has no duplicate fields (RFC 8259, section 4).
 /// Numbers may have any number of digits.
 pub fn check(text: &[u8], max_depth: usize) -> Result<Text<'_>, InvalidJson> {
     let text = std::str::from_utf8(text).map_err(|error| InvalidJson::NotJson(error.to_string()))?;
@@ -51,6 +51,7 @@ pub fn check(text: &[u8], max_depth: usize) -> Result<Text<'_>, InvalidJson> {
     }
 }
 
+/// Converts a serde_json error message into an [`InvalidJson`].
 fn classify_error(text: Text<'_>, error: &str, max_depth: usize) -> InvalidJson {
     match error.strip_prefix(DUPLICATE_PREFIX).and_then(|rest| rest.split('\u{0}').next()) {
         Some(field) if field.ends_with(RAW) => InvalidJson::Reserved(RAW.to_owned()),
@@ -65,10 +66,10 @@ fn classify_error(text: Text<'_>, error: &str, max_depth: usize) -> InvalidJson 
     }
 }
 
-/// How the error begins with which [`Depth`] names a field.
+/// The prefix of the error message in which [`Depth`] reports a duplicate field.
 const DUPLICATE_PREFIX: &str = "repeated: ";
 
-/// The error of what stands in this place, with the place before the field that it names.
+/// Prepends `segment` to the path in a duplicate-field error. Other errors pass through.
 fn prepend_path<E: serde::de::Error>(segment: fmt::Arguments<'_>, error: E) -> E {
     let text = error.to_string();
     match text.strip_prefix(DUPLICATE_PREFIX).and_then(|rest| rest.split_once('\u{0}')) {
@@ -80,7 +81,7 @@ fn prepend_path<E: serde::de::Error>(segment: fmt::Arguments<'_>, error: E) -> E
     }
 }
 
-/// A value in which every field is there once, and how many levels it has.
+/// The nesting depth of a value. Deserializing it fails on a duplicate field.
 struct Depth(usize);
 
 impl<'de> Deserialize<'de> for Depth {
@@ -135,7 +136,7 @@ impl<'de> Visitor<'de> for DepthVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Depth, A::Error> {
         let (mut deepest, mut seen) = (0, BTreeSet::new());
         while let Some(field) = fields.next_key::<String>()? {
-            // The reserved one is there too often as soon as it is there.
+            // The reserved name is reported like a duplicate, on its first occurrence.
             if seen.contains(&field) || field == RAW {
                 return Err(serde::de::Error::custom(format_args!("{DUPLICATE_PREFIX}{field}\u{0}")));
             }

@@ -1,6 +1,6 @@
-//! Numbers as they are written in a JSON text.
+//! Handles JSON numbers as text, without losing precision.
 
-/// A text with something else in the place of each number.
+/// Replaces each number in a JSON text with the result of `replace`.
 pub fn map_numbers(text: &str, replace: impl Fn(&str) -> String) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut from, mut at, mut in_string) = (String::with_capacity(text.len()), 0, 0, false);
@@ -24,17 +24,17 @@ pub fn map_numbers(text: &str, replace: impl Fn(&str) -> String) -> String {
     out
 }
 
-/// Whether a number is the same after it has been read and written: a double-precision float or a 64-bit integer holds it
+/// Returns whether a number survives parsing and serializing, that is, whether a double or a 64-bit integer holds it
 /// (RFC 8259, section 6).
 pub fn is_exact(number: &str) -> bool {
-    /// So many digits every double holds, if no exponent makes the number too small.
+    /// A double holds any number of this many digits, unless an exponent makes it too small.
     const SAFE_DIGITS: usize = 15;
     (number.len() <= SAFE_DIGITS && !number.contains(['e', 'E']))
         || serde_json::from_str::<serde_json::Number>(number)
             .is_ok_and(|parsed| decimal(&parsed.to_string()) == decimal(number))
 }
 
-/// Sign, digits without zeros at either end, and the power of ten that they are multiplied with.
+/// Normalizes a number to its sign, its digits without leading or trailing zeros, and a power of ten.
 pub fn decimal(number: &str) -> (bool, String, i64) {
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -69,7 +69,7 @@ mod tests {
     fn inexact_numbers_are_detected() {
         for exact in [
             "0.1 -0.0 1e3 6.02e23 1E-30 0e-400 100000000000000000000 18446744073709551615 1.50000000000000000000",
-            // As other programs write doubles.
+            // Doubles as other programs print them.
             "-9.091608338027143 0.011000000000000001 2.2250738585072014e-308 5e-324",
         ] {
             assert_eq!(exact.split(' ').find(|number| !is_exact(number)), None);

@@ -1,4 +1,4 @@
-//! A JSON text taken apart by what is to become of it: a [`Json`] in it gets its text, and everything else its value.
+//! A deserializer over JSON text that gives [`Json`] fields their raw text and all other fields their parsed value.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::IntoIter;
@@ -12,14 +12,14 @@ use serde_json::{Error, Value};
 use super::number::is_exact;
 use super::{Json, RAW};
 
-/// A value in a text that [`check`](super::check) has let through.
+/// The text of one value in a document that passed [`check`](super::check).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Text<'a>(&'a str);
 
-/// An object, by the names of its fields.
+/// The fields of an object, by name.
 pub type Fields<'a> = BTreeMap<String, Text<'a>>;
 
-/// What an object is read from whose fields are known.
+/// Returns a deserializer for an object with these fields.
 pub fn object(fields: Fields<'_>) -> MapDeserializer<'_, IntoIter<String, Text<'_>>, Error> {
     MapDeserializer::new(fields.into_iter())
 }
@@ -33,12 +33,12 @@ impl<'a> Text<'a> {
         self.0
     }
 
-    /// Those of an object.
+    /// Returns the fields, if the value is an object.
     pub fn fields(self) -> Option<Fields<'a>> {
         if self.0.starts_with('{') { serde_json::from_str(self.0).ok() } else { None }
     }
 
-    /// Those of an array.
+    /// Returns the items, if the value is an array.
     pub fn items(self) -> Option<Vec<Self>> {
         if self.0.starts_with('[') { serde_json::from_str(self.0).ok() } else { None }
     }
@@ -47,13 +47,13 @@ impl<'a> Text<'a> {
         T::deserialize(self)
     }
 
-    /// What is neither an object nor an array.
+    /// Parses a scalar. Rejects a number that cannot be represented exactly.
     fn scalar(self) -> serde_json::Result<Value> {
         if self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()) && !is_exact(self.0) {
             return Err(Error::custom(format_args!("the number {} cannot be kept exactly", self.0)));
         }
         let value: Value = serde_json::from_str(self.0)?;
-        // In JSON there is one kind of numbers: 3.0 is 3, and some programs write it so.
+        // JSON has one number type: 3.0 is the integer 3, and some programs write it that way.
         let integer = value
             .as_f64()
             .filter(|number| value.is_f64() && number.fract() == 0.0 && number.abs() < EXACT_INTEGER_LIMIT);
@@ -61,7 +61,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Below it a double holds every whole number.
+/// A double represents every integer below this (2^53).
 const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
 
 impl<'a> From<&'a Json> for Text<'a> {
@@ -84,7 +84,7 @@ impl<'de> IntoDeserializer<'de, Error> for Text<'de> {
     }
 }
 
-/// As from a [`Value`], but for texts, and for arrays that stand in the place of objects.
+/// Deserializes like a [`Value`], except that it preserves raw text and rejects an array in place of a struct.
 impl<'de> Deserializer<'de> for Text<'de> {
     type Error = Error;
 
@@ -109,7 +109,7 @@ impl<'de> Deserializer<'de> for Text<'de> {
         visitor.visit_newtype_struct(self)
     }
 
-    /// serde takes an array for an object's fields in their order, which nobody means.
+    /// Rejects arrays, which serde would read as the struct's fields in order. No client intends that.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,

@@ -1,4 +1,4 @@
-//! Queues: how many runs wait in one, and how many of them may be claimed.
+//! A queue's row and settings: how many runs wait, and how many may be claimed.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +17,23 @@ use crate::{Millis, Timestamp, limits};
 pub struct Queue {
     pub created_at: Timestamp,
     pub settings: QueueSettings,
-    /// Runs in it.
+    /// The number of waiting runs.
     pub waiting: u64,
-    /// Runs that workers have.
+    /// The number of runs that workers hold.
     pub leased: u64,
     pub bucket: Bucket,
-    /// Of each priority that runs have: the share that was served last.
+    /// For each priority in use: the fairness bucket that was served last.
     pub turns: BTreeMap<i8, FairnessBucket>,
-    /// The labels that tasks want of workers, and who has refused runs: a set's place does not change while a run wants it.
+    /// The label selectors of waiting runs, including node exclusions. A selector keeps its index while any run uses
+    /// it.
     pub wanted: Trailing<Vec<LabelSelector>>,
 }
 
-/// Labels that some tasks want of workers.
+/// The labels that some tasks require of workers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LabelSelector {
     pub labels: Labels,
-    /// Runs in the queue that want just these.
+    /// The number of waiting runs with exactly this selector.
     pub waiting: u64,
 }
 
@@ -46,23 +47,23 @@ impl Queue {
         Self { created_at: now, settings, waiting: 0, leased: 0, bucket, turns, wanted: Trailing(None) }
     }
 
-    /// What waits in it, for one worker alone, under the limits of the queue that it is beside.
+    /// Returns this private queue with the settings and limit state of its shared queue.
     pub fn with_limits_of(self, shared: &Self) -> Self {
         Self { settings: shared.settings, leased: shared.leased, bucket: shared.bucket, ..self }
     }
 
-    /// Sets of labels that its tasks want, and how many runs wait for each.
+    /// Returns the queue's label selectors, each with its count of waiting runs.
     pub fn selectors(&self) -> &[LabelSelector] {
         self.wanted.as_ref().map_or(&[], |selectors| selectors.as_slice())
     }
 
-    /// Runs in it that a worker with these labels may have.
+    /// Returns the number of waiting runs that a worker with these labels may claim.
     pub fn waiting_for(&self, labels: &Labels) -> u64 {
         let unmatched = self.selectors().iter().filter(|selector| !labels_match(&selector.labels, labels));
         self.waiting - unmatched.map(|selector| selector.waiting).sum::<u64>()
     }
 
-    /// How many runs may be claimed now, by rate and concurrency.
+    /// Returns how many runs the rate and concurrency limits allow to be claimed now; 0 if the queue is paused.
     pub fn allows(&self, now: Timestamp) -> u64 {
         if self.settings.paused {
             return 0;
@@ -72,7 +73,7 @@ impl Queue {
         free.min(by_rate)
     }
 
-    /// How long until its rate allows a run, if nothing but that holds them back.
+    /// Returns how long until the rate limit allows a claim, if nothing else blocks the queue.
     pub fn opens_in(&self, now: Timestamp) -> Option<Millis> {
         let rate = self.settings.rate?;
         let is_full = self.settings.concurrency.is_some_and(|max| self.leased >= u64::from(max));
@@ -80,26 +81,27 @@ impl Queue {
     }
 }
 
-/// What an operator sets of a queue.
+/// The settings of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct QueueSettings {
-    /// Nothing is claimed from it.
+    /// No runs can be claimed from the queue.
     pub paused: bool,
-    /// Runs claimed in some time, at most.
+    /// The maximum rate at which runs are claimed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
-    /// Runs that workers have at one time, at most.
+    /// The maximum number of runs that workers hold at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
-    /// How long a worker may be silent before it loses its runs, whatever its lease: a minute, where nothing is said.
+    /// How long a worker may be silent before it loses its runs, however long its lease. Default: one minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_after: Option<Millis>,
-    /// How long it may be silent before it gets little more: three quarters of that, where nothing is said.
+    /// How long a worker may be silent before it is suspected to be dead and gets few new runs. Default: three quarters
+    /// of `lost_after`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weak_after: Option<Millis>,
-    /// How long its dead letters stay at least: as long as their tasks keep them, where nothing is said.
+    /// The minimum time that dead letters are kept. Default: their tasks' retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
 }
@@ -107,7 +109,7 @@ pub struct QueueSettings {
 impl Encode for QueueSettings {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { paused, rate, concurrency, lost_after, weak_after, retention } = self;
-        // Nothing stands for none: nobody may be silent for no time at all, and nothing is kept for none.
+        // Zero encodes `None`, because it is not a valid `lost_after` or `retention`.
         let last = Extended(retention.unwrap_or_default(), weak_after.as_ref());
         let has_last = retention.is_some() || weak_after.is_some();
         let extra = Extended(lost_after.unwrap_or_default(), has_last.then_some(last));

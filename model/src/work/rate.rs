@@ -1,4 +1,4 @@
-//! So many in some time, and the bucket that holds back what comes faster.
+//! Rates, and the token bucket that enforces a queue's rate.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{Millis, Timestamp};
 
-/// So many in some time. JSON form: `"1000/s"`, `"10/m"`, `"5/15m"`.
+/// A count per period. JSON form: `"1000/s"`, `"10/m"`, `"5/15m"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Rate {
     pub count: u32,
@@ -33,7 +33,7 @@ impl FromStr for Rate {
     fn from_str(text: &str) -> Result<Self, ParseRateError> {
         let error = || ParseRateError(text.to_owned());
         let (count, per) = text.split_once('/').ok_or_else(error)?;
-        // So many, and one unit of time or so many of them.
+        // The count is digits, and the period is one unit with an optional multiplier.
         let is_plain = count.bytes().all(|byte| byte.is_ascii_digit())
             && per.trim_start_matches(|c: char| c.is_ascii_digit()).bytes().all(|byte| byte.is_ascii_lowercase());
         if !is_plain {
@@ -65,52 +65,53 @@ impl<'de> Deserialize<'de> for Rate {
 }
 
 const MILLION: u64 = 1_000_000;
-/// A bucket holds what comes in this time, and one at least: what is not claimed in time is not made up for later.
+/// A bucket's capacity is the refill of this period, and at least one run. Unused rate beyond that is lost.
 const BURST: Millis = Millis(250);
-/// It gives out nothing before it holds what comes in this time, and one at least: many who claim would else get one run
-/// each, and every claim is written.
+/// A bucket allows no claim until it holds the refill of this period, and at least one run. Otherwise many workers
+/// would claim one run each, and every claim is a log write.
 const MIN_BATCH: Millis = Millis(125);
 
 impl Rate {
-    /// How far they lie apart, in nanoseconds: a million in a second are a thousand of them apart.
+    /// Returns the interval between two events at this rate, in nanoseconds.
     pub fn interval_nanos(self) -> u128 {
         (u128::from(self.per.0) * u128::from(MILLION) / u128::from(self.count)).max(1)
     }
 
-    /// What comes in a time, in millionths of a run.
+    /// Returns the refill over `span`, in millionths of a run.
     fn refill_over(self, span: Millis) -> u64 {
         let millionths = u128::from(span.0) * u128::from(self.count) * u128::from(MILLION) / u128::from(self.per.0);
         u64::try_from(millionths).unwrap_or(u64::MAX)
     }
 }
 
-/// What may still be claimed under a rate: a token bucket, refilled by the log's time.
+/// A token bucket for a queue's rate limit, refilled by the log's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Bucket {
-    /// Of a run.
+    /// The bucket's content, in millionths of a run.
     pub millionths: u64,
-    /// When it held so many.
+    /// When `millionths` was computed.
     pub at: Timestamp,
 }
 
 impl Bucket {
+    /// Returns the bucket refilled up to `now`.
     pub fn filled(self, rate: Rate, now: Timestamp) -> Self {
         let capacity = rate.refill_over(BURST).max(MILLION);
         let filled = self.millionths.saturating_add(rate.refill_over(now.since(self.at)));
         Self { millionths: filled.min(capacity), at: now.max(self.at) }
     }
 
-    /// How many runs may be claimed now.
+    /// Returns how many runs may be claimed now.
     pub(super) fn available(self, rate: Rate) -> u64 {
         if self.wait(rate).is_some() { 0 } else { self.millionths / MILLION }
     }
 
-    /// After so many were claimed.
+    /// Returns the bucket after `claimed` runs are taken from it.
     pub fn take(self, claimed: u64) -> Self {
         Self { millionths: self.millionths.saturating_sub(claimed.saturating_mul(MILLION)), ..self }
     }
 
-    /// How long to wait until there are some to be claimed, if there are none.
+    /// Returns how long until runs can be claimed, or `None` if they can be now.
     pub fn wait(self, rate: Rate) -> Option<Millis> {
         let minimum = rate.refill_over(MIN_BATCH).max(MILLION);
         let missing = minimum.checked_sub(self.millionths).filter(|missing| *missing > 0)?;

@@ -1,4 +1,4 @@
-//! Workers: what they say of themselves, and what is known of them.
+//! Workers: the metadata that they report, their rows, and their remembered claims.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use super::{Labels, default_weak_after};
 use crate::codec::{Trailing, Versioned, decode_extended, encode_extended};
 use crate::{Millis, RunId, Timestamp, Token, limits};
 
-/// A worker, as clients name it.
+/// A worker's name and namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct WorkerName {
     pub namespace: String,
     pub name: String,
 }
 
-/// What a worker says of itself.
+/// The metadata that a worker reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct AboutWorker {
-    /// Runs that it works on at one time.
+    /// How many runs the worker can execute at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<u32>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -33,13 +33,13 @@ pub struct AboutWorker {
     pub zone: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// The queues that it claims from.
+    /// The queues that the worker claims from.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<String>,
 }
 
 impl AboutWorker {
-    /// Whether who knows this of a worker learns nothing new from the other, which may be about some of its queues only.
+    /// Returns whether `other` adds nothing new: its metadata is equal, and its queues are a subset of these.
     pub fn includes(&self, other: &Self) -> bool {
         let Self { capacity, labels, zone, version, queues } = other;
         (&self.capacity, &self.labels, &self.zone, &self.version) == (capacity, labels, zone, version)
@@ -63,57 +63,60 @@ impl<Context> Decode<Context> for AboutWorker {
 
 bincode::impl_borrow_decode!(AboutWorker);
 
-/// What an operator wants of a worker.
+/// The mode that an operator has set for a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerOrder {
     #[default]
     Work,
-    /// It is given nothing more, and waits.
+    /// The worker gets no new runs, and waits.
     Pause,
-    /// It is given nothing more, and is to end when it has done what it has.
+    /// The worker gets no new runs, and should exit after finishing its current ones.
     Drain,
 }
 
-/// A worker's row. It registers by claiming.
+/// A worker's row. A worker registers by making a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WorkerState {
     pub since: Timestamp,
-    /// The last time it was heard, to within some seconds.
+    /// When the worker was last seen, accurate to a few seconds.
     pub heard_at: Timestamp,
     pub about: AboutWorker,
     pub order: WorkerOrder,
-    /// The ids of its last claims, empty where there was none, at most [`crate::limits::CLAIMS_REMEMBERED`]: each place has a
-    /// row with its runs.
+    /// A ring of the ids of the worker's latest claims, at most [`crate::limits::CLAIMS_REMEMBERED`]. A claim without
+    /// an id has an empty string. Each slot has a [`ClaimRow`] with its runs.
     pub claims: Vec<String>,
-    /// The place that is taken next.
+    /// The index in `claims` that the next claim uses.
     pub next_claim: u8,
-    /// How long it may be silent: the shortest such time of the queues that it claims from, where one is set.
+    /// The shortest `lost_after` among the worker's queues, if any sets one.
     pub lost_after: Trailing<Millis>,
-    /// The same of when it is weak. It is only there beside the other.
+    /// Likewise for `weak_after`. May be set only if `lost_after` is, because trailing fields are decoded in order.
     pub weak_after: Trailing<Millis>,
-    /// Those of its queues that its last claim did not name, and until when they count. They are only there beside both.
+    /// The worker's queues that its last claim did not name, each with its expiry time. May be set only if both fields
+    /// above are.
     pub other_queues: Trailing<Vec<(String, Timestamp)>>,
 }
 
 impl WorkerState {
-    /// How long it may be silent before it loses its runs.
+    /// Returns how long the worker may be silent before it loses its runs.
     pub fn lost_after(&self) -> Millis {
         self.lost_after.as_deref().copied().unwrap_or(limits::WORKER_LOST_AFTER)
     }
 
-    /// It takes runs, and was heard in the last minute: what waits for it alone will not wait in vain.
+    /// Returns whether the worker accepts runs and was seen in the last minute, so that runs meant only for it are
+    /// likely to be claimed.
     pub fn is_accepting_runs(&self, now: Timestamp) -> bool {
         self.order == WorkerOrder::Work && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
     }
 
-    /// It was heard in the last minute, and is not to end: it may take runs again that it does not take just now.
+    /// Returns whether the worker was seen in the last minute and is not draining. A paused worker counts, because it
+    /// may resume.
     pub fn is_present(&self, now: Timestamp) -> bool {
         self.order != WorkerOrder::Drain && now.since(self.heard_at) < limits::WORKER_LOST_AFTER
     }
 
-    /// How long it may be silent with its runs before it gets little more.
+    /// Returns how long the worker may be silent before it is suspected to be dead and gets few new runs.
     pub fn weak_after(&self) -> Millis {
         self.weak_after.as_deref().copied().unwrap_or(default_weak_after(self.lost_after()))
     }
@@ -127,17 +130,16 @@ impl Versioned for WorkerState {
     const NAME: &'static str = "worker";
 }
 
-/// A claim that was answered, so that it can be answered again.
+/// The stored result of a claim, so that a repeated claim gets the same runs.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimRow {
     pub runs: Vec<(RunId, Token)>,
-    /// When it was answered first.
+    /// When the claim was first served.
     pub since: Trailing<Timestamp>,
 }
 
 impl ClaimRow {
-    /// Who asks for a claim again is given runs again that it has not begun, for so many times as long as they wait for their first
-    /// beat.
+    /// A repeated claim returns unconfirmed runs again only for this many times [`limits::CONFIRM_WITHIN`].
     pub const REPEAT_WINDOW_FACTOR: u64 = 3;
 }
 

@@ -1,7 +1,8 @@
-//! A node has to apply what it lacks of the log before it may deliver. That may be much, if it began with nothing, was
-//! down for long, or ended while it caught up. Until then its beats say that it is to be given no shards: what comes
-//! due in them would wait for it. Whether it is so is seen when it starts; one that lags later keeps its shards for as long
-//! as it receives the log.
+//! Catching up after a start.
+//!
+//! A node must apply the entries that it lacks before it can deliver. These may be many if it is new, was down for
+//! long, or stopped while catching up. Until then its heartbeats ask for no shards, because runs due in them would have
+//! to wait. This is decided only at the start: a node that lags later keeps its shards as long as it receives the log.
 
 use std::sync::atomic::Ordering;
 
@@ -12,18 +13,18 @@ use super::Heartbeats;
 use crate::error::ReadError;
 use crate::read_index::Reads;
 
-/// Each barrier waits for what was written during the one before it: after so many there is next to nothing left.
+/// Each read barrier waits for the entries written during the previous one. After this many, almost none are left.
 const BARRIERS: u32 = 3;
-/// A node that starts with a state this old may lack much. If nothing was written since, it has caught up at once.
+/// A node that starts with a state this old may be far behind. If nothing was written since, it catches up at once.
 const STALE_AFTER: Millis = Millis::from_secs(10);
 
-/// Whether a node may lack much that starts with a state of that time.
+/// Whether a node may be far behind, given the time of the state that it starts with.
 pub(super) fn may_be_far_behind(state: Timestamp, now: Timestamp) -> bool {
     now.since(state) >= STALE_AFTER
 }
 
 impl Heartbeats {
-    /// Ends when this node has caught up, of which the leader then hears at once, or when it stops.
+    /// Waits until this node has caught up, and reports that to the leader at once. Returns early if the node stops.
     pub async fn catch_up(self, reads: Reads, mut stopping: watch::Receiver<bool>) {
         let inner = self.inner;
         if !*inner.is_behind.borrow() {
@@ -33,7 +34,7 @@ impl Heartbeats {
         let caught_up = async {
             let mut passed = 0;
             while passed < BARRIERS {
-                // Readers share a barrier's search for a leader: none is begun before there is one.
+                // Readers share a barrier's search for a leader, so start no barrier before a leader is known.
                 if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
                     return;
                 }
@@ -43,7 +44,7 @@ impl Heartbeats {
                     Err(_) if inner.removed.load(Ordering::Relaxed) => return,
                     Err(error) => {
                         tracing::warn!(%error, "this node gets no shards until it has caught up");
-                        // It may have been refused at once.
+                        // The barrier may have failed at once: do not spin.
                         inner.clock.sleep(inner.timing.beat).await;
                     }
                 }

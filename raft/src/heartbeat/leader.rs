@@ -1,4 +1,5 @@
-//! What a leader does at each beat beside hearing others: it gives up when too few are heard, and hands over when its clock is wrong.
+//! The leader's checks in each heartbeat interval: it steps down without a quorum, and transfers leadership if its
+//! clock is wrong.
 
 use std::time::Instant;
 
@@ -39,12 +40,12 @@ impl Inner {
         }
         if let Some(successor) = transfer_to {
             tracing::warn!(to = %successor, "handing leadership to a node with a better clock");
-            // If openraft has stopped there is nothing to hand over.
+            // This fails only if openraft has stopped.
             drop(self.transfer_leader(successor).await);
         }
     }
 
-    /// Gives up the term if too few voters have been heard for too long.
+    /// Steps down if a quorum of the voters has sent no heartbeats for too long.
     async fn check_quorum(&self, term: u64, now: Instant) {
         let others = self.other_voters();
         let timeout = self.timing.beat * STEP_DOWN_INTERVALS;
@@ -59,14 +60,14 @@ impl Inner {
         sometimes!(LeaderGaveUp);
         let furthest = self.most_up_to_date(&others);
         tracing::warn!(term, to = ?furthest, "too few voters are heard; giving up leadership");
-        // From here on it sends no heartbeats and takes no writes in this term: a node that hears the others can be elected,
-        // the one that is asked or another. If openraft has stopped there is nothing to give up.
+        // After the transfer request this node sends no Raft heartbeats and accepts no writes in this term. The target,
+        // or any other node that reaches a quorum, can then be elected. The request fails only if openraft has stopped.
         if let Some(to) = furthest {
             drop(self.transfer_leader(to).await);
         }
     }
 
-    /// Of these voters the one that is known to have most of the log.
+    /// Returns the voter that has acknowledged the most log entries.
     fn most_up_to_date(&self, voters: &[NodeId]) -> Option<NodeId> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -75,9 +76,11 @@ impl Inner {
         voters.iter().copied().max_by_key(|voter| (matched(voter).map(|id| id.index), std::cmp::Reverse(*voter)))
     }
 
-    /// What the voters that are heard say of this leader's clock. `None` while there are others and none is heard: then
-    /// what was said before goes on to count, and nothing can be committed anyway. `None` as well where the first to say
-    /// something to a new leader disagree with it: who of them is wrong, those that are still to be heard will tell.
+    /// Judges this leader's clock by the measurements of the other voters.
+    ///
+    /// Returns `None` if no other voter has reported: the previous verdict stands, and nothing can be committed anyway.
+    /// Also returns `None` if the first reports to a new leader disagree with it, because the missing ones will show
+    /// which clock is wrong.
     fn clock_verdict(&self, state: &State, now: Instant) -> Option<ClockVerdict> {
         let measured_within = self.timing.beat * MEASUREMENT_INTERVALS;
         let others = self.other_voters();
@@ -91,7 +94,7 @@ impl Inner {
     }
 }
 
-/// Whether so many of the voters are more than half of them.
+/// Whether `count` is a majority of `voters`.
 fn is_quorum(count: usize, voters: usize) -> bool {
     count > voters / 2
 }

@@ -1,7 +1,7 @@
-//! The log's tail in memory, and its bounds.
+//! The log's tail in memory, and the log's first and last positions.
 //!
-//! Holds every entry that is not written yet, and as many of the newest written ones as fit into a budget. Never
-//! evicts what is not yet readable from disk.
+//! Holds every entry that is not written yet, and as many of the newest written ones as fit into a budget. Never evicts
+//! an entry that cannot be read from disk yet.
 
 use std::collections::VecDeque;
 
@@ -61,12 +61,12 @@ impl Cache {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    /// Entries from this index on are in memory.
+    /// Returns the index of the first entry in memory.
     pub fn cached_from(&self) -> u64 {
         self.tail.front().map_or(self.next(), |(_, entry)| entry.log_id.index)
     }
 
-    /// Cached entries of `[start, end)`, at most about `max_bytes` but at least one. `start` is cached.
+    /// Returns the entries of `[start, end)`, up to about `max_bytes` but at least one. `start` must be cached.
     pub fn range(&self, start: u64, end: u64, max_bytes: usize) -> Vec<Entry> {
         let skip = (start - self.cached_from()) as usize;
         let mut bytes = 0;
@@ -98,13 +98,13 @@ impl Cache {
         sequence
     }
 
-    /// Notes that appends up to `sequence` are on disk.
+    /// Records that appends up to `sequence` are on disk.
     pub fn set_written(&mut self, sequence: u64) {
         self.written = self.written.max(sequence);
         self.evict(self.budget_bytes);
     }
 
-    /// Keeps nothing that can be read from disk.
+    /// Evicts all entries that can be read from disk.
     pub fn evict_written(&mut self) {
         self.evict(0);
         self.tail.shrink_to_fit();

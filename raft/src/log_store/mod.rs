@@ -1,11 +1,11 @@
-//! The Raft log on disk: openraft's log storage on an [`Engine`] of its own.
+//! The Raft log on disk: openraft's log storage, on its own [`Engine`].
 //!
-//! 1. Appends, votes, truncations and purges are queued, in order, for one [`writer`]: it puts all that is waiting into
-//!    one batch with one fsync, and only then answers. This is the group commit of the whole node.
-//! 2. What is queued is readable at once from the [`cache`], which also keeps the recent tail in memory so that
+//! 1. Appends, votes, truncations and purges are queued, in order, for one [`writer`]. It writes all waiting jobs as
+//!    one batch with one fsync, and only then acknowledges them. This is the node's group commit.
+//! 2. Queued entries are readable at once from the [`cache`], which also keeps the recent tail in memory so that
 //!    replication and apply rarely read the disk.
-//! 3. Every record carries a checksum, checked when it is read. Corruption or a failed write is fatal: the error goes to
-//!    openraft, which stops, and to [`Supervisor`], which stops the node. A node must not vote on a log it cannot trust.
+//! 3. Every record has a checksum, which is verified on reading. Corruption or a failed write is fatal: the error stops
+//!    openraft and, through the [`Supervisor`], the node. A node must not vote with a log that it cannot trust.
 
 mod cache;
 mod writer;
@@ -44,8 +44,8 @@ const KEY_OWNER: &[u8] = b"owner";
 /// Bytes of log read at a time, for one append request or one step of apply.
 const READ_BYTES: usize = 2 << 20;
 
-/// Changes that wait for the writer. A disk that does not keep up holds up openraft then, and by it the leader that sends entries. The
-/// proposer's lanes bound their bytes.
+/// The capacity of the writer's queue. When it is full, a slow disk blocks openraft, and through it the leader. The
+/// proposer's lanes limit the queued bytes.
 const QUEUE_CAPACITY: usize = 1024;
 
 /// The log. Clones share it.
@@ -53,7 +53,7 @@ const QUEUE_CAPACITY: usize = 1024;
 pub struct LogStore {
     shared: Arc<Shared>,
     queue: mpsc::Sender<Job>,
-    /// The writer's. After the queue, whose end ends it.
+    /// The writer's thread. Declared after `queue`, which must be dropped first to end the writer.
     _thread: Arc<seam::Dedicated>,
 }
 
@@ -74,7 +74,7 @@ impl Shared {
         self.cache.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Reports an error that the node must not survive, and passes it on.
+    /// Reports a fatal error to the supervisor, and returns it.
     fn fail(&self, error: io::Error) -> io::Error {
         self.supervisor.raise(format!("raft log: {error}"));
         error
@@ -120,7 +120,7 @@ impl LogStore {
             Some((key, record)) => decode_row(partition, &key, record)?.log_id.index,
             None => 0,
         };
-        // A purge that a power failure undid leaves entries in front, which stay hidden.
+        // A purge that a power failure undid leaves old entries in front. They stay hidden.
         let begin = begin.max(purged.map_or(0, |purged| purged.index + 1));
         let cache = Cache::new(cache_bytes, begin, purged, last, vote, committed);
         let shared = Arc::new(Shared {
@@ -139,7 +139,8 @@ impl LogStore {
         Ok(Self { shared, queue, _thread: Arc::new(thread) })
     }
 
-    /// Whose log it is: that of this node, if it was nobody's. That is as lasting as whatever is written next.
+    /// Returns the node that owns the log, and assigns an unowned log to `node`. The assignment becomes durable with
+    /// the next sync.
     pub fn owner(&self, node: NodeId) -> io::Result<NodeId> {
         let (engine, key) = (&self.shared.engine, meta_key(self.shared.partition, KEY_OWNER));
         if let Some(bytes) = engine.get(META, &key)? {
@@ -157,11 +158,11 @@ impl LogStore {
         cache.vote.is_none() && cache.last.is_none()
     }
 
-    /// Makes sure that this disk is found with a log when it is opened next. False while nothing was written.
+    /// Flushes the log, so that the next start finds it. Returns false if nothing has been written yet.
     pub async fn make_durable(&self) -> io::Result<bool> {
         let shared = self.shared.clone();
         let flush = move || {
-            // A node that has entries has voted or been asked to: the vote is written first.
+            // The vote is always written before any entry, so checking for it is enough.
             let written = shared
                 .engine
                 .get(META, &meta_key(shared.partition, KEY_VOTE))
@@ -180,7 +181,7 @@ impl LogStore {
         self.shared.cache().last.map(|last| last.index)
     }
 
-    /// Where the log ends, and the term of the last vote, both at one moment.
+    /// Returns the last index and the term of the last vote, read atomically.
     pub fn last_index_and_term(&self) -> (u64, u64) {
         let cache = self.shared.cache();
         let term = cache.vote.as_ref().map_or(0, |vote| StoredVote::from(vote).term);
@@ -192,23 +193,24 @@ impl LogStore {
         self.shared.cache().purged.map_or(0, |purged| purged.index)
     }
 
-    /// Index up to which all that has been written since the start is synced. 0 while nothing was.
+    /// Returns the index up to which the log has been synced since the start; 0 before the first sync.
     pub fn synced(&self) -> u64 {
         self.shared.synced.load(Ordering::Acquire)
     }
 
-    /// The elections in which it has written a vote down.
+    /// Returns the election timeout, which is derived from the votes that this log has saved.
     pub fn election_timeout(&self) -> ElectionTimeout {
         self.shared.election_timeout.clone()
     }
 
-    /// Whether a leader's log is another than what is committed here, by the ids of some of its entries. A leader has all
-    /// that was ever committed: where it has not, the cluster has lost writes that this node still has. openraft takes what
-    /// is committed for equal, and would never notice.
+    /// Checks some ids of a leader's entries against the entries committed here, and stops the node if they differ.
+    ///
+    /// A leader has every committed entry, so a difference means that the cluster has lost writes that this node still
+    /// has. openraft assumes that committed entries match, and would never notice.
     pub async fn conflicts_with_committed(&self, leader: &Vote, theirs: Vec<LogId>) -> io::Result<bool> {
         let (committed, first) = {
             let cache = self.shared.cache();
-            // One that leads no more may have what nobody committed.
+            // A former leader may have uncommitted entries.
             let is_old = cache.vote.is_some_and(|ours| *leader < ours);
             let Some(committed) = cache.committed.filter(|_| !is_old) else { return Ok(false) };
             (committed, cache.first())
@@ -220,7 +222,7 @@ impl LogStore {
             return Ok(false);
         }
         let ours = self.read_all(from.index, to.index + 1).await?;
-        // What has been purged meanwhile is not compared.
+        // Entries that were purged meanwhile are not compared.
         let conflict =
             theirs.iter().find(|id| ours.iter().any(|entry| entry.log_id.index == id.index && entry.log_id != **id));
         if let Some(conflict) = conflict {
@@ -233,18 +235,18 @@ impl LogStore {
         Ok(conflict.is_some())
     }
 
-    /// Gives back the memory of what is on disk. For when nobody is about to read it.
+    /// Evicts all written entries from the cache. For use when the node is idle.
     pub fn evict_written(&self) {
         self.shared.cache().evict_written();
     }
 
-    /// Moves rows out of the database's memory into files. For when nothing is being written.
+    /// Flushes the database's memtables to files. For use when the node is idle.
     pub async fn flush(&self) -> io::Result<()> {
         let shared = self.shared.clone();
         seam::run_blocking(move || shared.engine.flush().map_err(|error| shared.fail(error))).await?
     }
 
-    /// How its database does.
+    /// Returns the statistics of the log's database.
     pub fn statistics(&self) -> Vec<Statistic> {
         self.shared.engine.statistics()
     }
@@ -262,7 +264,7 @@ impl LogStore {
         }
     }
 
-    /// Entries with indexes in `[start, end)` that the log holds, at most about `max_bytes` of them but at least one.
+    /// Reads the entries of `[start, end)` that the log holds, up to about `max_bytes` but at least one.
     async fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (start, disk_end) = {
             let cache = self.shared.cache();
@@ -277,12 +279,12 @@ impl LogStore {
             }
             (start, end.min(cached_from))
         };
-        // Older than the cache: from disk, up to where the cache begins. The caller comes again for the rest.
+        // Read from disk up to where the cache begins. The caller asks again for the rest.
         let shared = self.shared.clone();
         seam::run_blocking(move || shared.read_disk(start, disk_end, max_bytes)).await?
     }
 
-    /// All of `[start, end)`, in as many reads as it takes.
+    /// Reads all of `[start, end)`, in as many steps as needed.
     async fn read_all(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut next = start;
@@ -319,7 +321,7 @@ impl Shared {
         Ok(entries)
     }
 
-    /// A row was not there: fine if it has been purged or truncated meanwhile, corruption otherwise.
+    /// Handles a missing row: harmless if it was purged or truncated meanwhile, corruption otherwise.
     fn missing(&self, index: u64, found: Vec<Entry>) -> io::Result<Vec<Entry>> {
         let cache = self.cache();
         let expected_on_disk = index >= cache.first() && index < cache.next() && index < cache.cached_from();
@@ -392,7 +394,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Written with the next append: see there.
+        // Written with the next append: see `Job::Append`.
         self.shared.cache().committed = committed;
         Ok(())
     }
@@ -445,14 +447,15 @@ fn corrupt(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// The key of an entry: its partition, then its index. One database is to hold the logs of all partitions.
+/// Returns the key of an entry: its partition, then its index, so that one database can hold the logs of all
+/// partitions.
 fn entry_key(partition: Partition, index: u64) -> [u8; 9] {
     let mut key = [partition.0; 9];
     key[1..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
-/// The key of a row beside the entries.
+/// Returns the key of a metadata row.
 fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
     [&[partition.0], name].concat()
 }
@@ -468,7 +471,7 @@ fn decode_row(partition: Partition, key: &[u8], record: Vec<u8>) -> io::Result<E
     Ok(entry)
 }
 
-/// Puts a checksum in front of a small row.
+/// Prefixes a metadata row with its checksum.
 fn add_checksum(body: Vec<u8>) -> Vec<u8> {
     let mut row = crc32fast::hash(&body).to_be_bytes().to_vec();
     row.extend(body);

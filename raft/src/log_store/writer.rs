@@ -1,7 +1,7 @@
-//! The one writer of the log: drains the queue, writes what was waiting as one batch, syncs once, answers all.
+//! The log's only writer: drains the queue, writes the jobs as one batch, syncs once, and acknowledges them all.
 //!
-//! Order is the queue's order. After a failed write nothing is written any more and every later job fails too: what the
-//! disk holds after a failed fsync is unknown.
+//! Jobs are written in queue order. After a failed write, every later job fails without being written, because the
+//! content of a disk is unknown after a failed fsync.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{ENTRIES, KEY_COMMITTED, KEY_PURGED, KEY_VOTE, META, Shared, add_chec
 use crate::encoding::{self, StoredLogId, StoredVote};
 use crate::types::{Entry, TypeConfig};
 
-/// One batch takes about this much; what is left over goes into the next.
+/// The approximate maximum size of a batch. Remaining jobs go into the next one.
 const BATCH_BYTES: usize = 8 << 20;
 
 /// A change to the log.
@@ -26,8 +26,8 @@ pub enum Job {
     Append {
         sequence: u64,
         entries: Vec<Entry>,
-        /// How far the log was committed, at or before what is in front of these entries. A hint for the next start: it
-        /// is not worth a write of its own, and what it says can be learned again.
+        /// The commit index, which is before these entries. Only a hint for the next start: it can be learned again, so
+        /// it gets no write of its own.
         committed: Option<StoredLogId>,
         callback: IOFlushed<TypeConfig>,
     },
@@ -40,19 +40,20 @@ pub enum Job {
         from: u64,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// Removes entries up to this one. Needs no sync: what comes back after a power failure is purged again.
+    /// Removes entries up to this one. Needs no sync: entries that reappear after a power failure are purged again.
     Purge {
         upto: StoredLogId,
         done: oneshot::Sender<io::Result<()>>,
     },
 }
 
-/// Who waits for a batch.
+/// A caller that waits for a batch.
 enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Job(oneshot::Sender<io::Result<()>>),
 }
 
+/// Jobs that share one write and one fsync.
 struct Group {
     partition: Partition,
     level: Level,
@@ -60,7 +61,7 @@ struct Group {
     bytes: usize,
     sync: bool,
     appended: u64,
-    /// Where the log ends after it, if it says so.
+    /// The last index of the log after this batch, if the batch changes it.
     end: Option<u64>,
     sequence: u64,
     committed: Option<StoredLogId>,
@@ -83,7 +84,7 @@ impl Group {
         }
     }
 
-    /// Puts a small row beside the entries.
+    /// Adds a metadata row.
     fn put_meta<T: Versioned>(&mut self, name: &[u8], row: &T) {
         self.batch.put(META, meta_key(self.partition, name), add_checksum(codec::encode(row, self.level)));
     }
@@ -123,7 +124,7 @@ impl Group {
         }
     }
 
-    /// Removes entries from one index to before another.
+    /// Removes the entries of `[from, end)`.
     fn remove(&mut self, from: u64, end: u64) {
         let key = |index| entry_key(self.partition, index).to_vec();
         self.batch.delete_range(ENTRIES, key(from), key(end));
@@ -137,14 +138,14 @@ impl Group {
         for waiter in self.waiters {
             match waiter {
                 Waiter::Append(callback) => callback.io_completed(result()),
-                // The caller may have been cancelled; the change stands all the same.
+                // The caller may have been cancelled; the change is made regardless.
                 Waiter::Job(done) => drop(done.send(result())),
             }
         }
     }
 }
 
-/// Runs until every handle of the log is gone.
+/// Writes jobs until every handle of the log is dropped.
 pub async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>) {
     let mut failed: io::Result<()> = Ok(());
     while let Some(job) = jobs.recv().await {

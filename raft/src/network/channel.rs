@@ -1,6 +1,6 @@
-//! A connection to one peer: made when it is needed, re-made with back-off when it is lost.
+//! A connection to one peer: opened on demand, and reopened with backoff when it is lost.
 //!
-//! Errors tell whether the call can have reached the peer, because only what surely did not may be sent again.
+//! Errors say whether the call may have reached the peer, because only a call that certainly did not may be resent.
 
 use std::io;
 use std::sync::Arc;
@@ -28,11 +28,11 @@ pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// A peer that has answered nothing on a connection for this long, while calls waited, gets a new connection.
+/// The connection is replaced if a call goes unanswered and the peer has not responded on it for this long.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Somebody who is called tries to connect more often than this.
+/// How long a TLS error is reported. A channel that is in use retries more often than this.
 const TLS_ERROR_TTL: Duration = Duration::from_secs(5);
-/// Bytes a peer may have sent that we have not read yet: of one call, and of a connection.
+/// HTTP/2 flow control windows: the unread bytes allowed for one call, and for a connection.
 pub const STREAM_WINDOW: u32 = 4 << 20;
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
 pub const MAX_FRAME: u32 = 256 << 10;
@@ -42,10 +42,10 @@ pub enum CallError {
     /// The call was never sent.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The peer refused the call by name, and did nothing.
+    /// The peer refused the call with a reason, and did nothing.
     #[error("refused with {status}: {reason}")]
     Refused { status: u16, reason: String },
-    /// The call was sent, and what became of it is not known.
+    /// The call was sent, and its outcome is unknown.
     #[error("lost: {0}")]
     Lost(String),
     #[error("no answer in {0:?}")]
@@ -72,15 +72,15 @@ struct Inner {
     address: String,
     keep_alive: Duration,
     link: Mutex<Link>,
-    /// Told when the connection is given up.
+    /// Notified when the connection is abandoned.
     abandoned: Notify,
-    /// When the peer last answered on the current connection.
+    /// When the peer last responded on the current connection.
     last_response: std::sync::Mutex<Instant>,
-    /// When the two did not believe each other last, and why, if they have not since.
+    /// The time and text of the last TLS trust error, unless a handshake has succeeded since.
     last_tls_error: std::sync::Mutex<Option<(Instant, String)>>,
-    /// The last connection has brought no answer: perhaps the peer does not believe this node.
+    /// The last connection produced no response, so the peer may be rejecting this node's certificate.
     may_be_rejected: AtomicBool,
-    /// Whether the peer asks callers who they are, as it said with its last answer.
+    /// Whether the peer's API requires authentication, according to its last response.
     auth_enabled: std::sync::Mutex<Option<bool>>,
 }
 
@@ -89,7 +89,7 @@ struct Link {
     sender: Option<SendRequest<Body>>,
     failures: u32,
     not_before: Option<Instant>,
-    /// Why there was no connection the last time.
+    /// The error of the last connection attempt.
     last_error: String,
 }
 
@@ -127,7 +127,7 @@ impl Channel {
         self.inner.identity.levels().current()
     }
 
-    /// Asks and waits for the answer, at most `deadline`.
+    /// Sends a message and waits up to `timeout` for the response.
     pub async fn call<Q: Versioned, A: Versioned>(
         &self,
         call: Call,
@@ -137,7 +137,7 @@ impl Channel {
         self.call_encoded(call, codec::encode(message, self.level()).into(), timeout).await
     }
 
-    /// The same without a message.
+    /// Like [`Self::call`], for a call without a request body.
     pub async fn call_empty<A: Versioned>(&self, call: Call, timeout: Duration) -> Result<A, CallError> {
         self.call_encoded(call, Bytes::new(), timeout).await
     }
@@ -163,7 +163,7 @@ impl Channel {
         result
     }
 
-    /// Sends a call again that was sent already, if the simulator's network delivers it twice.
+    /// Resends a call if the simulated network decides to duplicate it.
     #[cfg(madsim)]
     fn maybe_replay(&self, call: Call, body: Bytes) {
         let Some(delay) = seam::links::replay() else { return };
@@ -171,24 +171,24 @@ impl Channel {
         seam::spawn(async move {
             tokio::time::sleep(delay).await;
             let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
-            // Nobody waits for the answer to a call that went astray.
+            // The response to a duplicate is ignored.
             drop(channel.send(call, body).await);
         });
     }
 
-    /// Sends a request and waits for the head of its answer.
+    /// Sends a request and waits for the response headers.
     pub async fn send(&self, call: Call, body: Body) -> Result<Response<Incoming>, CallError> {
         let mut sender = self.connected().await?;
         let request = self.request(call, body)?;
-        // Dropped at a deadline of the caller's, the guard still notices a connection that has gone silent.
+        // The guard detects a silent connection even if the caller's timeout drops this future.
         let guard = SilenceGuard { channel: self, responded: false };
-        // Appends are counted where they are made: one call carries many.
+        // One append call carries many requests, so those are counted where they are made.
         #[cfg(madsim)]
         if call != super::wire::APPEND {
             seam::links::record_call(&self.inner.address, call.path);
         }
         let response = sender.send_request(request).await.map_err(|error| {
-            // hyper says when a request was not even begun.
+            // hyper reports a request that it never started to send as canceled.
             if error.is_canceled() {
                 CallError::Unreachable(error.to_string())
             } else {
@@ -224,7 +224,7 @@ impl Channel {
             .map_err(|error| CallError::Unreachable(format!("{}: {error}", inner.address)))
     }
 
-    /// The connection, made anew if there is none.
+    /// Returns the connection, and opens one if needed.
     async fn connected(&self) -> Result<SendRequest<Body>, CallError> {
         let mut link = self.inner.link.lock().await;
         if let Some(sender) = link.sender.as_ref().filter(|sender| !sender.is_closed()) {
@@ -253,9 +253,9 @@ impl Channel {
         let stream = match self.inner.identity.tls() {
             Some(tls) => {
                 let name = node_name(self.inner.to.0);
-                // A caller learns only a round trip after the handshake whether the peer believes it. Heartbeats have no
-                // time for that: it waits only if the connection before brought no answer; and if that takes too long,
-                // not the next time.
+                // A client learns only one round trip after the handshake whether the peer accepts its certificate.
+                // Heartbeats have no time for that. So wait only if the previous connection produced no response, and
+                // if that wait times out, skip it next time.
                 let waits_for_peer = self.inner.may_be_rejected.swap(false, Ordering::Relaxed);
                 let tls_handshake = async {
                     if waits_for_peer {
@@ -265,7 +265,7 @@ impl Channel {
                     }
                 };
                 let result = seam::timeout(CONNECT_TIMEOUT, tls_handshake).await.ok_or(io::ErrorKind::TimedOut)?;
-                // Anything else is the network's.
+                // Other kinds of error come from the network.
                 let tls_error = result.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData);
                 self.inner.may_be_rejected.store(result.is_ok() || tls_error.is_some(), Ordering::Relaxed);
                 if waits_for_peer || result.is_err() {
@@ -308,7 +308,7 @@ impl Channel {
         *last = Some((instant(), reason));
     }
 
-    /// Why the two nodes do not believe each other, if that was so just now.
+    /// Returns the TLS trust error between the two nodes, if there was one recently.
     pub fn tls_error(&self) -> Option<String> {
         let last = self.lock_tls_error().clone();
         last.filter(|(at, _)| instant().saturating_duration_since(*at) < TLS_ERROR_TTL).map(|(_, reason)| reason)
@@ -318,7 +318,7 @@ impl Channel {
         self.inner.last_tls_error.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Whether the peer asks callers who they are, if it has said so.
+    /// Whether the peer's API requires authentication, if the peer has reported it.
     pub fn auth_enabled(&self) -> Option<bool> {
         *self.lock_auth_enabled()
     }
@@ -327,14 +327,15 @@ impl Channel {
         self.inner.auth_enabled.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The peer has answered, on a call that stays open.
+    /// Records that the peer has responded. Streaming calls use it for each response.
     pub fn record_response(&self) {
         *self.last_response() = instant();
     }
 
-    /// The next call gets a new connection. After an outage TCP may stay silent on the old one for as long again.
+    /// Abandons the connection, so that the next call opens a new one. After an outage, TCP's backoff may keep the old
+    /// one silent for as long again.
     pub fn reconnect(&self) {
-        // A lock that is held means that somebody is connecting anew already.
+        // If the lock is held, another call is already reconnecting.
         if let Ok(mut link) = self.inner.link.try_lock()
             && link.sender.take().is_some()
         {
@@ -342,7 +343,7 @@ impl Channel {
         }
     }
 
-    /// Ends when the connection is given up, from now on. What was asked on it may still be answered, much later.
+    /// Completes when the connection is next abandoned. Calls made on it may still get a response, much later.
     pub fn abandoned(&self) -> impl Future<Output = ()> {
         self.inner.abandoned.notified()
     }
@@ -352,7 +353,7 @@ impl Channel {
     }
 }
 
-/// Watches one call for the sake of the connection.
+/// Abandons a silent connection when a call is dropped without a response.
 struct SilenceGuard<'a> {
     channel: &'a Channel,
     responded: bool,
@@ -388,7 +389,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// From node 1 to node 2.
+    /// Returns a channel from node 1 to node 2.
     fn channel(tls: Option<Tls>, address: String) -> Channel {
         let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::FIRST), tls };
         let identity =
@@ -421,7 +422,7 @@ mod tests {
         };
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let (server_tls, address) = (tls_for(&ours, 2), listener.local_addr().unwrap().to_string());
-        // It says nothing of its own accord.
+        // This server never writes first.
         let serving = async {
             let (mut stream, _) = server_tls.accept(listener.accept().await.unwrap().0).await.unwrap();
             stream.read(&mut [0; 64]).await.unwrap_or_default()

@@ -1,7 +1,7 @@
-//! What openraft calls to reach a peer.
+//! The client side of the peer network, which openraft calls.
 //!
-//! Heartbeats and votes go over one connection, log replication over a second, snapshots over a third, what commands print
-//! over a fourth, so that bulk never delays what keeps a leader in office.
+//! Each peer has four connections: for heartbeats and votes, for log replication, for snapshots, and for the output of
+//! commands. So bulk traffic never delays the messages that keep a leader elected.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,19 +40,19 @@ use crate::types::{PeerNode, TypeConfig, Vote};
 
 type Rpc = RPCError<TypeConfig>;
 
-/// Between two attempts to open an append stream to a node that cannot be reached.
+/// The delay between attempts to open an append stream to an unreachable node.
 const APPEND_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A follower that has been sent entries and acknowledges none for this long is given up on and tried anew.
+/// The append stream is reopened if a follower acknowledges none of the sent entries for this long.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
-    /// Votes, heartbeats, beats, proposals: small and urgent.
+    /// Votes, Raft and node heartbeats, and proposals: small and urgent.
     Control,
     Log,
     Snapshot,
-    /// What is asked about runs. What commands have printed may be much, or waited for.
+    /// Queries about runs. The output of a command may be large, and a query may wait for it.
     Output,
 }
 
@@ -75,7 +75,7 @@ impl Peers {
         Self { inner: Arc::new(Inner { identity, metrics, timing, election_timeout, channels: Mutex::default() }) }
     }
 
-    /// The connection to a node at an address; one for each kind of traffic, shared by all who ask.
+    /// Returns the shared channel to a node for one kind of traffic.
     pub fn channel(&self, to: NodeId, address: &str, traffic: Traffic) -> Channel {
         let mut channels = self.channels();
         if let Some(channel) = channels.get(&(to, traffic)).filter(|channel| channel.address() == address) {
@@ -88,17 +88,17 @@ impl Peers {
         channel
     }
 
-    /// Why this node and another one do not believe each other, if they do not.
+    /// Returns the recent TLS trust error between this node and another one, if any.
     pub fn tls_error(&self, node: NodeId) -> Option<String> {
         self.channels().get(&(node, Traffic::Control))?.tls_error()
     }
 
-    /// Whether another node asks callers who they are, as it said last.
+    /// Whether another node's API requires authentication, as it last reported.
     pub fn auth_enabled(&self, node: NodeId) -> Option<bool> {
         self.channels().get(&(node, Traffic::Control))?.auth_enabled()
     }
 
-    /// Lets go of connections to nodes that are no longer members.
+    /// Drops the channels to nodes that are no longer members.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         self.channels().retain(|(node, _), _| is_member(*node));
     }
@@ -141,12 +141,12 @@ impl Peers {
 /// One peer, as openraft sees it.
 pub struct Peer {
     channel: Channel,
-    /// Votes are urgent, no matter who sends them.
+    /// Votes are urgent, so they always use the control channel.
     control: Channel,
-    /// Where this is what sends heartbeats: each is, to openraft, a stream of one append request.
+    /// Set if this client sends Raft heartbeats. openraft sends each as a stream of one append request.
     heartbeats: Option<EmptyAppends>,
     election_timeout: ElectionTimeout,
-    /// How long the first of them has, if there are several in a row.
+    /// The timeout of the first of several consecutive elections.
     base_timeout: Duration,
     metrics: Arc<Metrics>,
 }
@@ -182,7 +182,7 @@ impl Peer {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
 
-    /// Not used by openraft itself, which streams; one request over a stream of its own.
+    /// Sends one request over its own stream. Unused by openraft, which always streams.
     async fn append_entries(
         &mut self,
         request: AppendRequest,
@@ -195,7 +195,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         }
     }
 
-    /// One full-duplex call: requests go out as openraft makes them, answers come back in order.
+    /// Opens one full-duplex call: requests go out as openraft makes them, and responses come back in order.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -219,7 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let level = channel.level();
             #[cfg(madsim)]
             let address = channel.address().to_owned();
-            // hyper goes on with the requests of a call that is given up, and would take what the next one is to send.
+            // hyper keeps polling the body of an abandoned call, and would consume requests meant for the next call.
             let (cancel_on_drop, cancelled) = oneshot::channel::<()>();
             let has_ended = Arc::new(AtomicBool::new(false));
             let ends = has_ended.clone();
@@ -232,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 #[cfg(madsim)]
                 campanile_seam::links::record_call(&address, wire::APPEND.path);
                 if frames::has_gap(&request) {
-                    // The call fails, and openraft looks anew at what the follower needs: a snapshot.
+                    // Fail the call, so that openraft reconsiders and sends a snapshot.
                     tracing::info!("entries that a follower needs have been purged");
                     return Err(io::Error::new(io::ErrorKind::NotFound, "entries have been purged"));
                 }
@@ -242,8 +242,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let response = match opening.unwrap_or(Err(CallError::TimedOut(APPEND_TIMEOUT))) {
                 Ok(response) => response,
                 Err(error) => {
-                    // openraft backs off where it makes requests, and none was asked for: without a pause here it
-                    // would try again at once, and a dead follower would cost its leader a core.
+                    // openraft backs off only where it makes requests, and it was not asked for one. Without this delay
+                    // it would retry at once, and a dead follower would cost its leader a core.
                     clock::sleep(APPEND_RETRY_DELAY).await;
                     return Err(rpc_error(error));
                 }
@@ -279,7 +279,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         if self.election_timeout.must_wait(self.base_timeout, clock::instant()) {
-            // Refused before anybody is asked, and nothing is said of votes and logs.
+            // Reject the pre-vote locally, with a response that carries no vote or log position.
             let none = Vote::from(StoredVote { term: 0, node: 0, committed: false });
             return Ok(VoteResponse::new(none, None, false));
         }
@@ -332,7 +332,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// The answers of one append stream.
+/// The responses of one append stream.
 struct AppendResponses {
     channel: Channel,
     frames: FrameReader,
@@ -340,19 +340,19 @@ struct AppendResponses {
     /// openraft has no more requests for this call.
     has_ended: Arc<AtomicBool>,
     received: u64,
-    /// Dropped with this, it ends the requests.
+    /// Ends the request stream when dropped.
     _cancel_on_drop: oneshot::Sender<()>,
 }
 
 impl AppendResponses {
-    /// The next answer. While requests are unanswered the follower may not be silent for long; while none are, there is
-    /// nothing to wait for but the leader's own next entry.
+    /// Waits for the next response. The timeout applies only while requests are outstanding; an idle stream may stay
+    /// silent.
     async fn next(&mut self) -> io::Result<Option<AppendResult>> {
         loop {
             let has_ended = self.has_ended.load(Ordering::Acquire);
             let was_outstanding = self.sent.load(Ordering::Acquire) > self.received;
             if has_ended && !was_outstanding {
-                // The follower says so too, but the network may keep that back while openraft has more to send.
+                // The follower ends the call too, but the network may delay that while openraft has more to send.
                 return Ok(None);
             }
             match self.frames.next_within(APPEND_TIMEOUT).await {
@@ -379,14 +379,14 @@ mod tests {
     use crate::network::mock_follower::{self, TIMEOUT};
     use crate::types::{Entry, log_id};
 
-    /// What sends entries to a follower.
+    /// Returns a client that sends entries to a follower.
     async fn sender(address: String) -> Peer {
         let (metrics, timing) = (Arc::<Metrics>::default(), Timing::default());
         let mut peers = Peers::new(mock_follower::leader(), metrics, timing, ElectionTimeout::default());
         peers.new_client(2, &PeerNode { peer: address, api: String::new() }).await
     }
 
-    /// Entries from `from` on, behind `prev`.
+    /// Returns a request with the entry `from`, following the entry `prev`.
     fn request(prev: u64, from: u64) -> AppendRequest {
         AppendRequest {
             vote: StoredVote { term: 1, node: 1, committed: true }.into(),
@@ -458,7 +458,7 @@ mod tests {
                 let mut call = calls.recv().await.unwrap();
                 assert!(call.next().await.is_some() && call.next().await.is_none());
                 call.respond(4);
-                // The follower has not ended it.
+                // The follower keeps the call open.
                 call
             }
         );

@@ -1,7 +1,7 @@
-//! Who is connected to the peer port, and whether it has shown that it is a node.
+//! Limits the connections to the peer port.
 //!
-//! A node makes a valid call as soon as it is connected. Of those that have made none the oldest gives way when there are too many: a stranger who
-//! opens many connections and says nothing keeps no node out.
+//! A node makes a valid call as soon as it connects, which verifies the connection. When there are too many unverified
+//! connections, the oldest is evicted. So a client that opens many idle connections cannot lock nodes out.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use campanile_seam as seam;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// Connections at one time that have made a valid call, from all peers together; and as many that have made none. Where the
-/// process may have few files open there are fewer: a database needs some, too.
+/// The range of the limit on verified connections, from all peers together. The same limit applies separately to
+/// unverified ones. It is lower if the process may open few files, because the databases need some too.
 const CONNECTIONS: RangeInclusive<usize> = 32..=256;
-/// The part of those files that each of the two may take.
+/// Each of the two kinds may use the file limit divided by this.
 const FILE_LIMIT_DIVISOR: usize = 16;
 
-/// All of them. Clones are the same.
+/// All connections to the peer port. Clones share the state.
 #[derive(Clone)]
 pub struct Connections {
     limit: usize,
@@ -24,19 +24,19 @@ pub struct Connections {
     unverified: Arc<Mutex<Unverified>>,
 }
 
-/// Those that have made no valid call, the oldest first.
+/// The connections that have made no valid call, oldest first.
 #[derive(Default)]
 struct Unverified {
     next: u64,
     waiting: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// A connection, until it is dropped.
+/// Counts a connection until it is dropped.
 pub struct Connection {
     connections: Connections,
     number: u64,
     evict: Arc<Notify>,
-    /// Once it has made a valid call.
+    /// Set once the connection has made a valid call.
     permit: OnceLock<OwnedSemaphorePermit>,
 }
 
@@ -52,7 +52,7 @@ impl Connections {
         self.unverified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes one in.
+    /// Registers a new connection, and evicts the oldest unverified one if there are too many.
     pub fn admit(&self) -> Connection {
         let mut unverified = self.lock();
         if unverified.waiting.len() >= self.limit
@@ -68,14 +68,15 @@ impl Connections {
 }
 
 impl Connection {
-    /// It makes a valid call, and stays for as long as it likes; unless there are too many that do.
+    /// Marks the connection as verified, which exempts it from eviction. Returns false if too many are verified
+    /// already.
     pub fn try_verify(&self) -> bool {
         if self.is_verified() {
             return true;
         }
         let Ok(permit) = self.connections.permits.clone().try_acquire_owned() else { return false };
         self.connections.lock().waiting.remove(&self.number);
-        // Another call of it may have found a place at the same time.
+        // A concurrent call on this connection may have set a permit already.
         let _ = self.permit.set(permit);
         true
     }
@@ -84,7 +85,7 @@ impl Connection {
         self.permit.get().is_some()
     }
 
-    /// Waits until it has to give way.
+    /// Waits until the connection is evicted.
     pub async fn evicted(&self) {
         self.evict.notified().await;
     }

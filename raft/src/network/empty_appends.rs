@@ -1,9 +1,8 @@
-//! What openraft calls heartbeats: appends without entries, by which a leader stays in office. (Nodes' signs of life are
-//! [`crate::beats`].) Those to one follower share a call that stays open: a call for each would be most of what an idle
-//! cluster does.
+//! Raft heartbeats: appends without entries, which keep a leader elected. (Node heartbeats are in
+//! [`crate::heartbeat`].)
 //!
-//! One that is given up on takes the call with it, so that an answer that comes late is never taken for the answer to the
-//! next one.
+//! All heartbeats to one follower share a long-lived call, because a call for each would be most of an idle cluster's
+//! work. Abandoning a heartbeat drops the call, so a late response is never mistaken for the response to the next one.
 
 use std::io;
 use std::time::Instant;
@@ -17,11 +16,11 @@ use super::channel::{CallError, Channel};
 use super::stream::{self as frames, AppendRequest, AppendResult, FrameReader};
 use super::wire;
 
-/// Those to one follower.
+/// Sends Raft heartbeats to one follower.
 pub struct EmptyAppends {
     channel: Channel,
     open: Option<OpenCall>,
-    /// When the one began that has not been answered.
+    /// When the outstanding heartbeat was sent.
     sent_at: Option<Instant>,
 }
 
@@ -35,7 +34,7 @@ impl EmptyAppends {
         Self { channel, open: None, sent_at: None }
     }
 
-    /// Sends one and waits for its answer. A caller that waits no longer drops the future.
+    /// Sends a heartbeat and waits for its response. To time out, the caller drops the future.
     pub async fn send(&mut self, request: &AppendRequest) -> Result<AppendResult, CallError> {
         let began = instant();
         if let Some(abandoned) = self.sent_at.replace(began) {
@@ -43,7 +42,7 @@ impl EmptyAppends {
         }
         let response = self.round_trip(request).await;
         self.sent_at = None;
-        // One that failed tells nothing of how busy the follower is.
+        // A failed heartbeat says nothing about the follower's load.
         if response.is_ok() {
             self.channel.metrics().heartbeats.add(instant().saturating_duration_since(began));
         }
@@ -59,7 +58,7 @@ impl EmptyAppends {
         {
             return Ok(response);
         }
-        // None is open, or the follower has ended it since the last one. A heartbeat may be sent twice.
+        // No call is open, or the follower has ended it. Sending a heartbeat twice is harmless.
         let call = self.open_call().await?;
         self.exchange(call, request).await.map_err(|error| CallError::Lost(error.to_string()))
     }
@@ -100,14 +99,14 @@ mod tests {
     use crate::network::mock_follower::{self, Call, TIMEOUT};
     use crate::types::log_id;
 
-    /// A follower that leaves every call to the test, and what sends it heartbeats.
+    /// Starts a mock follower. Returns a sender of heartbeats to it, and the calls that it receives.
     async fn follower() -> (EmptyAppends, mpsc::UnboundedReceiver<Call>) {
         let (address, calls) = mock_follower::start().await;
         let channel = Channel::new(mock_follower::leader(), Arc::<Metrics>::default(), NodeId(2), address, TIMEOUT);
         (EmptyAppends::new(channel), calls)
     }
 
-    /// Sends a heartbeat that names `index`; the index that the answer names.
+    /// Sends a heartbeat with `index`, and returns the index in the response.
     async fn heartbeat(heartbeats: &mut EmptyAppends, index: u64) -> u64 {
         let request = AppendRequest {
             vote: StoredVote { term: 1, node: 1, committed: true }.into(),
@@ -118,7 +117,7 @@ mod tests {
         heartbeats.send(&request).await.unwrap().unwrap().unwrap().index
     }
 
-    /// Takes the next call, and answers its first heartbeat.
+    /// Accepts the next call, and responds to its first heartbeat.
     async fn accept_and_respond(calls: &mut mpsc::UnboundedReceiver<Call>, index: u64) -> Call {
         let mut call = seam::timeout(TIMEOUT, calls.recv()).await.expect("a new call").unwrap();
         assert_eq!(call.next_index().await, index);
@@ -152,7 +151,7 @@ mod tests {
                 call
             } => call,
         };
-        // The leader has given up on it when the answer comes.
+        // The response arrives after the leader has abandoned the heartbeat.
         first.respond(1);
         let (second, _call) = tokio::join!(heartbeat(&mut heartbeats, 2), accept_and_respond(&mut calls, 2));
         assert_eq!(second, 2);

@@ -1,4 +1,4 @@
-//! Somebody who says that he is a node: for the simulator, which wants to know who is let in.
+//! A client that claims to be a node, with which the simulator tests peer authentication.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,15 @@ use crate::levels::Levels;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Calls a node as `says`, and shows it these papers. Whether it has answered as if he were that; nothing, if it has not been heard.
+/// Sends a hello call with this certificate, claiming to be the node `claimed`. Returns whether the call was accepted,
+/// or `None` if there was no response.
 pub async fn is_accepted_as_peer(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
     let channel = Channel::new(identity(tls, claimed)?, Arc::default(), to, address, TIMEOUT);
     was_accepted(channel.call_empty::<HelloResponse>(HELLO, TIMEOUT).await)
 }
 
-/// The same with a question that only members of the cluster may ask. Which cluster it is, he learns from the node.
+/// Like [`is_accepted_as_peer`], with a call that only cluster members may make. Learns the cluster id from the called
+/// node first.
 pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, (to, address): (NodeId, String)) -> Option<bool> {
     let identity = identity(tls, claimed)?;
     let channel = Channel::new(identity.clone(), Arc::default(), to, address, TIMEOUT);
@@ -29,7 +31,7 @@ pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, (to, address): (No
     was_accepted(channel.call_empty::<ReadIndexResponse>(READ_INDEX, TIMEOUT).await)
 }
 
-/// That of a node with an empty disk.
+/// Returns the identity of a node with an empty disk.
 fn identity(tls: Tls, claimed: NodeId) -> Option<Identity> {
     let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: Some(tls) };
     Identity::open(MemDisk::new().attach(), claimed, build, DiskContents { log: None, state: false }).ok()

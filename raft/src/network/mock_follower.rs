@@ -1,4 +1,4 @@
-//! For tests: a follower that leaves each call of its leader to them.
+//! A mock follower, which passes each call of its leader to the test.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,22 +22,22 @@ use crate::types::log_id;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A call as the follower sees it. It ends when this is dropped.
+/// A call as the follower sees it. Dropping it ends the call.
 pub struct Call {
-    /// Connections are counted from 1 on.
+    /// The number of the call's connection, starting at 1.
     pub connection: u32,
     requests: FrameReader,
     responses: mpsc::UnboundedSender<Bytes>,
 }
 
 impl Call {
-    /// The next request; none when the leader has ended the call, or broken it off.
+    /// Returns the next request, or `None` when the leader has ended or aborted the call.
     pub async fn next(&mut self) -> Option<AppendRequest> {
         let frame = seam::timeout(TIMEOUT, self.requests.next()).await.expect("a request, or the end");
         frame.ok().flatten().map(|frame| frames::decode_append(frame).unwrap())
     }
 
-    /// The next heartbeat, by the index that it names.
+    /// Returns the index in the next heartbeat.
     pub async fn next_index(&mut self) -> u64 {
         self.next().await.unwrap().prev_log_id.unwrap().index
     }
@@ -47,7 +47,7 @@ impl Call {
     }
 }
 
-/// Where it listens, and its calls.
+/// Starts the follower. Returns its address and the calls that it receives.
 pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
     let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -60,7 +60,7 @@ pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
                 let (responses, frames) = mpsc::unbounded_channel();
                 let frames = stream::unfold(frames, async |mut frames| Some((Ok(frames.recv().await?), frames)));
                 let requests = FrameReader::new(request.into_body());
-                // A test that has ended wants no more.
+                // The test may have ended.
                 let _ = calls.send(Call { connection, requests, responses });
                 async { Ok::<_, Infallible>(Response::new(frames::body(frames))) }
             });
@@ -72,7 +72,7 @@ pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
     (address, received)
 }
 
-/// Who node 1 is, which leads.
+/// Returns the identity of node 1, the leader.
 pub fn leader() -> Identity {
     let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::FIRST), tls: None };
     Identity::open(MemDisk::new().attach(), NodeId(1), build, DiskContents { log: None, state: false }).unwrap()

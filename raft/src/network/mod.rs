@@ -1,11 +1,12 @@
-//! The network between nodes: HTTP/2 on the peer port, bodies in the codec.
+//! The network between nodes: HTTP/2 on the peer port, with bodies encoded by the codec.
 //!
-//! 1. [`wire`] has the messages, and the headers that every call carries: protocol version, cluster, sender, addressee.
-//!    A call that does not match is refused by name, never interpreted.
-//! 2. [`channel`] is a connection to one peer, re-made with back-off, with a deadline on every call.
+//! 1. [`wire`] defines the messages, and the headers of every call: feature levels, partition, cluster, sender and
+//!    recipient. A call with mismatched headers is refused with a reason, and never decoded.
+//! 2. [`channel`] is a connection to one peer, reopened with backoff, with a timeout on every call.
 //! 3. [`stream`] frames long-lived bodies: log replication and snapshots.
-//! 4. [`client`] is what openraft calls, [`empty_appends`] its part that keeps a leader in office; [`server`] is what answers.
-//! 5. `guests` keeps room for nodes, no matter who else connects.
+//! 4. [`client`] makes openraft's calls, [`empty_appends`] sends Raft heartbeats, and [`server`] handles incoming
+//!    calls.
+//! 5. `connections` keeps idle clients from locking nodes out.
 
 pub mod channel;
 pub mod client;

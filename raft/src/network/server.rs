@@ -1,7 +1,7 @@
-//! The peer listener: takes calls from other nodes and hands them to the parts that answer.
+//! The peer listener: accepts calls from other nodes and routes them to their handlers.
 //!
-//! Nothing that arrives here may hurt the node. A call that is not ours is refused by name before its body is read;
-//! bodies are bounded and have deadlines; what is not HTTP/2 ends its own connection; connections are counted.
+//! No input may harm the node. A call with mismatched headers is refused before its body is read. Bodies have size
+//! limits and timeouts, invalid HTTP/2 closes only its own connection, and the number of connections is limited.
 
 use campanile_model::{Level, NodeId};
 use campanile_seam::tls::{PeerCertificate, node_name};
@@ -38,18 +38,18 @@ use crate::network::client::Traffic;
 use crate::running::Components;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteRequest};
 
-/// Calls at one time on one connection.
+/// The maximum number of concurrent calls on one connection.
 const CALLS_PER_CONNECTION: u32 = 512;
 /// How long a connection may be open without one valid call.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the body of a small call may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Different refusals that are logged; then they are only counted.
+/// The number of distinct rejections that are logged. Further ones are only counted.
 const MAX_LOGGED: usize = 64;
-/// Of one host: who shows another certificate each time does not hide what others are refused for.
+/// The same limit for one host, so that a host that varies its certificate cannot hide the rejections of others.
 const MAX_LOGGED_PER_HOST: usize = 8;
 
-/// Why a call is not answered.
+/// The status and reason with which a call is rejected.
 #[derive(Debug)]
 struct PeerError {
     status: StatusCode,
@@ -62,12 +62,12 @@ impl PeerError {
     }
 }
 
-/// What has been refused, so that each is logged once.
+/// The rejections logged so far, so that each is logged once.
 #[derive(Default)]
 struct RejectionLog(Mutex<BTreeSet<String>>);
 
 impl RejectionLog {
-    /// Whether it is to be logged.
+    /// Records a rejection, and returns whether to log it.
     fn should_log(&self, from: IpAddr, reason: &str) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let host = format!("{from} ");
@@ -94,7 +94,7 @@ pub async fn serve(listener: seam::Listener, node: Arc<Components>, mut stop: wa
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of file descriptors, most likely: wait for some to come back.
+                // Most likely out of file descriptors: wait for some to be released.
                 tracing::warn!(%error, "cannot accept a peer's connection");
                 server.node.clock.sleep(Duration::from_millis(100)).await;
                 continue;
@@ -162,7 +162,7 @@ impl Server {
         }
     }
 
-    /// The connection as it is spoken on, and what the other side has shown of itself.
+    /// Performs the TLS handshake, if TLS is on. Returns the stream and the peer's certificate.
     async fn accept_tls(&self, stream: seam::Stream) -> io::Result<(seam::Stream, PeerCertificate)> {
         let Some(tls) = self.node.identity.tls() else { return Ok((stream, PeerCertificate::default())) };
         seam::timeout(FIRST_CALL_TIMEOUT, tls.accept(stream)).await.ok_or(io::ErrorKind::TimedOut)?
@@ -248,7 +248,7 @@ impl Server {
         let theirs = header(HEADER_CLUSTER);
         match self.node.identity.cluster() {
             _ if call.outside_cluster => Ok(call),
-            // A node that was removed may ask what became of it.
+            // A removed node may still ask whether it was removed.
             Some(ours) if ours.to_string() == theirs && call.path == wire::SELF_CHECK.path => Ok(call),
             Some(ours) if ours.to_string() == theirs => self.check_not_removed(NodeId(from)).map(|()| call),
             Some(ours) => {
@@ -259,12 +259,12 @@ impl Server {
         }
     }
 
-    /// A node that was removed, and has nothing left to deliver, is none of this cluster any more, however long its certificate holds.
+    /// Rejects a node that was removed and has nothing left to deliver, even if its certificate is still valid.
     fn check_not_removed(&self, from: NodeId) -> Result<(), PeerError> {
         if address_of(&self.node.raft, from).is_some() {
             return Ok(());
         }
-        // A newcomer, of whom this node has yet to hear, has no row.
+        // A new member that this node has not learned of yet has no row.
         let rows = self.node.store.view().nodes();
         let rows = rows.map_err(|error| PeerError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
         if rows.iter().any(|row| row.id == from && !row.up) {
@@ -309,9 +309,9 @@ impl Server {
         })
     }
 
-    /// Feeds the leader's stream to openraft and its answers back, until either ends.
+    /// Feeds the leader's requests to openraft and streams its responses back, until either side ends.
     fn append(&self, body: Incoming) -> Body {
-        // The stream of requests just ends when something does not decode: the leader sees its call end and retries.
+        // A frame that does not decode just ends the stream. The leader sees its call end, and retries.
         let log = self.node.log.clone();
         let requests = stream::unfold((FrameReader::new(body), log), |(mut frames, log)| async move {
             match frames.next().await {
@@ -319,7 +319,7 @@ impl Server {
                     Ok(request) => {
                         let entries = request.entries.iter().map(|entry| entry.log_id);
                         let ids = request.prev_log_id.into_iter().chain(entries).collect();
-                        // Whatever is wrong then has ended the node.
+                        // A conflict or a read error has already stopped the node.
                         let is_consistent =
                             log.conflicts_with_committed(&request.vote, ids).await.is_ok_and(|conflicts| !conflicts);
                         is_consistent.then_some((request, (frames, log)))
@@ -358,16 +358,16 @@ impl Server {
         let response = response.map_err(|error| stopped(&error))?;
         let always = planted!(VoteAlwaysGranted);
         Ok(wire::PeerVoteResponse {
-            // A candidate counts only what names its own vote.
+            // A candidate counts only responses that carry its own vote.
             vote: if always { message.vote } else { StoredVote::from(&response.vote) },
             granted: response.vote_granted || always,
             last: response.last_log_id.map(Into::into),
         })
     }
 
-    /// A node that this one cannot reach is not to lead it: it would send heartbeats, so that nobody else stands, and
-    /// hear neither beats nor proposals. One whose address is not known here may be a voter that this node has not heard
-    /// of yet.
+    /// Rejects a candidate that this node cannot reach. As the leader, it would prevent elections with its Raft
+    /// heartbeats, but receive neither node heartbeats nor proposals. A candidate with an unknown address passes: it
+    /// may be a voter that this node has not learned of yet.
     async fn check_reachable(&self, candidate: NodeId) -> Result<(), PeerError> {
         let node = &self.node;
         let Some(address) = address_of(&node.raft, candidate) else { return Ok(()) };

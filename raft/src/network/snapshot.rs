@@ -1,7 +1,7 @@
-//! Snapshots between nodes: the manifest, then the files piece by piece, then the answer once it is installed.
+//! Snapshot transfer: the manifest, then the files in chunks, then a response once the snapshot is installed.
 //!
-//! Neither side holds more than a piece in memory. Each gives up when the other does nothing for a while; how long the
-//! whole takes is nobody's business.
+//! Neither side holds more than one chunk in memory. Each side times out if the other is idle; the whole transfer has
+//! no time limit.
 
 use std::io;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::state_machine::{self, Raft, Snapshot, SnapshotData};
 use crate::types::Vote;
 
 const CHUNK_BYTES: usize = 1 << 20;
-/// How long the other side may do nothing.
+/// How long the other side may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the receiver may take to make it durable, switch to it, and answer.
+/// How long the receiver may take to make the snapshot durable, switch to it, and respond.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Sends this node's state. Answers the receiver's vote once it has installed it. What it gets may be further than what
-/// openraft takes it to be: then the log goes on from there.
+/// Sends this node's state, and returns the receiver's vote once it is installed. The state may be newer than openraft
+/// assumes; replication then continues from there.
 pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) -> Result<Vote, CallError> {
     let SnapshotData::Local { store, at_least } = snapshot.snapshot else {
         return Err(CallError::Unreachable("only a snapshot of our own can be sent".into()));
@@ -55,14 +55,14 @@ pub async fn send_snapshot(channel: &Channel, vote: Vote, snapshot: Snapshot) ->
     }
 }
 
-/// How much of a snapshot the receiver has taken.
+/// How much of a snapshot has been sent.
 struct Progress {
     chunks: AtomicU64,
     total: u64,
 }
 
 impl Progress {
-    /// Ready when nothing has moved for too long.
+    /// Completes when the transfer has made no progress for too long, and returns that timeout.
     async fn stalled(&self) -> Duration {
         let mut seen = self.chunks.load(Ordering::Relaxed);
         let mut moved = clock::instant();
@@ -85,7 +85,7 @@ fn chunk_count(manifest: &Manifest) -> u64 {
     manifest.files.iter().map(|file| file.bytes.div_ceil(knob!(SnapshotChunk, CHUNK_BYTES) as u64)).sum::<u64>() + 1
 }
 
-/// The frames of a snapshot: the head, then every file from its beginning to its end.
+/// Returns the frames of a snapshot: the head, then the chunks of every file in order.
 fn outgoing(
     vote: Vote,
     snapshot: Arc<campanile_store::Snapshot>,
@@ -111,7 +111,7 @@ fn outgoing(
                 }
                 Cursor::File { file, offset } => (file, offset),
             };
-            // Empty files are made from the manifest.
+            // The receiver creates empty files from the manifest.
             let files = &snapshot.manifest().files;
             while files.get(file).is_some_and(|info| offset == 0 && info.bytes == 0) {
                 file += 1;
@@ -139,14 +139,14 @@ fn outgoing(
     })
 }
 
-/// Receives a snapshot, checks it, and has openraft install it. Answers this node's vote.
+/// Receives a snapshot, checks it, and has openraft install it. Returns this node's vote.
 pub async fn receive_snapshot(
     raft: &Raft,
     store: &Store,
     one_at_a_time: &Semaphore,
     mut frames: FrameReader,
 ) -> io::Result<Vote> {
-    // The disk has room for one, and openraft installs one.
+    // The disk has space for one incoming snapshot, and openraft installs one at a time.
     let Ok(_permit) = one_at_a_time.try_acquire() else {
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is on its way in"));
     };

@@ -1,7 +1,6 @@
-//! Long-lived bodies, cut into frames: a length and that many bytes.
+//! Long-lived bodies, split into length-prefixed frames.
 //!
-//! The reader bounds every frame before it allocates for it, and gives up on a peer that says nothing for too long
-//! while something is owed.
+//! The reader checks the length of every frame before it buffers it, and can time out on a silent peer.
 
 use std::io;
 use std::time::Duration;
@@ -19,8 +18,8 @@ use crate::encoding::{self, StoredVote};
 use crate::types::{LogId, TypeConfig};
 use campanile_seam::{self as seam};
 
-/// No frame is larger: one append request (see `log_store`'s read bound; one entry may be as large as a proposal), or
-/// one chunk of a snapshot.
+/// The maximum size of a frame, which holds one snapshot chunk or one append request. The log's read limit bounds a
+/// request, but a single entry may be as large as a proposal.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
 pub type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -66,7 +65,7 @@ impl FrameReader {
         }
     }
 
-    /// The same, at most `idle` long.
+    /// Like [`Self::next`], but fails after `idle` without a frame.
     pub async fn next_within(&mut self, idle: Duration) -> io::Result<Option<Bytes>> {
         match seam::timeout(idle, self.next()).await {
             Some(result) => result,
@@ -88,7 +87,7 @@ impl FrameReader {
     }
 }
 
-/// Puts the length in front of what `fill` writes.
+/// Builds a frame: the length, then the bytes that `fill` writes.
 pub fn frame(fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = vec![0; 4];
     fill(&mut out);
@@ -97,15 +96,16 @@ pub fn frame(fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     out.into()
 }
 
-/// Whether entries are missing between the one that the request builds on and its first. Openraft may take up an order
-/// again that a snapshot has replaced: what it was to send has been purged, and it sends what the log still has.
-/// Openraft does not check that on the follower, whose log would panic at it.
+/// Whether entries are missing between the request's previous entry and its first one.
+///
+/// openraft may resume a replication request that a snapshot has superseded. Its entries have then been purged, and it
+/// sends those that remain. The follower's openraft does not check for this, and its log would panic.
 pub fn has_gap(request: &AppendRequest) -> bool {
     let next = request.prev_log_id.map_or(0, |prev| prev.index + 1);
     request.entries.first().is_some_and(|first| first.log_id.index != next)
 }
 
-/// Frames an append request: the head, then the records as they stand in the log, each with its length.
+/// Frames an append request: the head, then the length-prefixed records in their log encoding.
 pub fn encode_append(request: &AppendRequest, level: Level) -> Bytes {
     let head = AppendHead {
         vote: StoredVote::from(&request.vote),
@@ -143,7 +143,7 @@ pub fn decode_append(mut bytes: Bytes) -> io::Result<AppendRequest> {
     let head: AppendHead = codec::decode(&take_sized(&mut bytes)?).map_err(invalid)?;
     let mut entries = Vec::new();
     while !bytes.is_empty() {
-        // A copy: the log's tail would keep the whole frame for one entry, and the room that it had to grow.
+        // Copy the record. A slice in the log cache would keep the whole frame's buffer alive.
         let record = Bytes::copy_from_slice(&take_sized(&mut bytes)?);
         entries.push(encoding::decode_record(record).map_err(invalid)?);
     }
@@ -191,7 +191,8 @@ mod tests {
         let read = decode_append(framed.slice(4..)).unwrap();
         assert_eq!((read.vote, read.prev_log_id, read.entries.len()), (request.vote, request.prev_log_id, 3));
         for cut in 4..framed.len() - 1 {
-            // Cut between records it is a shorter request, which the log's own checks catch; elsewhere it is refused.
+            // A cut between records yields a shorter request, which the log's own checks catch. Any other cut is
+            // rejected.
             if let Ok(read) = decode_append(framed.slice(4..cut)) {
                 assert!(read.entries.len() < 3);
             }

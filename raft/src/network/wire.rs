@@ -1,7 +1,7 @@
 //! The messages between nodes.
 //!
-//! Every call says which feature levels its sender speaks, and for which partition it is; where they do not fit, nodes
-//! refuse each other by name. A message is written as the cluster's level has it.
+//! Every call names its partition and the feature levels that its sender supports. A node refuses a call that does not
+//! match its own. Messages are encoded for the cluster's current level.
 
 use bincode::{Decode, Encode};
 use campanile_model::api::RunLog;
@@ -11,17 +11,16 @@ use campanile_model::{Command, Level, Millis, NodeId, Rejection, Reply, RunId, T
 use crate::encoding::{StoredLogId, StoredVote};
 use crate::error::MembershipError;
 
-/// Headers of every call.
-/// See [`crate::levels::LevelRange`].
+/// The sender's [`crate::levels::LevelRange`]. Every call has this header and the next four.
 pub const HEADER_LEVELS: &str = "campanile-levels";
 pub const HEADER_PARTITION: &str = "campanile-partition";
 pub const HEADER_CLUSTER: &str = "campanile-cluster";
 pub const HEADER_FROM: &str = "campanile-from";
 pub const HEADER_TO: &str = "campanile-to";
-/// Of every answer that is no refusal. Builds before it say nothing.
+/// Whether the node's API requires authentication. Sent with every successful response, except by older builds.
 pub const HEADER_AUTH_ENABLED: &str = "campanile-asks-callers";
 
-/// A call: its path, its largest request, and whether a node that is in no cluster may make it and answer it.
+/// A kind of call: its path, its size limits, and whether nodes outside the cluster may make and serve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     pub path: &'static str,
@@ -35,14 +34,14 @@ const fn call(path: &'static str, max_request_bytes: usize, max_response_bytes: 
 }
 
 const SMALL: usize = 64 << 10;
-/// A proposal's commands, encoded, are never more than this.
+/// The maximum size of a proposal's encoded commands.
 pub const MAX_PROPOSAL_BYTES: usize = 8 << 20;
 const PROPOSAL: usize = MAX_PROPOSAL_BYTES + SMALL;
 
 pub const VOTE: Call = call("/peer/vote", SMALL, SMALL);
 pub const PRE_VOTE: Call = call("/peer/pre-vote", SMALL, SMALL);
 pub const TRANSFER: Call = call("/peer/transfer", SMALL, SMALL);
-/// Streams: their frames are bounded one by one.
+/// This call and the next are streams, in which each frame has its own size limit.
 pub const APPEND: Call = call("/peer/append", 0, 0);
 pub const SNAPSHOT: Call = call("/peer/snapshot", 0, SMALL);
 pub const PROPOSE: Call = call("/peer/propose", PROPOSAL, PROPOSAL);
@@ -52,9 +51,10 @@ pub const MEMBERS: Call = call("/peer/members", SMALL, SMALL);
 pub const HELLO: Call = Call { outside_cluster: true, ..call("/peer/hello", SMALL, SMALL) };
 pub const BOOTSTRAP: Call = Call { outside_cluster: true, ..call("/peer/found", SMALL, SMALL) };
 
-/// A build before it does not know it, and refuses it.
+/// Older builds do not know this call, and refuse it.
 pub const SELF_CHECK: Call = call("/peer/standing", SMALL, SMALL);
-/// The same holds for it. All that is kept of what a command prints is less, even if it came byte by byte.
+/// Older builds refuse this call too. The retained output of a command fits the response limit, even if it was written
+/// byte by byte.
 pub const RUN_QUERY: Call = call("/peer/about-run", SMALL, PROPOSAL);
 
 pub const CALLS: [Call; 13] = [
@@ -62,14 +62,14 @@ pub const CALLS: [Call; 13] = [
     RUN_QUERY,
 ];
 
-/// Gives messages their names.
+/// Implements `Versioned` for messages. The names key the format fixtures, and must not change.
 macro_rules! messages {
     ($($name:ident: $text:literal,)*) => {
         $(impl Versioned for $name {
             const NAME: &'static str = $text;
         })*
 
-        /// What they are called, all of them.
+        /// The names of all messages.
         #[cfg(test)]
         pub const MESSAGES: &[&str] = &[$($text,)*];
     };
@@ -129,7 +129,7 @@ pub enum TransferResponse {
     LogNotFlushed { expected: Option<StoredLogId>, actual: Option<StoredLogId> },
 }
 
-/// What comes before the records of an append request.
+/// The part of an append request that precedes its records.
 #[derive(Debug, Encode, Decode)]
 pub struct AppendHead {
     pub vote: StoredVote,
@@ -154,7 +154,7 @@ pub struct SnapshotHead {
 
 #[derive(Debug, Encode, Decode)]
 pub struct SnapshotChunk {
-    /// Its place in the manifest, which also has its checksum.
+    /// The file's index in the manifest, which also has its checksum.
     pub file: u32,
     pub offset: u64,
     pub bytes: Vec<u8>,
@@ -170,7 +170,7 @@ pub struct PeerSnapshotResponse {
 pub struct ProposeRequest {
     /// The term of the leader they are meant for.
     pub term: u64,
-    /// Drawn by the sender when it starts.
+    /// A random number that identifies this start of the sender.
     pub origin: u64,
     pub lane: u8,
     pub proposals: Vec<ForwardedProposal>,
@@ -178,21 +178,21 @@ pub struct ProposeRequest {
 
 #[derive(Debug, Encode, Decode)]
 pub struct ForwardedProposal {
-    /// Its number in the sender's life.
+    /// The proposal's number within its `origin`.
     pub sequence: u64,
     pub commands: Vec<Command>,
 }
 
-/// One for each proposal of a message.
+/// One response for each proposal of a request.
 #[derive(Debug, Encode, Decode)]
 pub struct ProposeResponses(pub Vec<ProposeResponse>);
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum ProposeResponse {
     Replies(Vec<Reply>),
     Rejected(Rejection),
-    /// The node asked does not lead, or not yet; nothing was appended.
+    /// The node is not the leader, or not ready yet; nothing was appended.
     NotLeader,
     Overloaded {
         retry_after_ms: u64,
@@ -203,7 +203,7 @@ pub enum ProposeResponse {
 
 #[derive(Debug, Encode, Decode)]
 pub enum ReadIndexResponse {
-    /// A node that has applied this has seen every write acknowledged before the question.
+    /// A node that has applied this entry has every write that was acknowledged before the request.
     At(StoredLogId),
     NotLeader,
     TimedOut,
@@ -213,24 +213,24 @@ pub enum ReadIndexResponse {
 pub struct HeartbeatRequest {
     pub node: NodeId,
     pub incarnation: u64,
-    /// Counts the beats of this incarnation: one that comes again, or late, is no beat.
+    /// Counts the heartbeats of this incarnation, so that duplicate and late ones can be ignored.
     pub number: u64,
-    /// What the sender measured of its wall clock last.
+    /// The sender's last measurement of its wall clock.
     pub measured: Option<ClockOffset>,
-    /// The sender is to be given no shards: it is about to stop, or has yet to catch up.
+    /// The sender must get no shards: it is about to stop, or has not caught up yet.
     pub draining: bool,
-    /// The newest feature level that the sender knows.
+    /// The newest feature level that the sender supports.
     pub max_level: Level,
-    /// Said from [`Level::COMMANDS`] on, if it is not the usual one.
+    /// Sent from [`Level::COMMANDS`] on, unless it is the default.
     pub capacity: Trailing<Capacity>,
 }
 
-/// What a node offers to deliver.
+/// A node's capacity for deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Capacity {
-    /// Beside the others': twice the weight is twice the shards. Zero is none.
+    /// Relative to other nodes: twice the weight gets twice the shards, and zero gets none.
     pub weight: u16,
-    /// It does not keep up with what it has been given.
+    /// The node cannot keep up with its current shards.
     pub overloaded: bool,
 }
 
@@ -240,13 +240,13 @@ impl Default for Capacity {
     }
 }
 
-/// A wall clock against a leader's.
+/// The offset of a node's wall clock from its leader's.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub struct ClockOffset {
-    /// The leader's, and `responded_us`: as in its answer.
+    /// The leader's term. It and `responded_us` are copied from the response that was measured.
     pub term: u64,
     pub responded_us: u64,
-    /// How far the measuring node's is ahead.
+    /// How far the node's clock is ahead of the leader's.
     pub ahead_us: i64,
 }
 
@@ -256,22 +256,22 @@ pub enum HeartbeatResponse {
     NotLeader,
 }
 
-/// What the sender's clock is compared with.
+/// The leader's clocks at the time of a heartbeat response.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub struct LeaderClock {
-    /// When this was answered, on the leader's monotonic clock, from an origin of its own: a node that measures by it says so,
-    /// and the leader knows how old that is, however long it was on its way.
+    /// The leader's monotonic clock, from an arbitrary origin. The node echoes it with its measurement, so the leader
+    /// knows the measurement's age however long it was in transit.
     pub responded_us: u64,
     /// The leader's wall clock, in microseconds since the epoch.
     pub wall_us: i64,
 }
 
-/// How long the sender may deliver for the leader's group.
+/// How long the heartbeat's sender may deliver for the leader's group.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub struct Lease {
-    /// Index of the tables in which the leader saw who is up: it counts for a node that knows them.
+    /// The log index at which the leader saw which nodes are up. The lease is valid once its holder has reached it.
     pub granted_at: u64,
-    /// Counted from when the beat was sent.
+    /// The duration of the lease, counted from when the heartbeat was sent.
     pub grant_ms: u64,
 }
 
@@ -300,27 +300,27 @@ pub enum MembersResponse {
     Failed(MembershipError),
 }
 
-/// What a node says of itself to anyone.
+/// A node's description of itself, which nodes outside the cluster may request too.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct HelloResponse {
     pub node: NodeId,
     pub api: String,
     pub cluster: Option<u128>,
-    /// It has no log and has never voted.
+    /// The node has no log and has never voted.
     pub empty: bool,
-    /// The ids it knows to be voters.
+    /// The voters, as far as the node knows.
     pub voters: Vec<NodeId>,
-    /// Its wall clock, to be compared.
+    /// The node's wall clock, for comparison.
     pub wall: Timestamp,
-    /// The newest feature level that it knows.
+    /// The newest feature level that the node supports.
     pub max_level: Level,
 }
 
-/// The lowest node asks the others to be founders of this cluster.
+/// Sent by the node with the lowest id: asks another initial node to adopt this cluster id.
 #[derive(Debug, Encode, Decode)]
 pub struct BootstrapRequest {
     pub cluster: u128,
-    /// The list it was given; it must be the same on every founder.
+    /// The sender's list of initial nodes, which must be the same on all of them.
     pub nodes: Vec<(NodeId, String)>,
 }
 
@@ -330,44 +330,44 @@ pub enum BootstrapResponse {
     Refused(String),
 }
 
-/// The sender asks what is known of it.
+/// Asks what a peer knows about the sender.
 #[derive(Debug, Encode, Decode)]
 pub struct SelfCheckRequest {
     pub node: NodeId,
 }
 
-/// See [`crate::standing`].
+/// See [`crate::self_check`].
 #[derive(Debug, Encode, Decode)]
 pub struct SelfCheckResponse {
-    /// The term of anyone who answers.
+    /// The responding node's term.
     pub term: u64,
-    /// Index of the last entry that the asking node has acknowledged. Only a leader knows.
+    /// The index of the last entry that the sender has acknowledged. Only a leader knows.
     pub acknowledged: Option<u64>,
-    /// It was a member, and is none any more.
+    /// The sender was removed from the cluster.
     pub removed: bool,
-    /// All nodes that deliver are about to stop, the asking one among them. Only a leader knows.
+    /// All nodes that hold a delivery lease are draining. Only a leader knows.
     pub all_draining: bool,
 }
 
-/// The sender wants to know of a run what only this node knows.
+/// Asks for information about a run that only the called node has.
 #[derive(Debug, Encode, Decode)]
 pub struct RunQueryRequest {
     pub run: RunId,
     pub query: RunQuery,
 }
 
-/// What only the node that has a run can say of it.
+/// A query that only the node executing a run can answer.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub enum RunQuery {
-    /// What its command has printed, from a line on. If there is nothing more yet, the node waits so long.
+    /// The output of the run's command, from a line on. If there is none yet, the node waits up to `wait`.
     Output { from: u64, wait: Millis },
-    /// What keeps its webhook from being sent.
+    /// What blocks the run's webhook from being sent.
     BlockedBy,
-    /// Like `Output`, of this attempt and not of the last on that node. Since [`Level::V16`].
+    /// Like `Output`, for this attempt instead of the last one on that node. Since [`Level::V16`].
     AttemptOutput { attempt: u32, from: u64, wait: Millis },
 }
 
-/// The answer to [`RunQuery`]: what was not asked for is not there.
+/// The reply to a [`RunQuery`]. Only the requested field is set.
 #[derive(Debug, Encode, Decode)]
 pub struct RunQueryReply {
     pub log: Option<RunLog>,

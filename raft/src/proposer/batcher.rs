@@ -1,11 +1,10 @@
-//! The one task that stamps and appends.
+//! The single task that timestamps proposals and appends them to the log.
 //!
-//! It is the only proposer of a node, it appends only while the node leads and has applied its term's first entry, and
-//! only under that term: so the time it stamps, never before what it stamped last nor before what is applied, never goes
-//! back along the log.
+//! It appends only while the node leads and has applied its term's first entry, and only under that term. Each
+//! timestamp is at least the previous one and the last applied one, so time never goes back along the log.
 //!
-//! An entry wakes some sixty threads over three nodes, however little is in it. So where many propose a little each, what
-//! comes while an entry is on its way waits for a moment, and goes into one together, whatever its lanes.
+//! An entry wakes about sixty threads on three nodes, however small it is. So under many small proposals, those that
+//! arrive while an entry is in flight linger briefly and share the next entry, whatever their lanes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,37 +24,38 @@ use super::lanes::{Answer, Job, Lane, Lanes};
 use super::{Deps, Prepared};
 use crate::types::{Content, TypeConfig};
 
-/// Proposals put together are at most about this large.
+/// The approximate maximum size of an entry that combines proposals.
 const ENTRY_BYTES: usize = 512 << 10;
-/// Ids an entry may give out, below the 65,536 that there are, each with the rows that come with it: what is heavier is
-/// split, so that no entry holds up those behind it for seconds while it is applied.
+/// The maximum weight of an entry: the ids that it may allocate (of 65,536 possible), each with its rows. Heavier
+/// batches are split, so that applying one entry never blocks later ones for seconds.
 const ENTRY_WEIGHT: usize = 60_000;
-/// What waits in all lanes is little if it is smaller than this: some forty clients' writes. With more, an entry is worth its
-/// price at once.
+/// The queue is small while all lanes together hold less than this: about forty clients' writes. A larger queue is
+/// worth an entry at once.
 const SMALL_QUEUE_BYTES: usize = 8 << 10;
-/// So is one proposal that is as large as this: the fires of a flood are not to wait for anything.
+/// A single proposal this large is also appended at once, so that the fires of a burst never linger.
 const LARGE_PROPOSAL_BYTES: usize = 4 << 10;
-/// Little waits until twice the time has passed that an entry takes, and at most so long, from when the last one began.
+/// A small queue lingers for twice the latency of an entry, but at most this long, counted from the start of the last
+/// entry.
 const MAX_LINGER: Duration = Duration::from_millis(4);
-/// A proposal that conflicted this often is answered with its conflict.
+/// After this many retries, a proposal's conflict is returned to the caller.
 const MAX_CONFLICTS: u32 = 5;
-/// Every so many entries the lanes are looked at from the lowest up, so that none waits for ever.
+/// Once in this many entries, the lanes are served from the lowest priority up, so that none starves.
 const LOWEST_FIRST_EVERY: u64 = 8;
 
-/// How often a leader that knows nothing of its clock yet looks again. It takes a few beats after a start of the whole
-/// cluster, and no time at all otherwise.
+/// How often a leader polls until its clock has been compared with others. That takes a few heartbeats after a start of
+/// the whole cluster, and no time otherwise.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// An entry in flight, and which of its replies are whose.
+/// An entry in flight, with the range of its replies that belongs to each job.
 struct InFlight {
-    /// Those that it has something of.
+    /// The lanes that its jobs came from.
     lanes: Vec<Lane>,
     began: Instant,
     jobs: Vec<(Job, Range<usize>)>,
     result: Option<ClientWriteResult<TypeConfig>>,
 }
 
-/// An entry being put together.
+/// An entry under construction.
 struct Draft {
     commands: Vec<Command>,
     weight: usize,
@@ -75,7 +75,7 @@ impl Draft {
         self.jobs.push((job, replies));
     }
 
-    /// Those that it has something of. Jobs of a lane are neighbours.
+    /// Returns the lanes that the jobs came from. Jobs of one lane are adjacent.
     fn lanes(&self) -> Vec<Lane> {
         let mut lanes: Vec<Lane> = self.jobs.iter().map(|(job, _)| job.lane).collect();
         lanes.dedup();
@@ -89,10 +89,10 @@ struct Batcher {
     in_flight: FuturesUnordered<BoxFuture<'static, InFlight>>,
     last_timestamp: Timestamp,
     entries: u64,
-    /// When the last entry began, and whether several had proposed it.
+    /// When the last entry was started, and whether it combined several proposals.
     began: Instant,
     is_shared: bool,
-    /// How long the entry took that was finished last.
+    /// The latency of the last finished entry.
     last_latency: Duration,
 }
 
@@ -110,7 +110,7 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
         last_latency: Duration::ZERO,
         deps,
     };
-    // After so long it looks again, though nothing comes.
+    // If set, the loop runs again after this delay even if nothing arrives.
     let mut pause: Option<Duration> = None;
     loop {
         let lanes = batcher.lanes.clone();
@@ -130,7 +130,7 @@ pub async fn run(lanes: Arc<Lanes>, deps: Deps) {
 }
 
 impl Batcher {
-    /// Proposes what waits. Where something has to wait for nothing but time, it says how long.
+    /// Proposes the waiting jobs. Returns a delay if some must wait, and no event would wake the batcher for them.
     async fn propose_waiting(&mut self) -> Option<Duration> {
         loop {
             let leadership = *self.deps.leadership.borrow();
@@ -139,7 +139,7 @@ impl Batcher {
                 return None;
             }
             if !leadership.ready {
-                // Its term's first entry is on its way; what waits is taken then.
+                // The term's first entry is in flight. The waiting jobs are taken once it is applied.
                 return None;
             }
             if !self.deps.clock_guard.has_verdict() {
@@ -161,7 +161,8 @@ impl Batcher {
         }
     }
 
-    /// How long so many bytes are still to wait for more. Not at all where one proposes after the other.
+    /// Returns how much longer a queue of `waiting` bytes lingers for more proposals. A single sequential caller never
+    /// lingers.
     fn linger_time(&self, waiting: usize) -> Option<Duration> {
         let is_busy = self.is_shared || !self.in_flight.is_empty();
         let until = self.began + MAX_LINGER.min(self.last_latency * 2);
@@ -169,7 +170,8 @@ impl Batcher {
         (is_busy && (1..SMALL_QUEUE_BYTES).contains(&waiting) && !pause.is_zero()).then_some(pause)
     }
 
-    /// The jobs of the next entry: all if there is little to do, and otherwise those of the highest lane that has any.
+    /// Takes the jobs of the next entry: from all lanes if the queue is small, otherwise from the first non-empty lane
+    /// by priority.
     fn take(&self, waiting: usize) -> Vec<Job> {
         let mut order = Lane::ALL;
         if self.entries % LOWEST_FIRST_EVERY == LOWEST_FIRST_EVERY - 1 {
@@ -231,7 +233,7 @@ impl Batcher {
         let (responder, result) = OneshotResponder::new_pair();
         let write = self.deps.raft.write(content).with_leader(CommittedLeaderId::new(term)).responder(responder);
         if write.await.is_err() {
-            // openraft has stopped, before it took this.
+            // openraft stopped before it accepted the entry.
             jobs.into_iter().for_each(|(job, _)| job.refuse(Answer::NotLeader));
             return;
         }

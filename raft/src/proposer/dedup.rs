@@ -1,30 +1,30 @@
-//! Sees to it that a forwarded proposal takes effect once, even if the network delivers it twice.
+//! Deduplicates forwarded proposals, so that each takes effect once even if the network delivers it twice.
 //!
-//! Every forwarded proposal names the term of the leader it is meant for, and carries a number from its sender's life.
-//! A leader takes each number once in its term. What arrives late finds another term, and a leader that was restarted
-//! leads a new one; so nothing has to be remembered beyond a term, and of each sender only the latest numbers.
+//! Every forwarded proposal names the leader's term, the sender's start (`origin`) and a sequence number. A leader
+//! accepts each number once in its term. A proposal for an earlier term is rejected, and a restarted leader has a new
+//! term. So only the current term is tracked, and only the latest numbers of each sender.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_seam::{knob, probe_fill};
 
-/// Numbers remembered of each sender. What is older than the oldest of them counts as taken.
+/// The sequence numbers kept for each sender. Older ones count as seen.
 const MAX_PER_SENDER: usize = 16_384;
-/// Numbers remembered of all senders together: of a node that is started again and again each life is one.
+/// The sequence numbers kept for all senders together. Each restart of a node counts as a new sender.
 const MAX_TOTAL: usize = 8 * MAX_PER_SENDER;
 
-/// The numbers taken in a term.
+/// The sequence numbers seen in a term.
 #[derive(Debug, Default)]
 pub struct Dedup {
     term: u64,
     senders: BTreeMap<u64, SeenNumbers>,
-    /// Numbers above the floors, of all senders.
+    /// The count of numbers above the floors, over all senders.
     remembered: usize,
 }
 
 #[derive(Debug, Default)]
 struct SeenNumbers {
-    /// Everything up to here counts as taken.
+    /// All numbers up to this one count as seen.
     floor: u64,
     above: BTreeSet<u64>,
 }
@@ -36,8 +36,8 @@ impl SeenNumbers {
 }
 
 impl Dedup {
-    /// Whether number `sequence` of the sender whose life is `origin`, meant for the leader of `term`, arrives for the
-    /// first time. Ask whatever will be answered: a proposal that is refused must not be taken when it arrives again.
+    /// Records a proposal, and returns whether it is new. Call this even for a proposal that will be rejected: its
+    /// duplicate must not be accepted later.
     pub fn insert(&mut self, term: u64, origin: u64, sequence: u64) -> bool {
         if term < self.term {
             return false;

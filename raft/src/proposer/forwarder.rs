@@ -1,8 +1,8 @@
-//! Takes the proposals of a node that does not lead to the one that does.
+//! Forwards a follower's proposals to the leader.
 //!
-//! Those of a lane and a namespace that wait together go in one call, and few calls are under way at a time, so that more
-//! come together the more there is to do. What was sent may have been appended: it is answered by what the leader says, or
-//! as of unknown outcome, and never sent again.
+//! Waiting proposals of one lane and namespace share a call. Few calls are in flight at a time, so batches grow with
+//! the load. A proposal that was sent may have been appended: it gets the leader's response or an unknown outcome, and
+//! is never resent.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,14 +22,14 @@ use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, ForwardedProposal, ProposeRequest, ProposeResponses};
 use crate::state_machine::Raft;
 
-/// Calls under way at one time, of each lane and namespace. Each costs both nodes as much as some small proposals do, and
-/// what it brings waits at the leader for the next entry anyway: with more calls, fewer proposals share one. But it is
-/// answered when all that it holds is: so nobody shares one with another namespace, whose proposals may wait for long.
+/// The maximum calls in flight for each lane and namespace. A call costs both nodes as much as several small proposals,
+/// and its content waits at the leader for the next entry anyway, so more calls would only mean smaller batches.
+/// Namespaces never share a call, because a call returns only when its slowest proposal has finished.
 const CALLS_PER_NAMESPACE: usize = 2;
-/// The same of all namespaces. The connection has 512 for everything, heartbeats among them.
+/// The maximum calls in flight for each lane. The connection allows 512 for all traffic, including heartbeats.
 const CALLS_PER_LANE: usize = 64;
-/// Proposals in one call, together at most about so large. What a call holds waits at the leader beside what came there
-/// directly: with less in a call the clients of other nodes would wait longer than the leader's own.
+/// The approximate maximum size of a call. Forwarded proposals queue at the leader together with its local ones, so
+/// with smaller calls a follower's clients would wait longer than the leader's.
 const CALL_BYTES: usize = 1 << 20;
 const CALL_COMMANDS: usize = 4096;
 
@@ -38,14 +38,14 @@ struct Forwarder {
     raft: Raft,
     peers: Peers,
     metrics: Arc<Metrics>,
-    /// This life, for the leader, and how many proposals it has been sent.
+    /// A random number that identifies this start of the node to the leader, and the number of proposals sent under it.
     origin: u64,
     sent: AtomicU64,
 }
 
-/// Forwards what waits, until the node stops.
+/// Starts the task that forwards waiting proposals until the node stops.
 pub fn start(waiting: Arc<Lanes>, deps: &Deps) {
-    // Calls outlive the node by a little, and must not hold its store open.
+    // Calls briefly outlive the node, and must not hold its store open.
     let (raft, peers, metrics) = (deps.raft.clone(), deps.peers.clone(), deps.metrics.clone());
     let origin = seam::rng().random_range(1..u64::MAX);
     let forwarder = Arc::new(Forwarder { waiting, raft, peers, metrics, origin, sent: AtomicU64::new(0) });
@@ -53,11 +53,11 @@ pub fn start(waiting: Arc<Lanes>, deps: &Deps) {
     deps.supervisor.start("the forwarder", running);
 }
 
-/// The namespaces that calls to a leader are under way for, of one lane. Clones are the same.
+/// The namespace of each call in flight for one lane. Clones share the list.
 #[derive(Clone, Default)]
 struct Calls(Arc<Mutex<Vec<Arc<str>>>>);
 
-/// One of them, until it is dropped.
+/// Counts one call as in flight, until it is dropped.
 struct CallPermit {
     calls: Calls,
     namespace: Arc<str>,
@@ -81,8 +81,8 @@ impl Calls {
 }
 
 impl CallPermit {
-    /// Asks the leader. The call is no longer under way for the others when its connection is given up: after an outage it
-    /// may hang for as long again, while what waits behind it could go over the next connection.
+    /// Sends the request to the leader. Releases the permit early if the connection is abandoned: after an outage the
+    /// call may hang for as long again, while the proposals behind it could use the next connection.
     async fn send(
         self,
         channel: &Channel,
@@ -119,7 +119,7 @@ impl Forwarder {
         loop {
             let now = *leadership.borrow_and_update();
             if (now.leader, now.term) != (before.leader, before.term) {
-                // Calls to a leader that has gone may hang: they are not to hold up what goes to the next.
+                // Calls to the previous leader may hang, and must not block calls to the new one.
                 calls = Default::default();
                 before = now;
             }
@@ -141,7 +141,7 @@ impl Forwarder {
         self.waiting.take_all().into_iter().for_each(|job| job.refuse(Answer::NotLeader));
     }
 
-    /// Sends what waits, as far as there are calls for it.
+    /// Sends waiting proposals, as far as the limits on calls allow.
     fn send_waiting(self: &Arc<Self>, leader: NodeId, term: u64, calls: &[Calls; Lane::ALL.len()]) {
         let max_commands = knob!(ForwardedCommands, CALL_COMMANDS);
         for (lane, calls) in Lane::ALL.into_iter().zip(calls) {
@@ -156,7 +156,7 @@ impl Forwarder {
     }
 
     async fn send(self: Arc<Self>, leader: NodeId, term: u64, lane: Lane, jobs: Vec<Job>, permit: CallPermit) {
-        // The call has ended before the answers are given: a caller that has one may propose again.
+        // Release the permit before responding, because a caller may propose again at once.
         let responses = self.call_leader(leader, term, lane, &jobs, permit).await;
         self.waiting.wake();
         match responses {
@@ -165,7 +165,7 @@ impl Forwarder {
         }
     }
 
-    /// One answer for each job, or one for all.
+    /// Calls the leader. Returns one response for each job, or an `Err` with one response for all.
     async fn call_leader(
         &self,
         leader: NodeId,
@@ -185,7 +185,7 @@ impl Forwarder {
         match permit.send(&channel, &request, &self.waiting).await {
             Ok(ProposeResponses(responses)) if responses.len() == jobs.len() => Ok(responses),
             Err(error) if error.had_no_effect() => Err(Answer::NotLeader),
-            // What was sent may have been appended: said so, never sent again.
+            // The proposals may have been appended, so they must never be resent.
             _ if planted!(UnknownIsRetried) => Err(Answer::NotLeader),
             _ => {
                 sometimes!(ForwardedOutcomeUnknown);

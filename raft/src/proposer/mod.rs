@@ -1,14 +1,14 @@
-//! Takes commands from anywhere in the cluster into the log.
+//! Appends commands to the log, from any node of the cluster.
 //!
-//! 1. Proposals wait in [`lanes`], each with bounded bytes. On another node than the leader the [`forwarder`] takes them
-//!    from there to the leader's.
-//! 2. The [`batcher`], one task, puts proposals of a lane together (of all lanes, where they are few and small), stamps the
-//!    time, has them prepared and appends them as one entry. Namespaces take turns in a lane; the order of what one
-//!    proposes there is kept. Several entries are in flight.
-//! 3. A proposal that conflicted with another is prepared again. Otherwise its replies are the answer.
+//! 1. Proposals wait in [`lanes`], each limited in bytes. On a follower, the [`forwarder`] sends them on to the
+//!    leader's lanes.
+//! 2. The [`batcher`], a single task, combines the proposals of a lane (of all lanes, if they are few and small),
+//!    timestamps and prepares them, and appends them as one entry. Namespaces take turns in a lane, and each keeps its
+//!    order there. Several entries may be in flight.
+//! 3. A proposal that conflicted with another is prepared again. Otherwise its replies go to the caller.
 //!
-//! What may have been appended is never sent again from here: the caller is told that the outcome is unknown. What has
-//! waited in its lane for too long is withdrawn, and the caller is told that nothing was appended.
+//! A proposal that may have been appended is never resent: the caller gets an unknown outcome. A proposal that waits
+//! too long in its lane is withdrawn, and the caller learns that nothing was appended.
 
 mod batcher;
 mod dedup;
@@ -45,26 +45,27 @@ pub use rejected::RejectedItems;
 
 /// Fills in what a command needs from the leader: see `campanile_model::command`.
 pub trait Prepare: Send + Sync + 'static {
-    /// Runs on the leader just before commands are appended, at the entry's time. May put commands in front (settling
-    /// what is due). `Err` answers the proposal, and nothing is appended for it; of several commands each may be refused
-    /// alone.
+    /// Runs on the leader just before commands are appended, with the entry's time. May insert commands in front, to
+    /// settle what is due. `Err` rejects the whole proposal, and nothing is appended for it. Single commands may be
+    /// rejected in the result.
     fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection>;
 }
 
 /// Commands ready to be appended.
 pub struct Prepared {
     pub commands: Vec<Command>,
-    /// Which of the replies to `commands` answer the proposal, but for what was refused of it.
+    /// The range of `commands` whose replies belong to the proposal's accepted commands.
     pub replies: Range<usize>,
-    /// What of the proposal is not among `commands`, by its place in it, and why not.
+    /// The proposal's rejected commands, which are not in `commands`: the index of each in the proposal, and the
+    /// reason.
     pub rejected: Vec<(usize, Rejection)>,
 }
 
-/// How long a proposal looks for a leader that takes it.
+/// How long a proposal waits for a leader that accepts it.
 const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a proposal waits for its outcome, in its lane included.
+/// How long a proposal waits for its outcome, including the time in its lane.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two tries while nothing has changed.
+/// The delay between attempts while the leader is unchanged.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Proposes commands. Clones share the lanes.
@@ -74,11 +75,11 @@ pub struct Proposer {
 }
 
 struct Inner {
-    /// What waits for the log of this node, while it leads.
+    /// Proposals that wait for this node's log, while it leads.
     lanes: Arc<Lanes>,
-    /// What waits for another node, while that leads.
+    /// Proposals that wait to be forwarded, while another node leads.
     outgoing: Arc<Lanes>,
-    /// What was forwarded to this node.
+    /// Detects duplicates among the proposals forwarded to this node.
     dedup: Mutex<Dedup>,
     leadership: watch::Receiver<Leadership>,
     clock: Clock,
@@ -86,15 +87,15 @@ struct Inner {
     levels: Levels,
     metrics: Arc<Metrics>,
     stopping: watch::Receiver<bool>,
-    /// Nothing is sent: its end ends the batcher of a node that is dropped. Before the thread, which is waited for.
+    /// Ends the batcher when dropped. Declared before `_thread`, whose drop waits for the batcher.
     _stop_on_drop: oneshot::Sender<()>,
-    /// The batcher's. It may be the last to hold the store, and must not close that while the process exits.
+    /// The batcher's thread. It may be the last to hold the store, and must not close it while the process exits.
     _thread: seam::Dedicated,
 }
 
 impl Inner {
-    /// Refuses a command that a member may not know. The level is never behind an entry that raised it and is in front of
-    /// this one.
+    /// Rejects a command that some member may not support. The level read here has been applied, so the entry that
+    /// raised it precedes this command in the log.
     fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         let (required, level) = (command.since(), self.levels.current());
         if required <= level {
@@ -108,7 +109,7 @@ impl Inner {
     }
 }
 
-/// What a proposer is made of.
+/// The arguments of [`Proposer::start`].
 #[derive(Clone)]
 pub struct Deps {
     pub raft: Raft,
@@ -127,7 +128,7 @@ pub struct Deps {
 }
 
 impl Proposer {
-    /// Starts the batcher and the forwarder. `running` is dropped when the batcher has ended and let go of the store.
+    /// Starts the batcher and the forwarder. `running` is dropped when the batcher has ended and released the store.
     pub fn start(deps: Deps, running: watch::Sender<()>) -> std::io::Result<Self> {
         let lanes = Arc::new(Lanes::new(&deps.limits));
         let outgoing = Arc::new(Lanes::new(&deps.limits));
@@ -159,8 +160,8 @@ impl Proposer {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Commits commands in one entry and answers one reply for each. Those that a member may not know are refused, and
-    /// the others go on.
+    /// Commits commands in one entry and returns one reply for each. Commands above the cluster's feature level are
+    /// rejected individually.
     pub async fn propose(&self, lane: Lane, mut commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.inner.metrics.proposals.add(1);
         let rejected = RejectedItems::extract(&mut commands, |command| self.inner.check_level(command))?;
@@ -178,7 +179,8 @@ impl Proposer {
             if *stopping.borrow_and_update() {
                 return Err(ProposeError::ShuttingDown);
             }
-            // Only clients ask too often for that: what nodes propose waits as long as it may.
+            // Only clients' writes fail fast, because they would pile up. The nodes' own proposals wait the full
+            // timeout.
             if lane == Lane::Api && inner.leaderless.is_expired() {
                 return Err(ProposeError::NoLeader);
             }
@@ -191,7 +193,7 @@ impl Proposer {
                     response.unwrap_or_else(|| overloaded(&inner.outgoing, lane))
                 }
             };
-            // Nothing was appended if there is no outcome: another leader, or the same a little later, may take it.
+            // Without an outcome nothing was appended, so it is safe to retry with the same or another leader.
             if let Some(outcome) = self.outcome(response) {
                 return outcome;
             }
@@ -207,8 +209,8 @@ impl Proposer {
         }
     }
 
-    /// As [`Self::propose`], for what this node decided as the leader: it is refused at once if it leads no more. A
-    /// decision is not to reach the log seconds later, or by way of another leader, who makes its own.
+    /// Like [`Self::propose`], for a decision that this node made as the leader: fails at once if it no longer leads.
+    /// Such a decision must not reach the log seconds later, or through another leader, which makes its own.
     pub async fn propose_as_leader(&self, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
         self.inner.metrics.proposals.add(1);
         let bytes = encoded_bytes(&commands)?;
@@ -216,7 +218,7 @@ impl Proposer {
         self.outcome(response).unwrap_or(Err(ProposeError::NoLeader))
     }
 
-    /// What an answer says of the proposal; nothing if it was not taken.
+    /// Converts a response to the proposal's result. Returns `None` if no leader accepted the proposal.
     fn outcome(&self, response: Answer) -> Option<Result<Vec<Reply>, ProposeError>> {
         Some(match response {
             Answer::Replies(replies) => Ok(replies),
@@ -231,10 +233,10 @@ impl Proposer {
         })
     }
 
-    /// Answers proposals that another node forwarded. They are not forwarded again.
+    /// Handles proposals that another node forwarded. They are never forwarded again.
     pub async fn serve(&self, request: ProposeRequest) -> ProposeResponses {
         let ProposeRequest { term, origin, lane, proposals } = request;
-        // All are in their lane, in their order, before the first is answered.
+        // All proposals are queued, in order, before the first one completes.
         let responses = proposals.into_iter().map(|proposal| {
             self.serve_one(term, origin, proposal.sequence, Lane::from_number(lane), proposal.commands)
         });
@@ -254,7 +256,7 @@ impl Proposer {
         };
         let now = *self.inner.leadership.borrow();
         if term < now.term {
-            // Too late for its leader, whenever it comes: it will never be taken.
+            // The proposal's term is over, so no copy of it can be accepted any more.
             return Answer::NotLeader;
         }
         let is_first = {
@@ -262,7 +264,7 @@ impl Proposer {
             dedup.insert(term, origin, sequence)
         };
         if !is_first && !planted!(ProposalAppliedTwice) {
-            // It has been answered before; nobody waits for this answer.
+            // A duplicate. The sender uses the response to the first copy.
             sometimes!(ProposalArrivedTwice);
             return Answer::OutcomeUnknown;
         }
@@ -282,21 +284,21 @@ impl Proposer {
         }
         let response = enqueue_and_wait(&self.inner.lanes, lane, commands, bytes).await;
         response.unwrap_or_else(|| {
-            // It was not taken: this leader is not ready, or can commit nothing.
+            // The proposal timed out in its lane: this leader is not ready, or cannot commit.
             let ready = self.inner.leadership.borrow().ready;
             if ready { overloaded(&self.inner.lanes, lane) } else { Answer::NotLeader }
         })
     }
 }
 
-/// Puts a proposal where it waits, for this node's log or for another node, until it is answered. `None` if it was not
-/// taken from there in time, and never will be.
+/// Queues a proposal, for this node's log or for forwarding, and waits for its response. Returns `None` if it timed out
+/// in the queue and was withdrawn.
 async fn enqueue_and_wait(lanes: &Lanes, lane: Lane, commands: Arc<[Command]>, bytes: usize) -> Option<Answer> {
     let Some(reservation) = lanes.reserve(lane, &commands, bytes) else { return Some(overloaded(lanes, lane)) };
     let (job, mut handle) = Job::new(lane, commands, bytes, reservation);
     lanes.push(job);
     let response = match seam::timeout(lane.queue_timeout(), &mut handle.response).await {
-        // What is withdrawn was never appended.
+        // A withdrawn proposal is never appended.
         None if handle.withdraw() => return None,
         None => seam::timeout(OUTCOME_TIMEOUT - lane.queue_timeout(), handle.response).await,
         response => response,
@@ -309,7 +311,7 @@ fn overloaded(lanes: &Lanes, lane: Lane) -> Answer {
     Answer::Overloaded { retry_after_ms: 50 + 10 * waiting }
 }
 
-/// How many bytes commands take in the log; an error if that is more than an entry may have.
+/// Returns the size of commands in the log, or an error if it exceeds the limit of a proposal.
 fn encoded_bytes(commands: &[Command]) -> Result<usize, ProposeError> {
     let bytes = codec::encoded_len(commands);
     if bytes > MAX_PROPOSAL_BYTES {

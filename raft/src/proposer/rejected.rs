@@ -1,12 +1,12 @@
-//! What is refused of a proposal before it is made. The others of a batch stand for themselves.
+//! Rejects single commands of a proposal before it is made, without failing the others.
 
 use campanile_model::{Command, Rejection, Reply};
 
-/// Commands that a proposal goes on without: the place of each, and why.
+/// The commands removed from a proposal: the index of each, and the reason.
 pub struct RejectedItems(Vec<(usize, Rejection)>);
 
 impl RejectedItems {
-    /// Takes from `commands` what does not pass. An error if nothing is left.
+    /// Removes the commands that fail `check`. Returns the first rejection as an error if none is left.
     pub fn extract(
         commands: &mut Vec<Command>,
         check: impl Fn(&Command) -> Result<(), Rejection>,
@@ -25,7 +25,7 @@ impl RejectedItems {
         }
     }
 
-    /// The replies to all, in their order, from those to what was left.
+    /// Merges the rejections into the replies to the remaining commands, in the original order.
     pub fn merge(self, mut replies: Vec<Reply>) -> Vec<Reply> {
         for (index, rejection) in self.0 {
             replies.insert(index.min(replies.len()), Reply::Rejected(rejection));

@@ -1,4 +1,5 @@
-//! What a replica starts from: its disk, opened; its configuration, checked; and what openraft is told of it.
+//! The first steps of a replica's start: opens the disk, checks the configuration, and derives openraft's
+//! configuration.
 
 use std::sync::Arc;
 
@@ -21,18 +22,18 @@ pub(super) fn open(
     supervisor: Supervisor,
 ) -> Result<(LogStore, Store), StartError> {
     let log = LogStore::open(disk.as_ref(), build, cache_bytes, metrics, supervisor.clone())?;
-    // The log's writer ends with a refusal, and that is no fault of its own.
+    // A failed start ends the log's writer. That is not its failure.
     let store = open_state(disk, build, &log).inspect_err(|_| supervisor.begin_shutdown())?;
     Ok((log, store))
 }
 
-/// The state that goes with this log.
+/// Opens the state that belongs to this log.
 fn open_state(disk: Arc<dyn Disk>, build: &Build, log: &LogStore) -> Result<Store, StartError> {
     let store = Store::open(disk, build.partition)?;
-    // openraft is told that the state is durable as it is found, and may purge the log up to there.
+    // Flush first: openraft assumes that the state is durable as found, and may purge the log up to it.
     let (applied, applied_meta) = if planted!(FoundStateNotSynced) { store.last_applied()? } else { store.flush()? };
-    // What a quorum had is applied before this node's own disk has it; a power failure may then have kept the state and
-    // not the end of the log. openraft closes that hole by purging the log up to the state.
+    // An entry committed by a quorum may be applied before this node's log has synced it. A power failure can then keep
+    // the state and lose the end of the log. openraft closes the gap by purging the log up to the state.
     if applied_meta.is_some() && log.last_index().is_none_or(|last| last < applied) {
         sometimes!(StateAheadOfLog);
         tracing::warn!(applied, last = ?log.last_index(), "the state is ahead of the log, which begins after it");
@@ -66,19 +67,19 @@ pub(super) fn raft_config(config: &ReplicaConfig) -> Result<Config, StartError> 
         enable_pre_vote: Some(true),
         // Reads and appends are bounded by bytes in the log store; entries vary too much in size to count.
         max_payload_entries: 256,
-        // Snapshots and purges are triggered by `snapshots`, by bytes and time.
+        // `compaction` triggers snapshots and purges, by bytes and time.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // Not a deadline for a whole snapshot: the transfer has its own, chunk by chunk.
+        // Effectively unlimited: the transfer has its own timeout for each chunk.
         install_snapshot_timeout: 3_600_000,
         removed_leader_step_down: StepDownPolicy::After(millis(timing.heartbeat) * 3),
         // Followers get an entry while the leader's own disk still syncs it.
         broadcast_submitted_on_append: Some(true),
-        // Hence a leader that lost its power may have sent entries that it no longer has. Were it to lead the same term
-        // again, it would write others in their places: two logs with one index and term.
+        // So a leader that lost power may have sent entries that it no longer has. If it resumed the same term, it
+        // would write different entries with the same index and term.
         enable_leader_restore: Some(planted!(LeaderRestored)),
-        // A follower whose log has lost what it acknowledged is refused by name (`standing`). Until it is, the leader is not to
-        // fail, or send it the same entry again and again.
+        // `self_check` stops a follower whose log has lost acknowledged entries. Until then, the leader must neither
+        // fail nor resend the same entry forever.
         allow_log_reversion: Some(true),
         ..Config::default()
     }

@@ -65,7 +65,7 @@ async fn a_leader_without_a_quorum_reports_no_leader() {
 async fn a_follower_reads_what_was_just_acknowledged() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.replica(cluster.leader().await);
-    // One follower is behind: the others acknowledge without it, and a read there has to wait.
+    // One follower is slow. The others commit without it, so a read on it has to wait.
     let slow = cluster.follower().await;
     cluster.hosts[&slow].disk.set_sync_delay(|| Box::pin(campanile_seam::clock::sleep(Duration::from_millis(50))));
     for round in 0..10 {
@@ -123,7 +123,7 @@ async fn a_node_restarts_with_a_state_ahead_of_its_log() {
     let slow = cluster.follower().await;
     put_on(cluster.replica(leader), "before").await;
     cluster.converge().await;
-    // The others commit, and this one applies, what its own disk is still busy with.
+    // The others commit, and this node applies, entries that its own disk has not synced yet.
     cluster.hosts[&slow].disk.set_sync_delay(|| Box::pin(campanile_seam::clock::sleep(Duration::from_secs(3600))));
     put_on(cluster.replica(leader), "a").await;
     put_on(cluster.replica(leader), "b").await;
@@ -140,11 +140,11 @@ async fn a_node_restarts_with_a_state_ahead_of_its_log() {
     cluster.stop().await;
 }
 
-/// A disk that notes what is written to small files, and by which thread.
+/// A disk that records each write of a small file, and the thread that made it.
 struct RecordingDisk {
     disk: Arc<dyn Disk>,
     written: Arc<Mutex<Vec<(ThreadId, String)>>>,
-    /// How the next such write fails.
+    /// If set, the next such write fails with this error.
     failure: Arc<Mutex<Option<io::ErrorKind>>>,
 }
 
@@ -185,7 +185,7 @@ impl Disk for RecordingDisk {
     }
 }
 
-/// All that a node does on its runtime is done by this one thread.
+/// The runtime has a single thread, so a blocking write on it would stall the whole node.
 #[tokio::test]
 async fn writing_the_identity_file_does_not_block_the_runtime() {
     let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
@@ -203,7 +203,7 @@ async fn writing_the_identity_file_does_not_block_the_runtime() {
     replica.shutdown().await;
 }
 
-/// Takes its time to end, as a database does. Only the batcher has it.
+/// Takes a while to drop, as a database does. Only the batcher holds it.
 struct SlowToClose(Arc<AtomicBool>);
 
 impl Prepare for SlowToClose {
@@ -213,7 +213,7 @@ impl Prepare for SlowToClose {
 }
 
 impl Drop for SlowToClose {
-    #[allow(clippy::disallowed_methods)] // it is what takes long, and waits for nobody
+    #[allow(clippy::disallowed_methods)] // this sleep simulates slow work, and synchronizes nothing
     fn drop(&mut self) {
         thread::sleep(Duration::from_millis(300));
         self.0.store(true, Ordering::Release);

@@ -1,6 +1,6 @@
-//! A cluster in one process: replicas on disks in memory, over loopback.
+//! A cluster in one process: replicas on in-memory disks, connected over loopback.
 
-#![allow(dead_code, clippy::disallowed_methods)] // each test program uses its own part of it, and waits by itself
+#![allow(dead_code, clippy::disallowed_methods)] // each test program uses only some helpers, and real timers
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use campanile_seam::Clock;
 use campanile_store::View;
 use campanile_store::engine::mem::MemDisk;
 
-/// Longer than anything here may take; nothing ever waits this long when it works.
+/// The timeout of every wait in these tests. A passing test never waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Fills in what a put needs: tasks here are manual, with no occurrences.
@@ -65,7 +65,7 @@ pub fn put(name: &str) -> Command {
     }))
 }
 
-/// What became of one put.
+/// Returns the change reported by the reply to one put.
 pub fn change(replies: &[Reply]) -> TaskChange {
     match replies {
         [Reply::Task(reply)] => reply.change,
@@ -93,12 +93,12 @@ impl Host {
         self.replica = Some(started.unwrap_or_else(|error| panic!("node {} does not start: {error}", self.id)));
     }
 
-    /// Stops the replica; what was not synced is lost.
+    /// Stops the replica, and loses all unsynced writes.
     pub async fn kill(&mut self) {
         self.kill_sparing(|_, _| 0).await;
     }
 
-    /// The same, but as much of what was not synced is there as `spare` says of each database.
+    /// Like [`Self::kill`], but `spare` decides for each database how many unsynced writes survive.
     pub async fn kill_sparing(&mut self, spare: impl FnMut(&str, usize) -> usize) {
         if let Some(replica) = self.replica.take() {
             self.disk.power_off_keeping(spare);
@@ -111,9 +111,8 @@ pub struct Cluster {
     pub hosts: BTreeMap<u64, Host>,
 }
 
-/// Addresses nobody listens on. A list of them must be known before the first node starts, and a node that was killed
-/// must find its own again: so they lie below the ports that outgoing connections take, and test processes begin at
-/// different ones.
+/// Returns unused addresses. The list must be known before the first node starts, and a killed node must get its
+/// address back. So the ports are below the ephemeral range, and each test process starts at a different one.
 pub fn free_addresses(count: u64) -> BTreeMap<NodeId, String> {
     static TAKEN: AtomicU32 = AtomicU32::new(0);
     let ports = std::iter::repeat_with(|| {
@@ -196,7 +195,7 @@ impl Cluster {
         self.running().map(|(id, _)| id).find(|id| *id != leader).expect("a follower runs")
     }
 
-    /// Waits until every running node has applied as much as the one that has most, and compares their states.
+    /// Waits until all running nodes have applied the same index, and compares their states.
     pub async fn converge(&self) {
         let same = async {
             loop {
@@ -226,7 +225,7 @@ pub async fn put_on(replica: &Replica, name: &str) -> TaskChange {
     change(&replies.expect("an answer in time").expect("the put is committed"))
 }
 
-/// Waits until the leadership of a replica is as wanted.
+/// Waits until a replica's leadership satisfies a condition.
 pub async fn wait_leadership(replica: &Replica, condition: impl Fn(&Leadership) -> bool) -> Leadership {
     let mut leadership = replica.leadership();
     let reached = tokio::time::timeout(TIMEOUT, leadership.wait_for(|now| condition(now))).await;

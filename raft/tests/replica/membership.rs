@@ -1,4 +1,4 @@
-//! Members come and go: snapshots for those far behind, learners, removal, transfer, formation.
+//! Membership: snapshots for lagging nodes, learners, removal, leadership transfer and bootstrap.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
 use std::collections::BTreeMap;
@@ -33,14 +33,14 @@ async fn a_node_away_past_the_purge_catches_up_by_snapshot() {
     put_on(cluster.replica(away), "and on").await;
     cluster.converge().await;
 
-    // The files that were made to be sent are gone with the next snapshot.
+    // The next snapshot deletes the files that were created for sending.
     let disk = cluster.hosts[&leader].disk.attach();
     let sent = || disk.list_dirs("snapshots").unwrap().len();
     assert_eq!(sent(), 1);
     cluster.replica(leader).trigger_snapshot().await;
     wait_until("what was sent is gone", || sent() == 0).await;
 
-    // What was installed survives a power failure, with the log that followed.
+    // The installed snapshot survives a power failure, with the log that followed it.
     cluster.host(away).kill().await;
     cluster.host(away).start().await;
     cluster.leader().await;
@@ -57,7 +57,7 @@ async fn a_lost_state_with_a_purged_log_fails_to_start() {
     }
     cluster.replica(leader).trigger_snapshot().await;
     wait_until("the leader purges its log", || cluster.replica(leader).status().purged > 0).await;
-    // A purge is synced with what follows it.
+    // A purge is synced with the next write.
     put_on(cluster.replica(leader), "after").await;
     let host = cluster.host(leader);
     host.kill().await;
@@ -77,7 +77,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     let mut addresses = cluster.hosts[&1].config.cluster.clone();
     addresses.insert(NodeId(4), newcomer.clone());
 
-    // Not before it is there.
+    // A node cannot be added before it is running.
     let via = cluster.follower().await;
     let refused = cluster.replica(via).add_node(NodeId(4), newcomer.clone(), true).await;
     assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
@@ -87,13 +87,13 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     host.start().await;
     wait_until("the newcomer knows the cluster", || host.replica().cluster_id().is_some()).await;
     cluster.hosts.insert(4, host);
-    // Earlier builds know no such members.
+    // Learners need a higher feature level.
     for level in Level::FIRST.0 + 1..=Level::COMMANDS.0 {
         let raise = Command::RaiseLevel { to: Level(level) };
         cluster.replica(leader).propose(Lane::Api, vec![raise]).await.unwrap();
     }
     wait_until("the follower is as far", || cluster.replica(via).levels().current() == Level::COMMANDS).await;
-    // First without a vote: it has everything, and cannot be made one of those again.
+    // First as a learner: it receives everything, and cannot be added as a learner twice.
     cluster.replica(via).add_node(NodeId(4), newcomer.clone(), false).await.unwrap();
     let status = cluster.replica(leader).status();
     assert!(status.nodes.iter().any(|node| node.id == NodeId(4) && node.role == Role::Learner), "{status:?}");
@@ -121,7 +121,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     assert_eq!(put_on(cluster.replica(4), "without 1").await, TaskChange::Created);
     cluster.converge().await;
 
-    // Its id is not used again, although nobody ever said that node 1 is up, and the disk is empty.
+    // Node 1's id cannot be reused, although it was never recorded as up and the disk is empty.
     let address = free_addresses(1).remove(&NodeId(1)).unwrap();
     addresses.insert(NodeId(1), address.clone());
     let mut wiped = crate::common::host(1, &addresses);
@@ -134,7 +134,7 @@ async fn a_newcomer_joins_is_promoted_and_may_replace_another() {
     cluster.stop().await;
 }
 
-/// Node 4, which knows the cluster and is to be taken in, and its address.
+/// Starts node 4 in join mode, waits until it knows the cluster, and returns it with its address.
 async fn start_joining_node(cluster: &Cluster) -> (Host, String) {
     let peer = free_addresses(1).remove(&NodeId(1)).unwrap();
     let mut addresses = cluster.hosts[&1].config.cluster.clone();
@@ -179,7 +179,7 @@ async fn a_long_absent_node_gets_no_shards_until_it_has_caught_up() {
         put_on(cluster.replica(leader), &format!("x{n}")).await;
     }
     let written = cluster.replica(leader).store().view().index();
-    // By its clock that was a minute ago.
+    // Shift its clock, so that it seems to have been down for a minute.
     cluster.host(away).clock.shift(60_000);
     cluster.host(away).start().await;
     cluster.host(away).clock.shift(0);
@@ -242,7 +242,7 @@ async fn a_leaderless_node_reports_which_peers_are_reachable() {
     })
     .await;
     assert_eq!(cluster.replica(1).status().leader, None);
-    // An election is waited for; a majority that has long gone is not.
+    // The first read waits as long as an election may take. Later calls fail at once.
     assert_eq!(cluster.replica(1).read_barrier().await, Err(ReadError::NoLeader));
     let refused = async {
         let read = cluster.replica(1).read_barrier().await;
@@ -299,7 +299,7 @@ async fn a_sole_leader_resumes_heartbeats_when_a_voter_is_added() {
     leader.add_node(NodeId(4), peer, true).await.unwrap();
     leader.peer_statuses();
     leader.grant_leases([(NodeId(1), leader.incarnation())].into(), 0);
-    // Nothing is written or read: nothing but a heartbeat has the other one say that it follows.
+    // Without writes or reads, only Raft heartbeats can make the new voter confirm the leader.
     tokio::time::sleep(Duration::from_secs(3)).await;
     wait_until("it is confirmed", || leader.may_deliver(0)).await;
     newcomer.kill().await;
@@ -311,7 +311,7 @@ async fn bootstrap_waits_for_all_listed_nodes() {
     let mut cluster = Cluster::configure(3, |_| ());
     cluster.host(1).start().await;
     cluster.host(2).start().await;
-    // Two of three are there; several rounds of greetings later there is still no cluster.
+    // Two of three nodes are up. Several rounds of hello calls later there is still no cluster.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(cluster.running().all(|(_, replica)| replica.cluster_id().is_none()));
     cluster.host(3).start().await;
@@ -353,7 +353,7 @@ async fn refuses_to_start_with_data_of_another_node_or_cluster() {
     other.disk = disk.clone();
     let refused = start_error(&other).await;
     assert!(matches!(refused, StartError::OtherNode { found: NodeId(1), configured: NodeId(2) }), "{refused}");
-    // The log alone is that of another node.
+    // Only the log belongs to another node.
     let attached = disk.attach();
     let identity = attached.read_file("node.json").unwrap().unwrap();
     let other_identity = String::from_utf8_lossy(&identity).replace("\"node\":1", "\"node\":2");
@@ -367,7 +367,7 @@ async fn refuses_to_start_with_data_of_another_node_or_cluster() {
     let theirs = others.host(1).config.peer_listen.clone();
     let mut ours = cluster.hosts.remove(&1).unwrap();
     ours.config.cluster.insert(NodeId(2), theirs.clone());
-    // That node answers as 1, so it is asked under the id it has.
+    // That node has id 1, so it must be listed under that id.
     ours.config.cluster.remove(&NodeId(2));
     let mut lost = host(3, &BTreeMap::from([(NodeId(1), theirs), (NodeId(3), addresses[&NodeId(2)].clone())]));
     lost.config.join = true;

@@ -1,4 +1,4 @@
-//! What must not get in: other clusters, other protocols, garbage; and what must stop a node.
+//! Calls that a node must reject (other clusters, other protocols, garbage), failures that must stop it, and leases.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Calls a node with these headers; answers status and reason.
+/// Calls a node with these headers. Returns the status and the reason.
 async fn call(address: &str, path: &str, headers: &[(&str, &str)], body: &'static [u8]) -> (u16, String) {
     let stream = seam::connect(address, TIMEOUT).await.unwrap();
     let (mut sender, connection) =
@@ -105,10 +105,10 @@ async fn a_failed_fsync_stops_the_node_and_only_it() {
     cluster.stop().await;
 }
 
-/// Nothing more is written to the log: the next sync is that of the note of how far it reaches.
+/// Nothing more is written to the log, so the next sync is that of the identity file.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_fsync_of_the_identity_file_stops_the_node() {
-    // The note may come between the write and the fault, and then there is no other.
+    // Retry: the file may be written between the put and the fault, and then no further sync follows.
     for _ in 0..3 {
         let mut cluster = Cluster::start(1).await;
         put_on(cluster.replica(1), "x").await;
@@ -177,7 +177,7 @@ async fn a_leader_with_a_wrong_clock_rejects_writes_and_steps_down() {
     })
     .await;
     cluster.hosts[&leader].clock.shift(60_000);
-    // At once, before anybody has compared clocks.
+    // The jump is detected at once, before any comparison of clocks.
     let refused = cluster.replica(leader).propose(Lane::Fire, vec![put("early")]).await;
     assert_eq!(refused, Err(ProposeError::ClockSkew));
     let follower = cluster.running().map(|(id, _)| id).find(|id| *id != leader).unwrap();
@@ -203,7 +203,7 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
     leader_replica.grant_leases(up(), 0);
     wait_until("it has a lease", || removed_replica.may_deliver(0)).await;
     leader_replica.remove_node(NodeId(removed)).await.unwrap();
-    // The conductor does not know yet.
+    // The scheduler does not know of the removal yet.
     leader_replica.grant_leases(up(), 0);
     wait_until("its lease has run out, although it goes on beating", || {
         let (may_deliver, peer) =
@@ -294,12 +294,12 @@ async fn an_active_node_never_concludes_that_all_are_draining() {
         leader_replica.peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
     .await;
-    // One has come back a moment ago, and delivers nothing yet.
+    // One node has just restarted, and holds no lease yet.
     let others = || cluster.running().filter(move |(id, _)| *id != active_node);
     leader_replica.grant_leases(others().map(|(id, replica)| (NodeId(id), replica.incarnation())).collect(), 0);
     others().for_each(|(_, replica)| replica.drain());
     wait_until("all that deliver stop", || leader_replica.all_draining()).await;
-    // It asks its leader every two seconds.
+    // The node asks its leader every two seconds.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     assert!(!cluster.replica(active_node).all_draining());
     cluster.stop().await;

@@ -1,14 +1,14 @@
-//! Cgroups, of version 2. Where the node may make any, each program has one of its own, with all that it starts: these share its
-//! memory and its number of processes, and end together, whatever has become of them.
+//! Cgroups v2. If the node may create cgroups, each program gets its own. All the program's descendants then share its
+//! memory and process limits, and are killed together even if they have detached.
 //!
 //! ```text
 //! the node's cgroup
-//! ├── campanile-node            the node itself and its runners, if they had to make room
-//! └── campanile-commands-…      of one runner
-//!     └── 1, 2 …                of one program
+//! ├── campanile-node            the node and its runners, if they had to be moved to a leaf
+//! └── campanile-commands-…      one for each runner
+//!     └── 1, 2 …                one for each program
 //! ```
 //!
-//! No run fails for want of them: what cannot be had is done without, and `setrlimit(2)` limits the program instead.
+//! A run must never fail because cgroups are unavailable: the runner falls back to `setrlimit(2)`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -27,25 +27,26 @@ const RUNNER_PREFIX: &str = "campanile-commands-";
 const PROCESSES: &str = "cgroup.procs";
 const KILL: &str = "cgroup.kill";
 const CONTROLLERS: [&str; 2] = ["memory", "pids"];
-/// A process that is started while a cgroup is emptied is in the way once more.
+/// Attempts to enable the controllers. A process that starts while its cgroup is being emptied makes an attempt fail.
 const TRIES: usize = 10;
-/// How often a runner looks, so many milliseconds apart, whether those are gone that it has killed before it begins.
+/// How often a starting runner checks that the stale processes that it killed are gone. The checks are `KILL_POLL_MS`
+/// apart.
 const KILL_POLLS: usize = 250;
 pub const KILL_POLL_MS: u8 = 2;
 
 /// The cgroups of a runner's programs.
 pub struct Cgroups {
-    /// They are in this one. None, if there are none.
+    /// Their parent cgroup, or `None` if cgroups are unavailable.
     dir: Option<PathBuf>,
     last_id: u64,
     isolation: Isolation,
-    /// The node has yet to hear of it.
+    /// Whether `isolation` still has to be reported to the node.
     needs_report: bool,
     has_failed: bool,
 }
 
 impl Cgroups {
-    /// Ends what runners have left that are gone, and looks what the node may do.
+    /// Detects which cgroup features the node may use, and kills the processes that dead runners left behind.
     pub fn init() -> Self {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let Some(node) = find_node_cgroup(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo")) else {
@@ -67,17 +68,17 @@ impl Cgroups {
         Self { dir, last_id: 0, isolation, needs_report: true, has_failed: false }
     }
 
-    /// The one that they are in, if there are any.
+    /// Returns the path of the parent cgroup, if there is one.
     pub fn path(&self) -> Option<&str> {
         self.isolation.cgroup.as_deref()
     }
 
-    /// What the node has yet to hear of them.
+    /// Returns the isolation method if the node has not been sent the current one.
     pub fn take_report(&mut self) -> Option<Isolation> {
         std::mem::take(&mut self.needs_report).then(|| self.isolation.clone())
     }
 
-    /// One for a program that is to keep these limits; or none.
+    /// Creates a cgroup for a program with these limits. Returns `None` if that is not possible.
     pub fn create(&mut self, limits: &ExecLimits) -> Option<Cgroup> {
         self.last_id += 1;
         let dir = self.dir.as_ref()?.join(self.last_id.to_string());
@@ -90,7 +91,7 @@ impl Cgroups {
         }
     }
 
-    /// A program is run without. The node hears of the first.
+    /// Records that a program runs without a cgroup. Only the first failure is reported to the node.
     pub fn record_failure(&mut self, error: &io::Error) {
         if !self.has_failed {
             (self.has_failed, self.needs_report) = (true, true);
@@ -107,10 +108,10 @@ impl Drop for Cgroups {
     }
 }
 
-/// The cgroup of one program. It is taken away with this.
+/// The cgroup of one program. Dropping this value removes the cgroup.
 pub struct Cgroup {
     dir: PathBuf,
-    /// It limits the program's memory and processes.
+    /// Whether the cgroup limits the program's memory and processes.
     pub enforces_limits: bool,
 }
 
@@ -120,9 +121,9 @@ impl Cgroup {
         let cgroup = Self { dir, enforces_limits: limits.is_some() };
         if let Some(mib) = limits.and_then(|limits| limits.memory_mib) {
             cgroup.set("memory.max", u64::from(mib) << 20)?;
-            // All of it, or nothing: what is left of a program does not do what it should.
+            // On OOM, kill the whole cgroup: a partly killed program would misbehave.
             cgroup.set("memory.oom.group", 1)?;
-            // It is not there where nothing is swapped.
+            // The file is missing on systems without swap.
             let _ = cgroup.set("memory.swap.max", 0);
         }
         if let Some(processes) = limits.and_then(|limits| limits.processes) {
@@ -135,7 +136,7 @@ impl Cgroup {
         fs::write(self.dir.join(file), value.to_string())
     }
 
-    /// A process is in it from then on, with all that it starts.
+    /// Moves a process into this cgroup. Its future children inherit the cgroup.
     pub fn add(&self, process: Pid) -> io::Result<()> {
         self.set(PROCESSES, process.as_raw() as u64)
     }
@@ -149,12 +150,13 @@ impl Cgroup {
         let _ = fs::write(self.dir.join(KILL), "1");
     }
 
-    /// Kills all that are in it. Whether nobody is.
+    /// Kills every process in this cgroup. Returns whether it was already empty.
     pub fn clear(&self) -> bool {
         clear(&self.dir)
     }
 
-    /// Whether the system has killed somebody in it for want of memory; and if so, whether only this cgroup had none left.
+    /// Returns `Some` if the OOM killer killed a process here: `true` if this cgroup hit its own limit, `false` if
+    /// memory ran out elsewhere.
     pub fn oom_kill(&self) -> Option<bool> {
         let events = fs::read_to_string(self.dir.join("memory.events")).unwrap_or_default();
         (counter(&events, "oom_kill") > 0).then(|| counter(&events, "oom") > 0)
@@ -167,7 +169,7 @@ impl Drop for Cgroup {
     }
 }
 
-/// Kills all that are in a cgroup, or in one below. Whether nobody is.
+/// Kills every process in a cgroup and its descendants. Returns whether it was already empty.
 pub fn clear(cgroup: &Path) -> bool {
     let events = fs::read_to_string(cgroup.join("cgroup.events")).unwrap_or_default();
     let is_empty = counter(&events, "populated") == 0;
@@ -177,7 +179,7 @@ pub fn clear(cgroup: &Path) -> bool {
     is_empty
 }
 
-/// Takes a cgroup away, with those that programs have made in it. One that somebody is in stays.
+/// Removes a cgroup and any that programs have created in it. A cgroup that still has processes stays.
 pub fn remove(cgroup: &Path) {
     children(cgroup).for_each(|inner| remove(&inner));
     let _ = fs::remove_dir(cgroup);
@@ -188,29 +190,29 @@ fn children(cgroup: &Path) -> impl Iterator<Item = PathBuf> {
     files.filter(|file| file.file_type().is_ok_and(|kind| kind.is_dir())).map(|file| file.path())
 }
 
-/// The number that stands behind a word, each pair on a line of its own.
+/// Reads the value of `key` from lines of the form `key value`. A missing key counts as 0.
 fn counter(text: &str, key: &str) -> u64 {
     let number = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok());
     number.unwrap_or_default()
 }
 
-/// Where the node's cgroup is, by what `/proc/self/cgroup` and `/proc/self/mountinfo` say.
+/// Finds the node's cgroup directory from the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
 fn find_node_cgroup(cgroup: &str, mounts: &str) -> Option<PathBuf> {
     let cgroup = Path::new(cgroup.lines().find_map(|line| line.strip_prefix("0::"))?);
-    // An earlier runner may have moved the node there.
+    // An earlier runner may have moved the node into the leaf cgroup.
     let cgroup = if cgroup.ends_with(NODE_CGROUP) { cgroup.parent()? } else { cgroup };
     mounts.lines().find_map(|line| {
         let (mount, kind) = line.split_once(" - ")?;
         let mut fields = mount.split(' ').skip(3).map(unescape);
         let (root, point) = (fields.next()?, fields.next()?);
         let relative = cgroup.strip_prefix(root).ok()?;
-        // What is outside of a container cannot be seen from inside.
+        // A cgroup outside the container is not visible from inside.
         let is_visible = relative.components().all(|part| part != Component::ParentDir);
         (kind.starts_with("cgroup2 ") && is_visible).then(|| Path::new(&point).join(relative))
     })
 }
 
-/// A path of `mountinfo`, where three octal digits stand for what would part it.
+/// Decodes the octal escapes, such as `\040`, in a `mountinfo` path.
 fn unescape(field: &str) -> String {
     let mut parts = field.split('\\');
     let mut path = parts.next().unwrap_or_default().to_owned();
@@ -229,7 +231,7 @@ fn unescape(field: &str) -> String {
     path
 }
 
-/// Makes the cgroup in which this runner's programs get theirs.
+/// Creates the parent cgroup for this runner's programs.
 fn create_runner_cgroup(node: &Path) -> io::Result<PathBuf> {
     if !is_delegated(node) {
         return Err(io::Error::other("its service has no Delegate=yes"));
@@ -243,13 +245,14 @@ fn create_runner_cgroup(node: &Path) -> io::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Whether a process in a cgroup may arrange it. In a unit of systemd that takes `Delegate=yes`. Without, systemd would stop the whole
-/// service when one of its commands had too little memory.
+/// Returns whether the node may manage its cgroup. A systemd unit needs `Delegate=yes`; without it, systemd would stop
+/// the whole service when one command ran out of memory.
 fn is_delegated(cgroup: &Path) -> bool {
     let is_unit = cgroup.extension().is_some_and(|kind| kind == "service" || kind == "scope" || kind == "slice");
     let has_xattr = |name: &str| rustix::fs::getxattr(cgroup, name, &mut [0_u8; 8]).is_ok();
-    // Before systemd 251 only root could read that. The system's manager makes a unit's cgroup another user's if it is delegated, and
-    // only then; a user's own manager always does.
+    // Before systemd 251 only root could read the attribute, so fall back to ownership. The system manager gives a
+    // unit's cgroup to the unit's user only if it is delegated. A user manager's cgroups always belong to the user, so
+    // they prove nothing.
     let is_owned = || {
         let (owner, user) = (fs::metadata(cgroup).map(|cgroup| cgroup.uid()), Uid::effective());
         let in_user_manager = cgroup.to_string_lossy().contains("/user@");
@@ -258,31 +261,33 @@ fn is_delegated(cgroup: &Path) -> bool {
     !is_unit || has_xattr("user.delegate") || has_xattr("trusted.delegate") || is_owned()
 }
 
-/// What no other process is called until the machine starts anew: the number alone may be another's later, or in another container.
+/// Returns a process identifier that is unique until reboot: PID namespace, PID and start time. A PID alone may be
+/// reused, or repeated in another container.
 fn identity(process: i32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // Its name, before that, may have anything in it.
+    // Split from the right: the process name may contain any character.
     let start_time = stat.rsplit_once(") ")?.1.split(' ').nth(19)?;
     Some(format!("{}-{process}-{start_time}", pid_namespace()?))
 }
 
-/// Among which processes the numbers of processes mean something here.
+/// Returns the inode number of this process's PID namespace.
 fn pid_namespace() -> Option<u64> {
     fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino())
 }
 
-/// Whether a cgroup of this name is of a runner that is gone.
+/// Returns whether a cgroup with this name belongs to a dead runner.
 fn is_stale(name: &str) -> bool {
     let Some(runner) = name.strip_prefix(RUNNER_PREFIX) else { return false };
     let mut parts = runner.split('-').map(|part| part.parse::<u64>().ok());
     let (namespace, process) = (parts.next().flatten(), parts.next().flatten());
     let process = process.and_then(|process| i32::try_from(process).ok());
-    // Of those that are numbered otherwise nobody here knows whether they live.
+    // A runner in another PID namespace may still be alive, and cannot be checked from here.
     namespace.is_some()
         && namespace == pid_namespace()
         && process.is_some_and(|process| identity(process).as_deref() != Some(runner))
 }
 
+/// Kills the processes of dead runners, and removes their cgroups.
 fn remove_stale(node: &Path) {
     let is_stale_dir = |dir: &PathBuf| dir.file_name().is_some_and(|name| is_stale(&name.to_string_lossy()));
     let stale: Vec<PathBuf> = children(node).filter(is_stale_dir).collect();
@@ -295,7 +300,8 @@ fn remove_stale(node: &Path) {
     stale.iter().for_each(|dir| remove(dir));
 }
 
-/// Lets a cgroup limit those in it. One that does has no processes of its own, unless it is the machine's first: they make room.
+/// Enables the memory and process controllers for a cgroup's children. Except for the root, such a cgroup may not
+/// contain processes, so they are moved to a leaf.
 fn enable_controllers(cgroup: &Path) -> io::Result<()> {
     let available = fs::read_to_string(cgroup.join("cgroup.controllers"))?;
     if !CONTROLLERS.iter().all(|required| available.split_whitespace().any(|name| name == *required)) {
@@ -311,12 +317,12 @@ fn enable_controllers(cgroup: &Path) -> io::Result<()> {
     Err(ErrorKind::ResourceBusy.into())
 }
 
-/// Moves all who are in a cgroup into one below it.
+/// Moves every process in a cgroup into its `NODE_CGROUP` child.
 fn move_to_leaf(cgroup: &Path) -> io::Result<()> {
     let leaf = cgroup.join(NODE_CGROUP);
     fs::create_dir_all(&leaf)?;
     for process in fs::read_to_string(cgroup.join(PROCESSES))?.lines() {
-        // A process that has ended meanwhile needs none.
+        // Ignore errors: the process may have exited.
         let _ = fs::write(leaf.join(PROCESSES), process);
     }
     Ok(())
@@ -377,7 +383,7 @@ mod tests {
         assert!(cgroup.clear() && file("cgroup.kill").is_none());
         write("cgroup.events", "populated 1\nfrozen 0\n");
         assert!(!cgroup.clear() && file("cgroup.kill").is_some());
-        // The second of the same name cannot be made.
+        // A second cgroup with the same name cannot be created.
         assert!(Cgroup::create(dir.path().join("1"), None).is_err());
         assert!(!Cgroup::create(dir.path().join("2"), None).unwrap().enforces_limits);
         assert!(!dir.path().join("2").exists(), "it goes with its program");
@@ -401,7 +407,7 @@ mod tests {
         let (namespace, own) = (pid_namespace().unwrap(), identity(getpid().as_raw()).unwrap());
         let names = [
             (format!("{RUNNER_PREFIX}{own}"), true),
-            // The same number, given to another process since.
+            // The same PID, since reused by another process.
             (format!("{RUNNER_PREFIX}{namespace}-{}-1", getpid()), false),
             (format!("{RUNNER_PREFIX}{namespace}-{}-1", i32::MAX), false),
             (format!("{RUNNER_PREFIX}{}-{}-1", namespace + 1, i32::MAX), true),

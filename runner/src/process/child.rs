@@ -1,4 +1,4 @@
-//! One program, from its start until nothing of it is left.
+//! Supervises one program, from `fork` until all its processes have ended. Times are nanoseconds since boot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -25,47 +25,51 @@ use super::rules::{self, Allowed};
 use super::{CHUNK, KILL_POLL_INTERVAL, RTTIME_TAG_BASE, RUNNER_VAR, nonblocking, numeric_entries};
 use crate::program::{ATTEMPT_VAR, End, Program, Rules, Stream};
 
-/// Bytes read from one stream in one turn of the runner, so that a program that prints for ever delays no other.
+/// The most bytes read from one stream in one loop iteration, so that a program with endless output cannot starve the
+/// others.
 const MAX_READ_PER_STEP: usize = 128 << 10;
-/// Between two checks of whether a program's remaining processes have ended. Most ends are signalled earlier.
+/// The interval between checks of whether a program's remaining processes have ended. Most exits are signalled earlier.
 const REMAINING_POLL_NANOS: u64 = 50_000_000;
-/// Killed processes that a run names.
+/// The most killed processes that a run's result names.
 const MAX_NAMED_PROCESSES: usize = 8;
-/// What a program has said is still listened to for so long when it has ended, if others have its pipes.
+/// How long to keep reading after a program has ended, if other processes still hold its pipes.
 const DRAIN_OUTPUT_NANOS: u64 = 200_000_000;
-/// One that goes on when it is told that it has had its processor time is killed after so many seconds more of that.
+/// Seconds of CPU time between `SIGXCPU` and `SIGKILL`.
 const CPU_GRACE: u64 = 1;
-/// By so much programs are nicer than their node, as with `nice(1)`: one of its threads gets as much of a busy processor as nine of them.
+/// How much nicer programs are than their node, as with `nice(1)`. On a busy CPU, one node thread gets as much time as
+/// nine program threads.
 const NICE_INCREMENT: i32 = 10;
 
+/// A running program: its main process and everything that process starts.
 pub struct Child {
     pub pid: Pid,
-    /// Says in a process's environment that it is of this attempt.
+    /// The `NAME=value` environment entry that identifies this attempt's processes.
     pub attempt_var: String,
     outputs: [(Stream, Option<File>); 2],
+    /// The standard input pipe, and the bytes still to be written to it.
     input: Option<(File, Vec<u8>)>,
-    /// Its process says there why it cannot be the program.
+    /// The socket on which the forked process reports a failure to execute the program.
     control: File,
-    /// Its first process has died, and the others may run until then.
+    /// Set once the main process has exited: the deadline for the remaining processes.
     remaining_deadline: Option<u64>,
-    /// It may run until then.
+    /// When the lease expires.
     lease_until: u64,
     timeout_at: u64,
     grace: u64,
     kill_at: Option<u64>,
-    /// Why it is to end, if that is not its own doing.
+    /// Why the runner is ending the program, if it is.
     stop_reason: Option<End>,
-    /// How its first process ended, and when the others were last seen to.
+    /// The main process's result, and when it or the last remaining process ended.
     exit: Option<(End, u64)>,
     limits: ExecLimits,
     cgroup: Option<Cgroup>,
 }
 
 impl Child {
-    /// Starts a program, or says why not. What its process waits for before it is the program, as a disk that does not answer,
-    /// nobody waits for here: it is known, and can be ended, from its first moment.
+    /// Starts a program. Does not wait for `execve`, which may block, for example on a hung disk: the process is
+    /// tracked, and can be killed, from the moment of the fork.
     pub fn start(program: &Program, rules: &Rules, until: u64, cgroups: &mut Cgroups) -> Result<Self, End> {
-        // The node has stood still, or heard late that it has the run: by now another one may have begun with it.
+        // The node was paused, or learned of the run late. Another node may have started the run by now.
         if until <= crate::client::monotonic() {
             return Err(End::Abandoned);
         }
@@ -76,7 +80,7 @@ impl Child {
             cgroups.record_failure(&error);
             cgroup = None;
         }
-        // It waits for this. Should it have died meanwhile, that is heard as of any other.
+        // The forked process waits for this byte. If it has already died, it is reaped like any other.
         let _ = control.write_all(&[u8::from(cgroup.as_ref().is_some_and(|cgroup| cgroup.enforces_limits))]);
         let now = crate::client::monotonic();
         Ok(Self {
@@ -97,12 +101,13 @@ impl Child {
         })
     }
 
-    /// It may run until then. That is earlier than before only if another node may have its run.
+    /// Sets the lease deadline. It moves earlier only if another node may have taken over the run.
     pub fn renew(&mut self, until: u64) {
         self.lease_until = until;
     }
 
-    /// Asks it to end by then, or in its own time. However late that is, it has no more than its own time after its time-out.
+    /// Asks the program to exit by `by`, or within its grace period. It never gets more than one grace period after its
+    /// timeout.
     pub fn stop(&mut self, by: Option<u64>) {
         let now = crate::client::monotonic();
         let latest = self.timeout_at.max(now).saturating_add(self.grace);
@@ -112,13 +117,13 @@ impl Child {
         self.remaining_deadline = self.remaining_deadline.map(|at| at.min(by));
     }
 
-    /// Ends it now.
+    /// Kills the program immediately.
     pub fn abandon(&mut self) {
         self.stop_reason.get_or_insert(End::Abandoned);
         self.kill();
     }
 
-    /// Asks it to end, and has it killed then.
+    /// Sends `SIGTERM`, and schedules `SIGKILL` for `by`.
     fn terminate(&mut self, reason: End, by: u64) {
         if self.stop_reason.is_none() && self.exit.is_none() {
             self.stop_reason = Some(reason);
@@ -127,7 +132,8 @@ impl Child {
         }
     }
 
-    /// Its process may have died in this moment; or have begun, and be in no group of its own yet.
+    /// Signals the program's process group. Falls back to the main process, which has no group of its own just after
+    /// the fork. Ignores errors, because the process may have just exited.
     fn signal(&self, signal: Signal) {
         if killpg(self.pid, signal).is_err() && self.is_alive() {
             let _ = kill(self.pid, signal);
@@ -142,7 +148,7 @@ impl Child {
         }
     }
 
-    /// Ends it when its time is over. `strays` finds its processes outside its session.
+    /// Terminates or kills the program if a deadline has passed. `orphans` finds its processes outside its session.
     pub fn enforce_deadlines(&mut self, now: u64, orphans: impl FnOnce() -> Vec<Pid>) {
         if self.exit.is_some() {
             if self.remaining_deadline.is_some_and(|at| now >= at.min(self.lease_until)) {
@@ -160,13 +166,14 @@ impl Child {
         }
     }
 
-    /// Its first process has died, and had taken so much processor time.
+    /// Records that the main process has exited, after using `cpu_time`.
     pub fn on_exit(&mut self, end: End, cpu_time: Millis) {
         let reason =
             self.stop_reason.take().or_else(|| self.start_failure()).or_else(|| self.limit_failure(&end, cpu_time));
         let now = crate::client::monotonic();
         self.remaining_deadline = match reason {
-            // The grace is for all of its processes: a shell dies at once, and the script that it runs may clean up.
+            // The grace period covers all processes: a shell dies at once, while the script that it runs may still
+            // clean up.
             Some(End::TimedOut | End::Stopped) => self.kill_at,
             Some(_) => None,
             None => Some(now.saturating_add(limits::BACKGROUND_GRACE.0 * 1_000_000)),
@@ -174,7 +181,7 @@ impl Child {
         self.exit = Some((reason.unwrap_or(end), now));
     }
 
-    /// Kills what its first process has left. If that exited by itself, its end names the killed processes.
+    /// Kills the processes that outlived the main process. If that exited by itself, the result names them.
     fn kill_remaining(&mut self, orphans: Vec<Pid>, now: u64) {
         let session = numeric_entries("/proc").map(Pid::from_raw).filter(|pid| getsid(Some(*pid)) == Ok(self.pid));
         let remaining: BTreeSet<Pid> = session.chain(self.cgroup_processes()).chain(orphans).collect();
@@ -192,14 +199,14 @@ impl Child {
         });
     }
 
-    /// Why it never was the program, if it was not.
+    /// Returns the failure that the forked process reported, if it could not execute the program.
     fn start_failure(&self) -> Option<End> {
         let mut reason = vec![0; CHUNK];
         let length = (&self.control).read(&mut reason).ok().filter(|length| *length > 0)?;
         Some(End::Failed(String::from_utf8_lossy(&reason[..length]).into_owned()))
     }
 
-    /// What it had too little of, if the system has ended it for that.
+    /// Returns a failure if the system killed the program for its memory or CPU use.
     fn limit_failure(&self, end: &End, cpu_time: Millis) -> Option<End> {
         let End::Killed(signal) = *end else { return None };
         let was_killed = signal == Signal::SIGKILL as i32;
@@ -211,29 +218,29 @@ impl Child {
             return Some(End::Failed(reason));
         }
         let cpu = self.limits.cpu?;
-        // One that goes on when it is told is killed.
+        // A program that ignores `SIGXCPU` gets `SIGKILL`.
         let hit_cpu_limit = signal == Signal::SIGXCPU as i32 || was_killed && cpu_time.0 >= cpu.0.div_ceil(1000) * 1000;
         let reason = format!("it took more than {cpu} of processor time (limits.cpu)");
         hit_cpu_limit.then_some(End::Failed(reason))
     }
 
-    /// The processes in its cgroup, if it has one.
+    /// Returns the processes in the program's cgroup, if it has one.
     pub fn cgroup_processes(&self) -> Vec<Pid> {
         self.cgroup.as_ref().map_or_else(Vec::new, Cgroup::processes)
     }
 
-    /// Whether its first process lives.
+    /// Returns whether the main process is alive.
     pub fn is_alive(&self) -> bool {
         self.exit.is_none()
     }
 
-    /// Whether its first process has died, and the others have had their time.
+    /// Returns whether the main process has exited and the grace period of the others is over.
     pub fn is_past_grace(&self) -> bool {
         self.exit.is_some() && self.remaining_deadline.is_none()
     }
 
-    /// How it ended, once nothing of it runs and all its output has been read. When its time is over, kills what is left of
-    /// its group, and in its cgroup.
+    /// Returns the result once all processes have ended and all output has been read. After the grace period, kills
+    /// whatever remains in the process group and the cgroup.
     pub fn try_finish(&mut self, now: u64, has_orphans: bool) -> Option<End> {
         if self.remaining_deadline.is_some() {
             if has_orphans || killpg(self.pid, None) != Err(Errno::ESRCH) || !self.cgroup_processes().is_empty() {
@@ -249,12 +256,12 @@ impl Child {
         (is_gone && is_drained).then_some(end)
     }
 
-    /// When it has to be gone, if that is still to come.
+    /// Returns the lease deadline, if it is still in the future.
     pub fn lease_deadline(&self, now: u64) -> Option<u64> {
         Some(self.lease_until).filter(|at| *at > now)
     }
 
-    /// When something has to be done with it, whatever happens.
+    /// Returns when the runner must next check this program, even if no event arrives.
     pub fn next_wakeup(&self, now: u64) -> Option<u64> {
         if let Some(until) = self.remaining_deadline {
             return Some(until.min(self.lease_until).min(now + REMAINING_POLL_NANOS));
@@ -263,12 +270,13 @@ impl Child {
             return Some(now + KILL_POLL_INTERVAL.as_nanos() as u64);
         }
         let timeout_at = if self.stop_reason.is_none() { Some(self.timeout_at) } else { None };
-        // One that was killed and does not die is beyond anybody's reach: no need to look at it all the time.
+        // Skip a past kill time: nothing more can be done about a process that survives `SIGKILL`, and polling it would
+        // spin.
         let kill_at = self.kill_at.filter(|at| *at > now);
         [self.lease_deadline(now), timeout_at, kill_at].into_iter().flatten().min()
     }
 
-    /// The pipes that it may still print to.
+    /// Returns the output pipes that are still open.
     pub fn output_fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.outputs.iter().filter_map(|(_, pipe)| pipe.as_ref().map(AsFd::as_fd))
     }
@@ -277,7 +285,7 @@ impl Child {
         self.input.as_ref().map(|(pipe, _)| pipe.as_fd())
     }
 
-    /// What it has said.
+    /// Reads the available output without blocking.
     pub fn read_output(&mut self) -> Vec<(Stream, Vec<u8>)> {
         let mut chunks = Vec::new();
         for (stream, pipe) in &mut self.outputs {
@@ -302,12 +310,12 @@ impl Child {
         chunks
     }
 
-    /// Gives it what it is to read, as far as it does.
+    /// Writes as much standard input as the program accepts without blocking.
     pub fn write_input(&mut self) {
         while let Some((pipe, bytes)) = &mut self.input {
             let written = if bytes.is_empty() { Ok(0) } else { pipe.write(bytes) };
             match written {
-                // All of it, or a program that does not want to know.
+                // All input is written, or the program accepts no more.
                 Ok(0) => self.input = None,
                 Ok(written) => drop(bytes.drain(..written)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -318,7 +326,7 @@ impl Child {
     }
 }
 
-/// What a program finds around it, as cron has it.
+/// Returns a program's default environment, like cron's.
 fn default_env(user: Option<&User>) -> BTreeMap<&'static str, String> {
     let current = User::from_uid(Uid::effective()).ok().flatten();
     let mut env = BTreeMap::from([
@@ -333,14 +341,16 @@ fn default_env(user: Option<&User>) -> BTreeMap<&'static str, String> {
     env
 }
 
-/// Has this process told how its children end, whatever the node was started with: where `SIGCHLD` is ignored, nobody is.
+/// Restores the default action for `SIGCHLD`. If the node was started with it ignored, the runner could not get its
+/// children's exit statuses.
 pub fn reset_sigchld() -> io::Result<()> {
-    // SAFETY: the default is no handler of ours.
+    // SAFETY: the default action installs no handler.
     unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }?;
     Ok(())
 }
 
-/// Starts the process that is to be the program. Answers with it the ends of its three streams, and of the link to it.
+/// Forks the process that will execute the program. Returns its PID, and the runner's ends of its standard input,
+/// output and error and of its control socket.
 fn spawn(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
     let pipe = || pipe2(OFlag::O_CLOEXEC);
     let ((child_stdin, input), (output, child_stdout), (error, child_stderr)) = (pipe()?, pipe()?, pipe()?);
@@ -352,7 +362,8 @@ fn spawn(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
     let (control, mut child_control) = UnixStream::pair()?;
     let parent_ends = [nonblocking(input)?, nonblocking(output)?, nonblocking(error)?, nonblocking(control.into())?];
     let runner = getpid();
-    // SAFETY: this process has one thread, so nothing is locked or half done in the new one: it can call what it likes.
+    // SAFETY: the runner is single-threaded, so the child inherits no held locks or partial updates, and may call any
+    // function.
     match unsafe { fork() }? {
         ForkResult::Parent { child } => Ok((child, parent_ends)),
         ForkResult::Child => {
@@ -361,37 +372,39 @@ fn spawn(program: &Program, rules: &Rules) -> io::Result<(Pid, [File; 4])> {
                 let allowed = rules::check(&program.exec, rules)?;
                 exec_program(program, &allowed, runner, cgroup_limits)
             });
-            // No more than there is room for.
+            // Write no more than the runner reads.
             let _ = child_control.write_all(&reason.as_bytes()[..reason.len().min(CHUNK)]);
-            // SAFETY: it ends here and now, and tidies up nothing that is the runner's.
+            // SAFETY: `_exit` ends the process at once, without running the runner's destructors or exit handlers.
             unsafe { nix::libc::_exit(1) }
         }
     }
 }
 
-/// What the new process does before anything that may take its time: it ends with the runner, shows whose it is, and holds
-/// nothing that others wait for. Answers whether its cgroup limits its memory and processes.
+/// Prepares the forked process before any step that may block: ties its life to the runner, tags it with the runner's
+/// PID, and closes descriptors that other processes wait on. Returns whether its cgroup limits its memory and
+/// processes.
 fn detach(runner: Pid, [input, output, error]: [&OwnedFd; 3], control: &mut UnixStream) -> io::Result<bool> {
-    // Where that is not to be had, its variable says whose it is.
+    // If the limit cannot be set, the environment variable still identifies the runner.
     let tag = RTTIME_TAG_BASE + runner.as_raw() as u64;
     let _ = setrlimit(Resource::RLIMIT_RTTIME, tag, tag);
     die_with_parent(runner)?;
-    // A node that `nohup` or a script in the background has started ignores some, and no shell can trap what it finds
-    // ignored.
+    // A node started by `nohup` or as a background job ignores some signals, and a shell cannot trap a signal that it
+    // inherits as ignored.
     for number in Signal::iterator() {
-        // SAFETY: the process has one thread, and the default is no handler of ours. KILL and STOP have no other.
+        // SAFETY: the process is single-threaded, and the default action installs no handler. The call fails harmlessly
+        // for `SIGKILL` and `SIGSTOP`.
         let _ = unsafe { signal(number, SigHandler::SigDfl) };
     }
     setsid()?;
     lower_priority();
-    // What it was sent before arrives now.
+    // Pending signals are delivered now.
     SigSet::empty().thread_set_mask()?;
     dup2_stdin(input)?;
     dup2_stdout(output)?;
     dup2_stderr(error)?;
     let control_fd = control.as_raw_fd();
     for fd in numeric_entries("/proc/self/fd").filter(|fd| *fd > 2 && *fd != control_fd).collect::<Vec<_>>() {
-        // The one by which they were listed is closed.
+        // Ignore errors: the descriptor used for the listing is already closed.
         let _ = close(fd);
     }
     let mut cgroup_limits = [0];
@@ -399,21 +412,22 @@ fn detach(runner: Pid, [input, output, error]: [&OwnedFd; 3], control: &mut Unix
     Ok(cgroup_limits == [1])
 }
 
-/// Has the system prefer the node to this process. Otherwise programs that compute hold up its timers and its heartbeats. Where that
-/// cannot be had, the program runs all the same.
+/// Lowers this process's priority, so that CPU-bound programs do not delay the node's timers and heartbeats. The
+/// program still runs if this fails.
 fn lower_priority() {
     let _ = rustix::process::nice(NICE_INCREMENT);
-    // Outside containers Linux may share the processor among sessions first, and this process has one of its own (sched(7)).
+    // Outside containers, Linux may divide CPU time among sessions first, and this process has its own session
+    // (sched(7)).
     let _ = std::fs::write("/proc/self/autogroup", NICE_INCREMENT.to_string());
 }
 
-/// Has the system kill this process when the runner is gone.
+/// Makes the kernel kill this process when the runner exits.
 fn die_with_parent(runner: Pid) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
     if getppid() == runner { Ok(()) } else { Err(io::Error::other("the runner is gone")) }
 }
 
-/// Makes this new process the program, or says why it cannot be that.
+/// Executes the program in this forked process. Returns only on failure, with the reason.
 fn exec_program(program: &Program, allowed: &Allowed, runner: Pid, cgroup_limits: bool) -> Result<Infallible, String> {
     let defaults = default_env(allowed.user.as_ref());
     let home = defaults.get("HOME").filter(|home| Path::new(home).is_dir());
@@ -430,15 +444,15 @@ fn exec_program(program: &Program, allowed: &Allowed, runner: Pid, cgroup_limits
         let variables = variables.iter().map(|(name, value)| CString::new(format!("{name}={value}")));
         let variables = variables.collect::<Result<Vec<_>, _>>()?;
         restrict(program, allowed.user.as_ref(), cgroup_limits)?;
-        // The change of the user takes it back.
+        // Changing the user clears the parent-death signal.
         die_with_parent(runner)?;
-        // As that user: root could enter any.
+        // Change directory as the target user, because root could enter any directory.
         chdir(cwd).map_err(setting_error("cwd"))?;
-        // What has become somebody else's process could not be killed.
+        // The runner could not kill a process that became another user through setuid.
         nix::sys::prctl::set_no_new_privs()?;
-        // The library would have a shell read what the system cannot run.
+        // Not `execvp`, which would pass a file that the kernel cannot execute to a shell.
         let Err(error) = execve(&path, &argv, &variables);
-        // The program itself was found a moment ago.
+        // The program itself was just found, so `ENOENT` refers to its interpreter or loader.
         let is_missing = error == Errno::ENOENT;
         let reason = "the interpreter that its first line names (#!), or its loader, is not there";
         Err(if is_missing { io::Error::other(reason) } else { error.into() })
@@ -446,9 +460,9 @@ fn exec_program(program: &Program, allowed: &Allowed, runner: Pid, cgroup_limits
     execute().map_err(|error| format!("{} cannot be started in {cwd}: {error}", allowed.argv[0]))
 }
 
-/// Gives this new process what the task says, and the user.
+/// Applies the task's umask, resource limits and user to this forked process.
 fn restrict(program: &Program, user: Option<&User>, cgroup_limits: bool) -> io::Result<()> {
-    // Before there are limits to what that may take.
+    // Look up the groups first, because the limits could make the lookup fail.
     let groups = user.map(|user| -> io::Result<_> { Ok(getgrouplist(&CString::new(user.name.as_str())?, user.gid)?) });
     let groups = groups.transpose()?.unwrap_or_default();
     let octal = |mask: &String| u32::from_str_radix(mask, 8).ok().map(Mode::from_bits_truncate);
@@ -456,11 +470,13 @@ fn restrict(program: &Program, user: Option<&User>, cgroup_limits: bool) -> io::
         umask(mask);
     }
     let ExecLimits { memory_mib, cpu, files, processes } = program.exec.limits;
-    // A cgroup counts what is used, and for this program alone: not addresses, nor all processes of the user.
+    // Prefer the cgroup: it counts memory in use rather than address space, and this program's processes rather than
+    // all the user's.
     let (memory_mib, processes) = if cgroup_limits { (None, None) } else { (memory_mib, processes) };
     let soft_and_hard = |limit: u64| (limit, limit);
     let seconds = cpu.map(|time| time.0.div_ceil(1000));
-    // After the first number the system says so, where it can; after the second it acts.
+    // Each limit is a (soft, hard) pair. For CPU time, the kernel sends `SIGXCPU` at the first and `SIGKILL` at the
+    // second.
     for (name, resource, limit) in [
         ("limits.memory_mib", Resource::RLIMIT_AS, memory_mib.map(|mib| soft_and_hard(u64::from(mib) << 20))),
         ("limits.cpu", Resource::RLIMIT_CPU, seconds.map(|seconds| (seconds, seconds + CPU_GRACE))),
@@ -478,7 +494,7 @@ fn restrict(program: &Program, user: Option<&User>, cgroup_limits: bool) -> io::
     Ok(())
 }
 
-/// Says what the new process could not have.
+/// Returns a function that prefixes an error with the setting that could not be applied.
 fn setting_error(setting: &'static str) -> impl FnOnce(Errno) -> io::Error {
     move |error| io::Error::other(format!("{setting}: {}", io::Error::from(error)))
 }

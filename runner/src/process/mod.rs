@@ -1,8 +1,8 @@
-//! The runner: one thread that waits for everything at once. It starts programs, hands on what they say, and ends them when
-//! their time is over, when it is told to, and when its node is gone.
+//! The runner process: a single-threaded event loop. It starts programs and forwards their output. It ends them when a
+//! deadline passes, when the node asks, and when the node exits.
 //!
-//! It never waits for one of them alone, and not for its node either: what a program says waits in the program's pipe
-//! while the node does not listen.
+//! The loop must never block on one program or on the node. While the node is not reading, output stays in the
+//! programs' pipes.
 
 mod cgroups;
 mod child;
@@ -38,34 +38,36 @@ use child::Child;
 use orphans::Orphans;
 use watchdog::Watchdog;
 
-/// What the node has not heard yet; beyond that nobody's output is read.
+/// The most bytes buffered for the node. Above this, the runner stops reading program output.
 const MAX_UNSENT_BYTES: usize = 1 << 20;
 const CHUNK: usize = 16 << 10;
-/// How long a program's processes may take to be gone after they were killed, before they are looked at again.
+/// The interval between checks of whether killed processes are gone.
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The variable by which a process is known to be of this runner: its value is the runner's process id.
+/// The environment variable that tags a process with its runner's PID.
 const RUNNER_VAR: &str = "CAMPANILE_RUNNER";
-/// The same as a limit, which stays when the variables are gone: so many microseconds of real time without a pause, and that id. No
-/// program comes near it.
+/// A second tag, which survives a cleared environment: `RLIMIT_RTTIME` is set to this value plus the runner's PID. The
+/// limit is in microseconds, and no program comes near it.
 const RTTIME_TAG_BASE: u64 = 1 << 62;
 
-/// Runs what the node at the other end of standard input says, until that is closed.
+/// Runs the commands that the node sends on standard input, until that closes. Acts as the watchdog instead if the
+/// process was started under the watchdog's name.
 pub fn serve() -> io::Result<()> {
     let name = std::env::args_os().next().unwrap_or_default();
     if name == watchdog::NAME {
         return watchdog::run();
     }
     nix::sys::prctl::set_name(c"commands")?;
-    // What the node had from its parent would be its commands', too.
+    // Close descriptors inherited through the node, so that they do not leak into commands.
     for fd in numeric_entries("/proc/self/fd").filter(|fd| *fd > 2).collect::<Vec<_>>() {
-        // The one by which they were listed is closed.
+        // Ignore errors: the descriptor used for the listing is already closed.
         let _ = close(fd);
     }
     child::reset_sigchld()?;
-    // Who loses its parent becomes this process's child, and is found here when its program ends.
+    // Become a subreaper: orphaned descendants become this process's children, and can be found when their program
+    // ends.
     nix::sys::prctl::set_child_subreaper(true)?;
     let mut blocked = SigSet::empty();
-    // What ends the node, from a terminal or a service manager, is for the node to act upon.
+    // Termination signals from a terminal or a service manager are for the node to handle.
     for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
         blocked.add(signal);
     }
@@ -87,11 +89,11 @@ pub fn serve() -> io::Result<()> {
         checked_at: monotonic(),
         watchdog: Watchdog::start(cgroups.path())?,
         cgroups,
-        // A node of the build before calls it by its path, and would not understand.
+        // A node of an older build starts the runner under its path, and cannot decode this message.
         reports_isolation: name == NAME,
         node_is_gone: false,
     };
-    // Before any program runs the node knows where to look for what is left of it.
+    // Report the cgroup before any program runs, so that the node can clean up if the runner dies.
     runner.flush()?;
     while !runner.node_is_gone || !runner.running.is_empty() {
         runner.step()?;
@@ -99,7 +101,7 @@ pub fn serve() -> io::Result<()> {
     Ok(())
 }
 
-/// Why a command is not run here, as far as that can be said without a try.
+/// Returns why a command cannot run here, if that can be determined without starting it.
 pub fn unrunnable_reason(exec: &campanile_model::ExecTarget, rules: &Rules) -> Option<String> {
     match rules::check(exec, rules) {
         Ok(allowed) => rules::check_paths(exec, &allowed),
@@ -107,57 +109,58 @@ pub fn unrunnable_reason(exec: &campanile_model::ExecTarget, rules: &Rules) -> O
     }
 }
 
-/// The files there that are named by numbers: processes, or what a process has open.
+/// Lists the numeric entries of a `/proc` directory: PIDs or file descriptors.
 fn numeric_entries(dir: &str) -> impl Iterator<Item = i32> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Tells whether a process began with a variable. Of one that has ended, nobody knows.
+/// Returns a predicate for whether a process started with a given `NAME=value` environment entry. It is always false
+/// for a process that has exited.
 fn env_matcher(pid: Pid) -> impl Fn(&str) -> bool {
     let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     move |variable| environ.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
 }
 
-/// Whether a process is of this runner, by its variable or by the limit that says the same.
+/// Returns whether a process carries this runner's tag, in its environment or in its `RLIMIT_RTTIME`.
 fn belongs_to(pid: Pid, runner: u32) -> bool {
     env_matcher(pid)(&format!("{RUNNER_VAR}={runner}")) || rttime_tag(pid) == Some(runner.into())
 }
 
-/// The runner that a process is of, by its limit.
+/// Reads the runner's PID from a process's `RLIMIT_RTTIME` tag.
 fn rttime_tag(pid: Pid) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let real_time = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;
     real_time.split_whitespace().nth(1)?.parse::<u64>().ok()?.checked_sub(RTTIME_TAG_BASE)
 }
 
-/// Whether nothing of a process runs any more. Its limits can be read until its parent has asked how it ended; and that
-/// may never ask, as the first process of a container. If that is the node, it asks here.
+/// Returns whether a process has fully exited, and reaps it if it is the caller's child. A zombie's tag stays readable
+/// until its parent reaps it, which a container's PID 1 may never do. That PID 1 may be the node itself.
 fn has_exited(pid: Pid) -> bool {
     if let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) = waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
         return true;
     }
     let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
     let stat = String::from_utf8_lossy(&stat);
-    // Its name, before that, may have anything in it.
+    // Split from the right: the process name may contain any character.
     let Some((_, fields)) = stat.rsplit_once(") ") else { return true };
-    // Of several threads the first may have ended alone.
+    // A process also shows as a zombie if only its main thread has exited, so check the thread count.
     fields.starts_with('Z') && fields.split(' ').nth(17) == Some("1")
 }
 
-/// What a runner has started and still runs.
+/// Returns the live processes that a runner started.
 fn processes_of(runner: u32) -> Vec<Pid> {
     numeric_entries("/proc").map(Pid::from_raw).filter(|pid| belongs_to(*pid, runner) && !has_exited(*pid)).collect()
 }
 
-/// Kills what a runner that is gone has left, until there is nothing: of each program only the first process dies with it. In the
-/// cgroup of its programs, if it had one, are also those that do not show whose they are.
+/// Kills a dead runner's processes until none is left; only each program's main process dies with the runner. The
+/// runner's cgroup, if it had one, also catches untagged processes.
 pub fn clean_up_after(runner: u32, cgroup: Option<&str>) {
     let cgroup = cgroup.map(Path::new);
     let mut pause = cgroups::KILL_POLL_MS;
     loop {
-        // A program that was just being started can be known by then.
+        // Sleep first, so that a program that was just forked has time to tag itself.
         let _ = poll(&mut [], pause);
-        // One that waits for a broken disk may take hours to die.
+        // Back off: a process blocked on a broken disk may take hours to die.
         pause = pause.saturating_add(1);
         let remaining = processes_of(runner);
         if cgroup.is_none_or(cgroups::clear) && remaining.is_empty() {
@@ -172,13 +175,13 @@ pub fn clean_up_after(runner: u32, cgroup: Option<&str>) {
     }
 }
 
-/// Processor time of all who have died and were taken in here, in milliseconds.
+/// Returns the total CPU time of all reaped children, in milliseconds.
 fn children_cpu_millis() -> u64 {
     let Ok(used) = getrusage(UsageWho::RUSAGE_CHILDREN) else { return 0 };
     u64::try_from((used.user_time() + used.system_time()).num_milliseconds()).unwrap_or_default()
 }
 
-/// A pipe's end that answers at once.
+/// Makes a descriptor non-blocking.
 fn nonblocking(fd: OwnedFd) -> io::Result<File> {
     let flags = OFlag::from_bits_truncate(fcntl(&fd, FcntlArg::F_GETFL)?);
     fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
@@ -189,27 +192,27 @@ struct Runner {
     input: File,
     output: File,
     signals: SignalFd,
-    /// Goes on while the machine sleeps, and wakes this process at once when it does.
+    /// A timer that keeps counting during suspend, so overdue deadlines fire as soon as the machine resumes.
     alarm: TimerFd,
-    /// Before anything else the node says what it allows.
+    /// The node's first message: the commands that it allows.
     rules: Option<Rules>,
-    /// What has come and is not a whole message yet.
+    /// Bytes from the node that do not form a complete message yet.
     read_buffer: Vec<u8>,
-    /// What has yet to be sent.
+    /// Bytes still to be sent to the node.
     write_buffer: Vec<u8>,
     running: BTreeMap<u64, Child>,
     orphans: Orphans,
-    /// When it was last looked whose time is over.
+    /// When the deadlines were last checked.
     checked_at: u64,
     watchdog: Watchdog,
     cgroups: Cgroups,
-    /// The node hears by what its programs are limited.
+    /// Whether to report the isolation method to the node.
     reports_isolation: bool,
     node_is_gone: bool,
 }
 
 impl Runner {
-    /// Waits until there is something to do, and does it.
+    /// Runs one iteration of the event loop.
     fn step(&mut self) -> io::Result<()> {
         self.wait()?;
         self.handle_messages()?;
@@ -243,9 +246,9 @@ impl Runner {
         messages::write(&FromRunner::Ended { id, end }, &mut self.write_buffer);
     }
 
-    /// Waits for what comes first: the node, a program, or the time.
+    /// Waits for the node, a program or the next deadline, whichever comes first.
     fn wait(&mut self) -> io::Result<()> {
-        // What has come due since then is due at once.
+        // Use the time of the last check, so that a deadline that has passed since then fires at once.
         let (now, readable) = (self.checked_at, PollFlags::POLLIN);
         let first_expiry = self.running.values().filter_map(|child| child.lease_deadline(now)).min();
         let heartbeat_at = self.watchdog.heartbeat(now, first_expiry);
@@ -275,7 +278,7 @@ impl Runner {
         }
     }
 
-    /// Does what the node says.
+    /// Reads and handles the node's messages.
     fn handle_messages(&mut self) -> io::Result<()> {
         let mut bytes = [0; CHUNK];
         while !self.node_is_gone {
@@ -325,12 +328,12 @@ impl Runner {
         }
     }
 
-    /// Takes in who has died: programs, and what they have left behind.
+    /// Reaps exited children: main processes, orphans and the watchdog.
     fn reap(&mut self) -> io::Result<()> {
         while self.signals.read_signal()?.is_some() {}
         loop {
             let before = children_cpu_millis();
-            // Not by `nix`, which has no name for real-time signals and fails on them.
+            // Uses `rustix`, because `nix` cannot represent real-time signals and fails on them.
             let (pid, status) = match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_nonzero().get()), status),
                 Ok(None) | Err(rustix::io::Errno::CHILD) => return Ok(()),
@@ -345,7 +348,8 @@ impl Runner {
             if let Some(child) = self.running.values_mut().find(|child| child.pid == pid) {
                 child.on_exit(end, Millis(children_cpu_millis().saturating_sub(before)));
             } else if self.watchdog.has_pid(pid) {
-                // One that ends by itself would do so again. Without one nothing may run: all that does ends with this process.
+                // A watchdog that exited by itself would do so again. No program may run without one, so exit, which
+                // kills them all.
                 if let End::Exited(code) = end {
                     return Err(io::Error::other(format!("its keeper has ended with exit code {code}")));
                 }
@@ -354,7 +358,7 @@ impl Runner {
         }
     }
 
-    /// Sends what the node has room for.
+    /// Sends as much as the node's pipe accepts without blocking.
     fn flush(&mut self) -> io::Result<()> {
         if let Some(isolation) = self.cgroups.take_report().filter(|_| self.reports_isolation) {
             messages::write(&FromRunner::Isolation(isolation), &mut self.write_buffer);
@@ -364,7 +368,7 @@ impl Runner {
                 Ok(written) => drop(self.write_buffer.drain(..written)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Its other pipe says that it is gone.
+                // The node has exited; `handle_messages` detects that on the input pipe.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.write_buffer.clear(),
                 Err(error) => return Err(error),
             }
@@ -381,13 +385,13 @@ mod tests {
 
     use super::*;
 
-    /// No process has this number.
+    /// A PID that no process has.
     const UNUSED_PID: u32 = i32::MAX as u32;
 
     #[test]
     fn unreaped_zombie_does_not_count_as_running() {
         let mut parent = Command::new("/bin/sh");
-        // The one that it becomes never asks.
+        // The shell becomes a `sleep`, which never reaps its child.
         parent.args(["-c", "sleep 60 >&2 & echo $!; exec sleep 61 >&2"]).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut parent = parent.spawn().unwrap();
         let printed = io::read_to_string(parent.stdout.take().unwrap()).unwrap();

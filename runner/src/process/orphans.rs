@@ -1,8 +1,8 @@
-//! Strays: processes that have left their program's group and lost their parent, and so are the runner's children. They go
-//! when their program has died.
+//! Tracks orphans: processes that have left their program's process group and lost their parent, and so have become the
+//! runner's children. They are killed once their program has ended and its grace period is over.
 //!
-//! A program can leave thousands. The runner must keep the time of all others meanwhile, so it finds out whose a stray is
-//! once, and of few at a time.
+//! A program can leave thousands of them, and the runner must keep enforcing other programs' deadlines meanwhile. So it
+//! looks up each orphan's owner only once, and only a few in each loop iteration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,18 +14,19 @@ use super::child::Child;
 use super::env_matcher;
 use super::watchdog::Watchdog;
 
-/// Files are read for so many in one turn of the runner: a few milliseconds.
+/// The most owner lookups in one loop iteration. They read files, and take a few milliseconds in total.
 const MAX_LOOKUPS_PER_STEP: usize = 128;
 
 #[derive(Default)]
 pub struct Orphans {
-    /// Whose they are; none, if that cannot be seen. Nobody else gets the number of a child before the runner has taken it in.
+    /// The id of each orphan's program, or `None` if it is unknown. A child's PID cannot be reused before the runner
+    /// reaps it.
     owners: BTreeMap<Pid, Option<u64>>,
 }
 
 impl Orphans {
-    /// Kills the strays of the programs whose time is over. Returns the programs whose first process has died and that
-    /// still have strays; `None` stands for strays of an unknown program.
+    /// Kills the orphans of programs whose grace period is over. Returns the programs whose main process has exited and
+    /// that still have orphans; `None` stands for orphans of an unknown program.
     pub fn kill(&mut self, running: &BTreeMap<u64, Child>, watchdog: &Watchdog) -> BTreeSet<Option<u64>> {
         let mut with_orphans = BTreeSet::new();
         if running.values().all(Child::is_alive) {
@@ -37,7 +38,7 @@ impl Orphans {
         let children = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
         let children = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);
         for pid in children.filter(|pid| !watchdog.has_pid(*pid)) {
-            // Nearly all are first processes. One that has just begun may be in no session of its own yet.
+            // Nearly all children are main processes. One that has just been forked may not have its own session yet.
             let in_session = || main_processes.get(&getsid(Some(pid)).ok()?).copied().map(Some);
             let owner_id = match main_processes
                 .get(&pid)
@@ -71,7 +72,7 @@ impl Orphans {
         with_orphans
     }
 
-    /// The known strays that are, or may be, of this program.
+    /// Returns the known orphans that belong, or may belong, to this program.
     pub fn of_program(&self, id: u64) -> Vec<Pid> {
         self.owners
             .iter()
@@ -80,7 +81,7 @@ impl Orphans {
             .collect()
     }
 
-    /// The process has been taken in, and another one may get its number.
+    /// Forgets a reaped process, whose PID may now be reused.
     pub fn forget(&mut self, pid: Pid) {
         self.owners.remove(&pid);
     }

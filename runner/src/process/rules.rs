@@ -1,4 +1,5 @@
-//! What may be run: the program that a command names, as it is found on the disk, must be one that the node allows.
+//! Checks a command against the node's allow-lists. Programs are matched by their real path, after resolving symbolic
+//! links.
 
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
@@ -12,24 +13,25 @@ use nix::unistd::{Uid, User};
 use crate::program::Rules;
 
 const SHELL: &str = "/bin/sh";
-/// Variables that can make a program load or run something else than itself: of the loader and of libraries, of shells, of
-/// interpreters, and of programs that call others. `*` stands for any ending. The guide lists them, too.
+/// Environment variables that can make a program load or run other code: those of the loader, libraries, shells,
+/// interpreters and programs that call others. `*` matches any suffix. The guide has the same list.
 const UNSAFE_VARIABLES: &str = "LD_* DYLD_* GCONV_PATH OPENSSL_* HOME XDG_* \
     PATH SHELL IFS PS4 ENV BASH_ENV BASH_FUNC_* BASHOPTS SHELLOPTS ZDOTDIR FPATH \
     PERL* PYTHON* RUBY* LUA_* PHP* NODE_OPTIONS NODE_PATH JAVA_* _JAVA_OPTIONS JDK_JAVA_OPTIONS CLASSPATH \
     GIT_* RSYNC_* SSH_* TAR_OPTIONS EDITOR VISUAL PAGER LESS*";
 
-/// What is to be started, and as whom.
+/// A command that passed the checks: what to execute, and as which user.
 #[derive(Debug)]
 pub struct Allowed {
-    /// Where the program is. Nobody can put another in its place between this look and its start who may not write where programs
-    /// are allowed.
+    /// The path to execute. Swapping the file between the check and the start needs write access to an allowed
+    /// location.
     pub program: PathBuf,
-    /// What it is called, and its arguments.
+    /// The program's name, followed by its arguments.
     pub argv: Vec<String>,
     pub user: Option<User>,
 }
 
+/// Resolves a command's program and user, or returns why the rules forbid the command.
 pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
     let user = resolve_user(exec, rules)?;
     let Some(first) = exec.argv.first() else { return Err("there is no program".into()) };
@@ -47,7 +49,7 @@ pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
             if program == Path::new(first) { String::new() } else { format!(", which is {}", program.display()) };
         return Err(format!("this node does not run {first}{resolved} (exec_allow)"));
     }
-    // Where tasks may use a shell, they need no such ways.
+    // If shell commands are allowed, a task can already run anything, so this check would add nothing.
     if !rules.shell
         && let Some(name) = exec.env.keys().find(|name| is_unsafe_variable(name))
     {
@@ -57,7 +59,8 @@ pub fn check(exec: &ExecTarget, rules: &Rules) -> Result<Allowed, String> {
     Ok(Allowed { program, argv: exec.argv.clone(), user })
 }
 
-/// What a command has to find here and does not. What cannot be seen from here may be there: only its start tells.
+/// Returns an error message if the working directory is missing or the program is not executable. A path that this
+/// process cannot inspect passes: only starting the command can tell.
 pub fn check_paths(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
     let is_missing = |dir: &&String| match fs::metadata(dir) {
         Ok(metadata) => !metadata.is_dir(),
@@ -71,8 +74,8 @@ pub fn check_paths(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
     (!is_executable(&file)).then(|| format!("{} is not executable", allowed.program.display()))
 }
 
-/// Where a program is by the name that it is called by, if that is allowed, too, and not only what it leads to. Some do what they
-/// are called: `pg_dump` is a link to `pg_wrapper`.
+/// Returns the program's path without resolving its last component, if that path is allowed too. Some programs depend
+/// on the name that they are called by: `pg_dump` is a link to `pg_wrapper`.
 fn allowed_link_path(program: &Path, rules: &Rules) -> Option<PathBuf> {
     let (parent, name) = (program.parent()?.canonicalize().ok()?, program.file_name()?);
     let is_allowed = |allowed: &String| {
@@ -91,7 +94,8 @@ fn is_unsafe_variable(variable: &str) -> bool {
     })
 }
 
-/// Whether a program is meant by a pattern. Both as the disk has them: where `/bin` is a link, so is the pattern's.
+/// Returns whether a resolved path matches a pattern. The pattern's literal prefix is resolved too, so `/bin/*` works
+/// where `/bin` is a link.
 fn matches_pattern(program: &Path, allowed: &str) -> bool {
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
     let has_wildcard = |part: &str| part.contains(['*', '?', '[']);
@@ -104,12 +108,13 @@ fn matches_pattern(program: &Path, allowed: &str) -> bool {
     Pattern::new(&(prefix + &rest.to_string_lossy())).is_ok_and(|pattern| pattern.matches_path_with(program, options))
 }
 
-/// The name of the user who is to run it. Where the node could run it as anybody, and names users, its own is none of them unless it is named.
+/// Returns the name of the user to run the command as. If the node is root and lists users, the default is the first of
+/// them rather than root.
 fn user_name<'n>(exec: &'n ExecTarget, rules: &'n Rules, is_root: bool) -> Option<&'n String> {
     exec.user.as_ref().or_else(|| rules.users.first().filter(|_| is_root))
 }
 
-/// Who is to run it, if that is not who runs the node.
+/// Resolves and checks the user to run the command as. `None` means the node's own user.
 fn resolve_user(exec: &ExecTarget, rules: &Rules) -> Result<Option<User>, String> {
     let current = Uid::effective();
     let Some(name) = user_name(exec, rules, current.is_root()) else { return Ok(None) };

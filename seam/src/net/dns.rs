@@ -1,8 +1,8 @@
-//! Hosts' names, looked up by the system.
+//! Host name resolution through the system resolver.
 //!
-//! Its resolver keeps a thread for as long as a name server does not answer, however early the caller gives up. So
-//! all callers share one lookup of a name. Names that no server answers get few threads, so that other names can still
-//! be looked up.
+//! A lookup occupies a thread until the name server answers, even if the caller gives up earlier. All callers therefore
+//! share one lookup per host. Hosts whose last lookup was slow get a limited number of threads, so that other hosts can
+//! still be resolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -16,32 +16,32 @@ use tokio::sync::watch;
 use crate::clock;
 use crate::tasks::spawn;
 
-/// Name servers that answer do it sooner.
+/// A lookup that takes this long marks its host as slow. Working name servers answer sooner.
 const SLOW_AFTER: Duration = Duration::from_secs(4);
-/// So many names that were silent are looked up at one time. tokio has 512 threads for all lookups.
+/// Maximum concurrent lookups of slow hosts. tokio has 512 threads for all lookups.
 const MAX_SLOW_LOOKUPS: usize = 128;
-/// So many are remembered.
+/// Maximum number of slow hosts remembered.
 const MAX_SLOW_HOSTS: usize = 10_000;
 
-/// What came of a lookup.
+/// The result of a lookup, in a form that can be cloned.
 type LookupResult = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
 struct State {
     in_flight: BTreeMap<String, watch::Receiver<Option<LookupResult>>>,
-    /// Those for whose names nobody answered in time when they were looked up last.
+    /// Hosts whose last lookup took at least [`SLOW_AFTER`].
     slow: BTreeSet<String>,
     slow_in_flight: usize,
 }
 
 pub(super) struct Resolver(Mutex<State>);
 
-/// Of hosts that anybody names, and of those that the node's configuration does: silent ones of the first must not be in
-/// the way of these. They are once, for as long as the system asks, if more names than there are threads turn out silent
-/// at the same time.
+/// Hosts named by users and hosts in the node's configuration have separate resolvers, so that slow user hosts do not
+/// block configured ones. They still can, until the system's lookups time out, if more new hosts than there are threads
+/// turn out slow at the same time.
 pub(super) static USER_HOSTS: Resolver = Resolver::new();
 pub(super) static CONFIGURED_HOSTS: Resolver = Resolver::new();
 
-/// The addresses that `host:port` stands for.
+/// Resolves `host:port` to socket addresses.
 pub(super) async fn lookup(address: &str, resolver: &'static Resolver) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -67,12 +67,12 @@ impl Resolver {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the lookup of this host says that is under way, or else a new one.
+    /// Waits for the host's lookup in flight, or starts one.
     async fn resolve<F>(&'static self, host: &str, query: impl Fn(String) -> F) -> io::Result<Vec<SocketAddr>>
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     {
-        // The first may run on threads of another node in this process, and end with those.
+        // Try twice: the first lookup may run on the threads of another node in this process, and end with them.
         for _ in 0..2 {
             let mut receiver = self.join(host, &query)?;
             let result = receiver.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
@@ -83,7 +83,7 @@ impl Resolver {
         Err(io::Error::other(format!("the lookup of {host} was given up")))
     }
 
-    /// Joins those who wait for this host, or begins. It goes on when nobody waits for it any longer.
+    /// Subscribes to the host's lookup in flight, or starts one. The lookup continues even if all callers give up.
     fn join<F>(
         &'static self,
         host: &str,
@@ -110,7 +110,7 @@ impl Resolver {
         let querying = query(host.to_owned());
         spawn(async move {
             let result = querying.await.map_err(|error| (error.kind(), error.to_string()));
-            // Who comes from here on asks anew.
+            // Later callers start a new lookup.
             drop(guard);
             sender.send_replace(Some(result));
         });
@@ -118,7 +118,8 @@ impl Resolver {
     }
 }
 
-/// A lookup. It makes room for the next one of its host when it ends, or the threads that it runs on.
+/// Marks a lookup as in flight. When the lookup or its runtime ends, dropping the guard allows the next lookup of the
+/// host and records whether this one was slow.
 struct LookupGuard {
     resolver: &'static Resolver,
     host: String,
@@ -166,7 +167,7 @@ mod tests {
         };
         let briefly = Duration::from_millis(5);
         assert!(timeout(briefly, HOSTS.resolve("a", slow)).await.is_none());
-        // The caller has given up, and the resolver has not.
+        // The caller has given up, but the lookup continues.
         assert!(timeout(briefly, HOSTS.resolve("a", must_not_query)).await.is_none());
         assert_eq!(HOSTS.resolve("b", fails).await.unwrap_err().to_string(), "nobody knows b");
         ANSWERED.notify_one();

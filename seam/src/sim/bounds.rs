@@ -1,15 +1,15 @@
-//! The bounds that a simulation may draw small, so that an ordinary seed reaches them: at their usual size most of them
-//! are not reached in a minute, and what happens at a bound that is never reached has never been tried.
+//! The bounds that a simulation may shrink, so that an ordinary seed reaches them. At their default sizes most are
+//! never reached in a simulated minute, and the behaviour at the limit would go untested.
 //!
-//! Whatever is drawn, the promises hold. So a bound's smallest value is one with which they can: a queue has room for
-//! one thing at least, a page one row, a time is longer than a commit takes.
+//! The guarantees must hold for every value in a bound's range. So a queue holds at least one item, a page has at least
+//! one row, and a duration is longer than a commit takes.
 
 use std::ops::RangeInclusive;
 
-/// Defines the bounds: name, values when small, what it is a bound of. Times are in milliseconds, sizes in bytes.
+/// Defines the bounds: variant, name, range of small values, description. Times are in milliseconds, sizes in bytes.
 macro_rules! bounds {
     ($($bound:ident, $name:literal, $small:expr, $about:literal;)*) => {
-        /// A bound that can be drawn small.
+        /// A limit that a simulation may shrink.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Bound { $(#[doc = $about] $bound,)* }
 
@@ -24,7 +24,7 @@ macro_rules! bounds {
                 match self { $(Self::$bound => $about,)* }
             }
 
-            /// What it is when it is small.
+            /// Returns the range from which a small value is chosen.
             pub fn small(self) -> RangeInclusive<u64> {
                 match self { $(Self::$bound => $small,)* }
             }

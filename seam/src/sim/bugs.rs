@@ -1,9 +1,9 @@
-//! The sabotages: each breaks the node where `planted!` names it, and a checker must notice.
+//! The planted bugs. Each breaks the node where `planted!` names it, and a checker must detect it.
 
 use super::named_enum::named;
 
 named! {
-    /// A sabotage that can be switched on, to see whether the checkers notice.
+    /// A bug that can be enabled to test whether the checkers detect it.
     Bug {
         SkipCompareAndSet, "skip_compare_and_set", "a fire is applied without looking whether the occurrence is still due";
         EarlyFire, "early_fire", "a fire is applied before its occurrence is due by the log's time";
@@ -39,7 +39,7 @@ named! {
         LogsNotCompared, "logs_not_compared", "nodes vote for one whose log lacks what theirs have";
         VoteForgotten, "vote_forgotten", "a node that starts again has forgotten for whom it has voted in its term";
         LeadsTooLong, "leads_too_long", "a leader has as long a lease by itself as others have from it";
-        // From here on, bugs that were ours once: what was mended is undone.
+        // The remaining bugs are regressions: each reverts a real fix.
         FoundStateNotSynced, "found_state_not_synced", "the state that a node finds when it starts counts as durable without a sync";
         DecisionRepeated, "decision_repeated", "a decision that could not be committed is proposed again as it was, however old";
         DecisionOutlivesTerm, "decision_outlives_reign", "a decision whose leader is deposed looks for another leader for five seconds";

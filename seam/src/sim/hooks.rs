@@ -1,5 +1,5 @@
-//! What the simulator sets and hears. The state is the thread's, because one simulation has one thread, and one process has
-//! one simulation.
+//! The settings and callbacks that connect nodes to the simulator. The state is thread-local, because a process runs
+//! one simulation, on one thread.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,22 +9,22 @@ use campanile_model::{Entry, Millis, NodeId, Reply, RunId, Token};
 
 use super::{Bound, Bug, Mark, Row};
 
-/// A lease that the leader which is running gives to a node, or counts for itself.
+/// A lease that the current leader grants to a node, or to itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Grant {
     pub node: NodeId,
     pub incarnation: u64,
     pub term: u64,
-    /// From now, on the leader's monotonic clock.
+    /// The lease's length from now, on the leader's monotonic clock.
     pub duration: Duration,
 }
 
-/// A node begins to run something for an attempt, or it has ended.
+/// The start or the end of an attempt's execution on a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Execution {
     pub run: RunId,
     pub token: Token,
-    /// So long ago: nobody may have looked since. Nothing, if it begins.
+    /// How long ago the execution ended, since an end may be noticed late. `None` for a start.
     pub ended: Option<Duration>,
 }
 
@@ -43,7 +43,7 @@ type FillObserver = Box<dyn FnMut(&'static str, usize, usize)>;
 type GrantObserver = Box<dyn FnMut(Grant)>;
 type ExecutionObserver = Box<dyn FnMut(Execution)>;
 
-/// What a bound counts in.
+/// A type in which a bound can be expressed.
 pub trait Amount {
     fn from_u64(amount: u64) -> Self;
 }
@@ -89,7 +89,7 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     static MARKS: RefCell<BTreeMap<Mark, u64>> = const { RefCell::new(BTreeMap::new()) };
     static ROWS: RefCell<Vec<Row>> = const { RefCell::new(Vec::new()) };
-    /// The last entry that any node has applied, and whether the one that is being applied comes after it.
+    /// The highest index that any node has applied. `IS_NEW` says whether the entry being applied is beyond it.
     static LAST_APPLIED: Cell<Option<u64>> = const { Cell::new(None) };
     static IS_NEW: Cell<bool> = const { Cell::new(false) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
@@ -98,12 +98,12 @@ thread_local! {
     static EXECUTION_OBSERVER: RefCell<Option<ExecutionObserver>> = const { RefCell::new(None) };
 }
 
-/// Sets a bound for this simulation; before it begins.
+/// Overrides a bound. Call it before the simulation starts.
 pub fn set_bound(bound: Bound, amount: u64) {
     BOUNDS.with(|bounds| bounds[bound as usize].set(Some(amount)));
 }
 
-/// What was set, or the usual amount.
+/// Returns the bound's override, or `default` if it has none.
 pub fn bound<T: Amount>(bound: Bound, default: T) -> T {
     BOUNDS.with(|bounds| bounds[bound as usize].get()).map_or(default, T::from_u64)
 }
@@ -120,28 +120,28 @@ pub fn mark(mark: Mark) {
     MARKS.with_borrow_mut(|marks| *marks.entry(mark).or_default() += 1);
 }
 
-/// How often each mark was hit, the others with zero.
+/// Returns the hit count of every coverage mark, including those with zero.
 pub fn marks() -> BTreeMap<Mark, u64> {
     MARKS.with_borrow(|hit| Mark::ALL.iter().map(|mark| (*mark, hit.get(mark).copied().unwrap_or(0))).collect())
 }
 
-/// Whom to tell of every entry that any node applies.
+/// Registers the callback for every entry that any node applies.
 pub fn observe(observer: impl FnMut(Applied<'_>) + 'static) {
     OBSERVER.set(Some(Box::new(observer)));
     LAST_APPLIED.set(None);
 }
 
-/// Whom to tell how full what is bounded is: its name, its content, its limit.
+/// Registers the callback for `probe_fill!`. It receives a structure's name, size and limit.
 pub fn observe_fill(observer: impl FnMut(&'static str, usize, usize) + 'static) {
     FILL_OBSERVER.set(Some(Box::new(observer)));
 }
 
-/// Whom to tell of leases.
+/// Registers the callback for granted leases.
 pub fn observe_grants(observer: impl FnMut(Grant) + 'static) {
     GRANT_OBSERVER.set(Some(Box::new(observer)));
 }
 
-/// Whom to tell of programs.
+/// Registers the callback for the start and end of executions.
 pub fn observe_executions(observer: impl FnMut(Execution) + 'static) {
     EXECUTION_OBSERVER.set(Some(Box::new(observer)));
 }
@@ -158,22 +158,22 @@ pub fn record_fill(name: &'static str, size: usize, limit: usize) {
     FILL_OBSERVER.with_borrow_mut(|observer| observer.as_mut().map(|observer| observer(name, size, limit)));
 }
 
-/// The store tells that it begins with an entry.
+/// Records that the store starts to apply the entry at `index`.
 pub fn begin_entry(index: u64) {
     IS_NEW.set(Some(index) > LAST_APPLIED.get());
 }
 
-/// Whether an entry is being applied, and for the first time in the cluster.
+/// Returns whether an entry is being applied for the first time in the cluster.
 pub fn wants_details() -> bool {
     IS_NEW.get()
 }
 
-/// The store tells of a row it writes.
+/// Records a row that the store writes.
 pub fn record_row(row: Row) {
     ROWS.with_borrow_mut(|rows| rows.push(row));
 }
 
-/// The state machine tells of an entry it has applied, right after it.
+/// Passes an entry and its rows to the observer. The state machine calls this right after it applies the entry.
 pub fn end_entry(index: u64, term: u64, entry: &Entry, replies: &[Reply]) {
     let rows = ROWS.take();
     if IS_NEW.take() {

@@ -1,9 +1,9 @@
-//! The marks: what `sometimes!` counts.
+//! The coverage marks that `sometimes!` counts.
 
 use super::named_enum::named;
 
 named! {
-    /// Something rare that a sweep must have seen, or its seeds prove little.
+    /// A rare event that a sweep of seeds must hit to show that it exercised the code.
     Mark {
         FireWasNoOp, "fire_was_no_op", "a fire line found its occurrence decided already";
         OutcomeAfterFence, "outcome_after_fence", "a node reported an outcome after it had been fenced";

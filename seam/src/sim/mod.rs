@@ -1,7 +1,7 @@
-//! What the simulator sees inside a node, what it may break there, and what it wants to have seen.
+//! The simulator's hooks into a node: probes, planted bugs, coverage marks and randomized bounds.
 //!
-//! None of it is in a real build: there the macros expand to `false` and to nothing. That way the
-//! simulated build runs the same node.
+//! In a real build the macros expand to `false`, to the bound's constant, or to nothing. Both builds therefore run the
+//! same node.
 
 mod bounds;
 #[cfg(madsim)]
@@ -16,7 +16,7 @@ pub use {bounds::Bound, marks::Mark, rows::*};
 #[cfg(madsim)]
 pub use {bugs::Bug, hooks::*};
 
-/// Whether a sabotage is switched on. Always `false` in a real build.
+/// Returns whether a planted bug is enabled. Always `false` in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! planted {
@@ -25,7 +25,7 @@ macro_rules! planted {
     };
 }
 
-/// Whether a sabotage is switched on.
+/// Returns whether a planted bug is enabled.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! planted {
@@ -34,7 +34,7 @@ macro_rules! planted {
     };
 }
 
-/// Counts that something rare has happened, or that it has if so. Nothing in a real build.
+/// Counts a coverage mark, optionally only if a condition holds. Does nothing in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! sometimes {
@@ -42,7 +42,7 @@ macro_rules! sometimes {
     ($mark:ident, $so:expr) => {};
 }
 
-/// Counts that something rare has happened, or that it has if so.
+/// Counts a coverage mark, optionally only if a condition holds.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! sometimes {
@@ -56,14 +56,15 @@ macro_rules! sometimes {
     };
 }
 
-/// Tells the simulator of a row that is written, as a value of `sim::Row`. Nothing in a real build.
+/// Reports a written row to the simulator, as a variant of `sim::Row`. Does nothing in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! probe_row {
     ($row:ident, $value:expr) => {};
 }
 
-/// Tells the simulator of a row that is written, as a value of `sim::Row`. Details are made only where they are judged.
+/// Reports a written row to the simulator, as a variant of `sim::Row`. A `Detail` is only built the first time that any
+/// node applies its entry.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! probe_row {
@@ -77,14 +78,14 @@ macro_rules! probe_row {
     };
 }
 
-/// Tells the simulator how full something bounded is, by name, with its limit. Nothing in a real build.
+/// Reports the size and the limit of a named, bounded structure to the simulator. Does nothing in a real build.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! probe_fill {
     ($name:expr, $most:expr, $limit:expr) => {};
 }
 
-/// Tells the simulator how full something bounded is, by name, with its limit.
+/// Reports the size and the limit of a named, bounded structure to the simulator.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! probe_fill {
@@ -93,14 +94,15 @@ macro_rules! probe_fill {
     };
 }
 
-/// Tells the simulator of a lease that a leader gives, as the fields of a `sim::Grant`. Nothing in a real build.
+/// Reports a lease that a leader grants to the simulator, as the fields of a `sim::Grant`. Does nothing in a real
+/// build.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! granted {
     ($($field:ident: $value:expr),+ $(,)?) => {};
 }
 
-/// Tells the simulator of a lease that a leader gives, as the fields of a `sim::Grant`.
+/// Reports a lease that a leader grants to the simulator, as the fields of a `sim::Grant`.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! granted {
@@ -109,7 +111,8 @@ macro_rules! granted {
     };
 }
 
-/// A bound: its constant, or what this simulation has drawn in its place. The constant in a real build.
+/// Returns a bound's value. In a real build that is always the given constant; a simulation may replace it with a small
+/// one.
 #[cfg(not(madsim))]
 #[macro_export]
 macro_rules! knob {
@@ -118,8 +121,8 @@ macro_rules! knob {
     };
 }
 
-/// A bound: its constant, or what this simulation has drawn in its place. It is the same on all nodes and for the whole
-/// simulation, so `apply` may use it.
+/// Returns a bound's value: the given constant, or the value that this simulation chose instead. The value is the same
+/// on all nodes and for the whole simulation, so `apply` may use it.
 #[cfg(madsim)]
 #[macro_export]
 macro_rules! knob {

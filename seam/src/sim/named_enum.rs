@@ -1,6 +1,6 @@
-//! Enums whose values have a name and a sentence.
+//! A macro for enums whose variants have a string name and a description.
 
-/// Defines an enum with a name and a sentence for each of its values.
+/// Defines an enum with a string name and a one-line description for each variant.
 macro_rules! named {
     ($(#[$doc:meta])* $name:ident { $($value:ident, $text:literal, $about:literal;)* }) => {
         $(#[$doc])*

@@ -1,24 +1,25 @@
-//! What the simulator is told of an entry of the log while it is applied. Only types: what judges them builds everywhere.
+//! The rows and effects that the store reports to the simulator while it applies a log entry. Every build has these
+//! types, because the checkers that read them also compile without madsim.
 
 use campanile_model::{
     Labels, NodeId, NodeState, Reason, Run, RunId, RunState, TaskId, TaskSpec, TaskState, Timestamp, Token, WorkerName,
     WorkerState,
 };
 
-/// A row as a log entry left it.
+/// A row after a log entry was applied.
 #[derive(Clone, Debug)]
 pub enum Row {
     Task(Box<TaskState>),
     Run(Box<Run>),
     Lapse(Lapse),
     Node(NodeState),
-    /// A task whose row the entry took away.
+    /// A task whose row the entry deleted.
     TaskDeleted(TaskId),
-    /// What no history has. It is judged on the spot.
+    /// Data that is checked immediately and not recorded in the history.
     Detail(Detail),
 }
 
-/// Occurrences of a task that did not fire.
+/// A range of a task's occurrences that did not fire, and the reason.
 #[derive(Clone, Copy, Debug)]
 pub struct Lapse {
     pub task: TaskId,
@@ -33,18 +34,18 @@ pub struct Lapse {
 pub enum Detail {
     /// A version of a task's definition.
     Spec(TaskId, u32, Box<TaskSpec>),
-    /// A worker's row, or that it was taken away.
+    /// A worker's row, or `None` if it was deleted.
     Worker(WorkerName, Option<Box<WorkerState>>),
-    /// The row of a run that had ended before.
+    /// The row of a run that had already ended.
     Ended(Box<Run>),
-    /// Any other row as the disk has it, or that it was taken away: its family, its key, its value.
+    /// Any other row as stored: column family, key, and value (`None` if deleted).
     Stored(&'static str, Vec<u8>, Option<Vec<u8>>),
     Hint(Hint),
-    /// All since the last of these was done by one command.
+    /// Ends a command: all rows since the previous marker were written by that command.
     CommandEnd,
 }
 
-/// What an effect of `apply` is about.
+/// A summary of an effect of `apply`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hint {
     TaskArmed(TaskId, Timestamp),
@@ -53,10 +54,10 @@ pub enum Hint {
     ExpiryArmed(TaskId, Timestamp),
     LeasesArmed(Timestamp),
     AttemptReady(RunId, Token),
-    /// With the number of its attempt.
+    /// The run, its new state and its attempt number.
     RunChanged(RunId, RunState, u32),
     RunEnded(RunId),
-    /// Namespace and queue; and the sets of labels of which a worker has to have one, if any.
+    /// The namespace, the queue, and the label selectors (if any) of which a worker must match one.
     QueueReady(String, String, Vec<Labels>),
     WorkCancelled(RunId),
     WorkerModeSet,

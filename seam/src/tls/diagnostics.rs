@@ -1,5 +1,5 @@
-//! The verifiers of rustls with two additions: a certificate that is itself listed as trusted is accepted, and a refusal
-//! says whose certificate it was, what issued it, and what helps.
+//! The verifiers of rustls, with two additions: a self-signed certificate that is listed as trusted is accepted, and an
+//! error names the certificate's subject, its issuer and the remedy.
 
 use std::io;
 use std::sync::Arc;
@@ -23,12 +23,13 @@ use x509_cert::time::Time;
 
 use super::with_rustls::alt_names;
 
-/// Anybody may show a certificate with a name as long as he likes, and what is said of it is logged and kept.
+/// Names are truncated to this length, because any client can present a very long one, and errors are logged and
+/// stored.
 const MAX_NAME_CHARS: usize = 100;
 
 /// The setting that lists the CAs of a cluster's nodes.
 pub const PEER_CA: &str = "--peer-ca";
-/// Trusted certificates that a refusal names.
+/// Maximum number of trusted certificates that an error lists.
 const MAX_LISTED_CAS: usize = 4;
 
 /// A verifier, and the certificates that the user listed as trusted.
@@ -36,7 +37,7 @@ const MAX_LISTED_CAS: usize = 4;
 pub struct ExplainingVerifier<V: ?Sized> {
     verifier: Arc<V>,
     listed: Vec<CertificateDer<'static>>,
-    /// Where the user lists them.
+    /// The setting that lists them, for error messages.
     setting: &'static str,
 }
 
@@ -66,8 +67,8 @@ impl<V: ?Sized> ExplainingVerifier<V> {
         Self { verifier, listed, setting }
     }
 
-    /// Judges a certificate that rustls refused with `error`. It refuses the self-signed certificates of `openssl req -x509`
-    /// even when they are listed, because they are marked as a CA.
+    /// Reconsiders a certificate that rustls rejected with `error`. rustls rejects the self-signed certificates of
+    /// `openssl req -x509` even when they are listed, because they are marked as a CA.
     fn accept_if_listed(
         &self,
         error: Error,
@@ -87,7 +88,8 @@ impl<V: ?Sized> ExplainingVerifier<V> {
         if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
             return Err(CertificateError::Expired.into());
         }
-        // Without `-addext` such a certificate names no host, and being listed identifies it. A node must have its name.
+        // Without `-addext` such a certificate names no host, so being listed is enough. A node's certificate must have
+        // its name.
         match name.filter(|_| self.setting == PEER_CA || !alt_names(&cert).is_empty()) {
             Some(name) => verify_server_name(&ParsedCertificate::try_from(presented)?, name),
             None => Ok(()),
@@ -102,12 +104,12 @@ impl<V: ?Sized> ExplainingVerifier<V> {
         format!("{other}its CA is missing in {}{has}", self.setting)
     }
 
-    /// The same refusal, in words. They are the same each time, so that they can be logged once.
+    /// Rewrites a rejection as a readable message. The text is stable, so that callers can log it only once.
     fn explain(&self, error: Error, presented: &CertificateDer<'_>) -> Error {
         let Error::InvalidCertificate(why) = &error else { return error };
         let Ok(cert) = Certificate::from_der(presented) else { return error };
         let why = match why {
-            // Two authorities may have one name.
+            // A bad signature can mean another CA with the same name.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => self.unknown_issuer(),
             CertificateError::Other(_) if cert.tbs_certificate.issuer == cert.tbs_certificate.subject => {
                 format!("it is self-signed; to trust it, list it in {}", self.setting)
@@ -125,7 +127,7 @@ impl<V: ?Sized> ExplainingVerifier<V> {
     }
 }
 
-/// Whose a certificate is, who has made it, and when it holds.
+/// Describes a certificate's subject, issuer and validity period.
 pub fn describe(cert: &Certificate) -> String {
     let tbs = &cert.tbs_certificate;
     let issuer = if tbs.issuer == tbs.subject {
@@ -149,7 +151,7 @@ fn describe_ca(cert: &Certificate) -> String {
     name_with_key_id(&cert.tbs_certificate.subject, key.map(|(_, SubjectKeyIdentifier(key))| key))
 }
 
-/// Those that `campanile init` makes all have one name: their keys tell them apart.
+/// Formats a CA's name with the start of its key id, because all CAs that `campanile init` creates have the same name.
 fn name_with_key_id(name: &Name, key: Option<OctetString>) -> String {
     let first = key.as_ref().and_then(|key| key.as_bytes().first_chunk());
     let key = first.map(|first| format!(" (key {:08x})", u32::from_be_bytes(*first)));

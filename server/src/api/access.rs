@@ -1,4 +1,4 @@
-//! Tokens, roles, the audit, and callers who ask who they are.
+//! Handlers for tokens, roles, the audit log and `whoami`.
 
 use axum::Json;
 use axum::body::Body;
@@ -15,13 +15,13 @@ use super::extract::{Empty, NoBody, Params, ReadParams, Segments, json, page_pos
 use super::{Api, ServiceResult};
 use crate::service::{Consistency, Principal};
 
-/// Who the caller is, and what it may do.
+/// Returns the caller's identity and permissions.
 #[utoipa::path(get, path = "/v1/whoami", tag = "access", operation_id = "whoami", responses((status = 200, body = Whoami)))]
 pub async fn whoami(State(api): State<Api>, caller: Principal, Params(Empty {}): Params<Empty>) -> Json<Whoami> {
     Json(api.service.whoami(&caller))
 }
 
-/// All tokens, by name. Their secrets are nowhere.
+/// Lists all tokens by name. Their secrets are not stored, so they are never returned.
 #[utoipa::path(get, path = "/v1/tokens", tag = "access", operation_id = "list_tokens",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = Page<TokenView>)))]
@@ -33,7 +33,7 @@ pub async fn list_tokens(
     Ok(Json(Page { items, next_page_token: None }))
 }
 
-/// Makes a token. Its secret is in the answer, and is never told again.
+/// Creates a token. Only this response contains its secret.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_token", request_body = CreateToken,
     responses((status = 201, body = TokenCreated), (status = 409, description = "There is one of this name", body = Problem)))]
 pub async fn create_token(
@@ -59,7 +59,7 @@ pub async fn get_token(
     api.service.get_token(&name, params.consistency).await.map(Json)
 }
 
-/// Revokes a token. Nothing is written for it once this is answered.
+/// Revokes a token. After the response, no write with this token succeeds.
 #[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "access", operation_id = "revoke_token",
     params(("name" = String, Path, description = "Token name")),
     responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]
@@ -80,7 +80,7 @@ pub struct MadeByParams {
     made_by: String,
 }
 
-/// Revokes the tokens that a caller made, and the tokens that those made.
+/// Revokes the tokens that a caller created, and the tokens created with those.
 #[utoipa::path(delete, path = "/v1/tokens", tag = "access", operation_id = "revoke_tokens_made_by",
     params(("made_by" = String, Query, description = "The caller, as the audit names it, such as `token:ci`")),
     responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>)))]
@@ -94,7 +94,8 @@ pub async fn revoke_tokens_made_by(
     Ok(Json(Page { items, next_page_token: None }))
 }
 
-/// Gives a token of the nodes' files a new secret, which is only in the answer. The old secret is retired on every node.
+/// Replaces the secret of a token from the nodes' token files. Only this response contains the new secret. The old
+/// secret stops working on every node.
 #[utoipa::path(post, path = "/v1/tokens/{name}/replace", tag = "access", operation_id = "replace_file_token",
     params(("name" = String, Path, description = "The token's name in the file of `--tokens`")),
     responses((status = 200, body = TokenCreated), (status = 404, body = Problem)))]
@@ -108,7 +109,7 @@ pub async fn replace_file_token(
     api.service.replace_file_token(&caller, name).await.map(Json)
 }
 
-/// All roles, with their rights.
+/// Lists all roles with their permissions.
 #[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = Page<RoleView>)))]
@@ -120,7 +121,7 @@ pub async fn list_roles(
     Ok(Json(Page { items, next_page_token: None }))
 }
 
-/// Makes a role, or gives it other rights: those who have it have them at once.
+/// Creates a role or replaces its permissions. The change applies at once to every caller with the role.
 #[utoipa::path(put, path = "/v1/roles/{name}", tag = "access", operation_id = "put_role", request_body = RoleBody,
     params(("name" = String, Path, description = "Role name")),
     responses((status = 200, body = RoleView)))]
@@ -166,7 +167,7 @@ pub struct AuditParams {
     consistency: Consistency,
 }
 
-/// Who has done what, and what was refused to whom. The newest first.
+/// Lists the audit log, newest first: who did what, and which requests were denied.
 #[utoipa::path(get, path = "/v1/audit", tag = "access", operation_id = "list_audit",
     params(("by" = Option<String>, Query, description = "Who, such as `token:ci`"),
         ("namespace" = Option<String>, Query, description = "Where"),

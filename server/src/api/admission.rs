@@ -1,6 +1,7 @@
-//! How much of a node batches may take, so that what comes due is fired on time whatever is submitted: few batches at
-//! a time, further ones refused before a byte of them is looked at, and one parsed at a time, off the threads that
-//! serve all else. No namespace takes all of it. The bodies of other requests are bounded, too.
+//! Admission control for batches and other large request bodies, so that submissions never delay due fires.
+//!
+//! A node takes a few batches at a time and rejects further ones without parsing them. It parses one batch at a time,
+//! off the async worker threads. No namespace or caller may use the whole budget.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,22 +14,23 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::extract::discard;
 use crate::service::ServiceError;
 
-/// In units of 1 KiB, so that they fit a semaphore.
+/// Sizes are counted in KiB, so that they fit in a semaphore's permits.
 const UNIT: u64 = 1024;
 
-/// The batches of a node.
+/// Limits the number and total size of the batches that a node processes at once.
 pub struct BatchLimiter {
     batches: Semaphore,
     units: Semaphore,
     parsing: Semaphore,
-    /// Batches and units of each namespace.
+    /// The number of batches and size units that each namespace holds.
     by_namespace: Mutex<BTreeMap<String, (usize, u32)>>,
 }
 
-/// A batch's place, until it is dropped.
+/// The capacity reserved for one batch. Dropping it releases the capacity.
 pub struct BatchPermit<'a> {
     _batch: SemaphorePermit<'a>,
     _units: SemaphorePermit<'a>,
+    /// The limiter, the namespace and the size units to release.
     reservation: (&'a BatchLimiter, &'a str, u32),
 }
 
@@ -63,7 +65,8 @@ impl BatchLimiter {
         self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for a batch of a namespace, if there is one. A body of unknown size counts as the largest.
+    /// Reserves capacity for a batch in `namespace`, or returns `None` if there is not enough. A body of unknown size
+    /// counts as the maximum size.
     pub fn admit<'a>(&'a self, namespace: &'a str, body: &Body) -> Option<BatchPermit<'a>> {
         let max_bytes = limits::BATCH_BODY_BYTES as u64;
         let needed = units(body.size_hint().upper().unwrap_or(max_bytes).min(max_bytes));
@@ -80,7 +83,7 @@ impl BatchLimiter {
         Some(BatchPermit { _batch: batch, _units: units, reservation: (self, namespace, needed) })
     }
 
-    /// Does a batch's share of computing.
+    /// Runs CPU-heavy work for a batch on a blocking thread, one job at a time.
     pub async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -91,14 +94,14 @@ impl BatchLimiter {
     }
 }
 
-/// A body of this size takes no room: clients that send large ones slowly keep nobody from small writes.
+/// Bodies up to this size are not counted, so clients that slowly send large bodies cannot block small writes.
 const SMALL_BODY_BYTES: u64 = 16 << 10;
 
-/// What the bodies of other requests take, by who sends them. Clones are the same.
+/// The memory budget for the bodies of non-batch requests, counted per caller. Clones share the budget.
 #[derive(Clone, Default)]
 pub struct BodyBudget(Arc<Mutex<BTreeMap<String, u32>>>);
 
-/// Room for a body, until it is dropped.
+/// The budget reserved for one body. Dropping it releases the budget.
 pub struct BodyPermit {
     budget: BodyBudget,
     caller: String,
@@ -110,7 +113,8 @@ impl BodyBudget {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Room for somebody's body, if it takes any. A body of unknown size counts as the largest. A quarter of all is left to others.
+    /// Reserves budget for a caller's body, or returns `None` if the body is too small to count. A body of unknown size
+    /// counts as the maximum size. One caller may hold at most three quarters of the budget.
     pub fn admit(&self, caller: &str, body: &Body) -> Result<Option<BodyPermit>, ServiceError> {
         let max_bytes = limits::BODY_BYTES as u64;
         let bytes = body.size_hint().upper().unwrap_or(max_bytes).min(max_bytes);
@@ -138,7 +142,7 @@ impl Drop for BodyPermit {
     }
 }
 
-/// Refuses a batch that there is no place for.
+/// Discards the body of a batch that was not admitted, and returns the `overloaded` error.
 pub async fn reject(mut body: Body) -> ServiceError {
     discard(&mut body, limits::BATCH_BODY_BYTES, limits::REQUEST_READ.to_std()).await;
     let (total, per_namespace) = (limits::BATCHES, limits::BATCHES_PER_NAMESPACE);

@@ -1,7 +1,7 @@
-//! The one place that every request passes: who sends it, and whether he may.
+//! Middleware that authenticates, authorizes and rate-limits every request.
 //!
-//! [`ROUTES`] says what each route takes. One that is not in it is let through to nobody, and a test holds the table to the OpenAPI
-//! document. `docs/reference/access.md` is made from it.
+//! [`ROUTES`] lists what each route requires. A route that is missing from it is never served. Tests check the table
+//! against the OpenAPI document, and generate the route table of the access reference from it.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,21 +23,21 @@ use super::{Api, csrf, forwarded, rate_limit};
 use crate::auth::{Credentials, Denial, Principal, hide_tokens};
 use crate::service::ServiceError;
 
-/// What a route takes.
+/// What a caller needs to use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
-    /// Nothing: it tells nothing of anybody's.
+    /// No credentials. The route reveals no tenant's data.
     Public,
-    /// A token, whatever it may do. Only what that concerns is told.
+    /// Any authenticated caller. The response is limited to what that caller may see.
     Authenticated,
-    /// A right in the namespace of the path; for what is the cluster's, in all.
+    /// A permission in the path's namespace, or in all namespaces for a cluster-wide route.
     Permission(Right),
 }
 
 use Requirement::{Authenticated, Public};
 use Right::{Access, Audit, Cluster, Namespaces, Observe, Operate, Read, Run, Work, Write};
 
-/// Every route, and what it takes.
+/// The method, path and requirement of every route.
 pub const ROUTES: &[(&str, &str, Requirement)] = &[
     ("GET", "/v1/namespaces", Authenticated),
     ("GET", "/v1/namespaces/{ns}", Requirement::Permission(Read)),
@@ -108,22 +108,22 @@ pub const ROUTES: &[(&str, &str, Requirement)] = &[
 
 const BATCH_ROUTE: &str = "/v1/namespaces/{ns}/tasks:batch";
 
-/// Where a request has come from.
+/// The peer address of the request's connection, stored as a request extension.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerIp(pub IpAddr);
 
-/// Between two looks at whether somebody may still read what he is being sent.
+/// How often a caller's permission is rechecked during a stream. A `GET` that takes this long is rechecked too.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// What is read of a body that is not wanted, and for how long: over HTTP/2, clients lose an answer that comes before they have sent
-/// all of it.
+/// How much of a rejected request's body is read, and for how long. HTTP/2 clients lose a response that arrives before
+/// they have finished sending.
 const DISCARD_BYTES: usize = 64 << 10;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lets a request through, with its sender, or answers that he may not.
+/// Passes a request to its handler with the caller's `Principal` attached, or rejects it.
 pub async fn authorize_request(State(api): State<Api>, request: Request, next: Next) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let route = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    // HEAD asks for what GET would answer.
+    // `HEAD` has the same requirement as `GET`.
     let method = if parts.method == http::Method::HEAD { "GET" } else { parts.method.as_str() }.to_owned();
     let matches_route = |entry: &&(&str, &str, Requirement)| entry.0 == method && Some(entry.1) == route.as_deref();
     let listed = ROUTES.iter().find(matches_route).map(|listed| listed.2);
@@ -146,7 +146,7 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         .get::<PeerIp>()
         .map(|PeerIp(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
     let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
-    // Strangers are not told what there is.
+    // Unlisted methods require authentication too, so that anonymous callers cannot probe for them.
     let requirement = listed.unwrap_or(Authenticated);
     if requirement != Public
         && let Some(token) = bearer(&parts.headers)
@@ -179,18 +179,19 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
         let message = format!("{} does not take {}", parts.uri.path(), parts.method);
         return ServiceError::new(Code::MethodNotAllowed, message).into_response();
     }
-    // One that says that it is too large is not waited for.
+    // Reject a body whose declared length is too large without waiting for all of it.
     let max_bytes = if route == BATCH_ROUTE { limits::BATCH_BODY_BYTES } else { limits::BODY_BYTES };
     if body.size_hint().lower() > max_bytes as u64 {
         discard_body(&parts, &mut body, max_bytes).await;
         return too_large(max_bytes).into_response();
     }
-    // Batches have room of their own.
+    // Batches have their own admission control.
     let permit =
         if route == BATCH_ROUTE { Ok(None) } else { api.bodies.admit(&caller_key(&api, &caller, source), &body) };
     let body = match permit {
         Ok(None) => body,
-        // Until it has been read: who waits for something else meanwhile keeps no others waiting.
+        // The permit lives only as long as the body, so a handler that then waits (a long poll) does not block other
+        // requests.
         Ok(Some(permit)) => Body::new(body.map_frame(move |frame| {
             let _permit = &permit;
             frame
@@ -205,10 +206,10 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
     let response = next.run(Request::from_parts(parts, body)).await;
     let error_code = response.extensions().get::<Code>().copied();
     if let Some(code @ (Code::Unauthenticated | Code::Forbidden)) = error_code {
-        // By the service, or by the leader.
+        // The service or the leader denied the request.
         info.record_denial(&api, &caller.to_string(), code);
     }
-    // A caller who has waited for an answer may have lost the right to it.
+    // The caller may have lost the permission during a long wait.
     if method == "GET"
         && api.service.clock.instant().saturating_duration_since(started) >= RECHECK_INTERVAL
         && let Err(rejection) = info.recheck(&api, &caller)
@@ -223,36 +224,37 @@ pub async fn authorize_request(State(api): State<Api>, request: Request, next: N
     response
 }
 
-/// Reads away the body of a request that is answered without it. Who waits to be asked for it has not sent it.
+/// Reads and drops the body of a rejected request. A client that sent `Expect` has not sent its body, so nothing is
+/// read.
 async fn discard_body(parts: &Parts, body: &mut Body, max_bytes: usize) {
     if !parts.headers.contains_key(EXPECT) {
         discard(body, max_bytes, DISCARD_TIMEOUT).await;
     }
 }
 
-/// What a request asks for.
+/// The parts of a request that authorization and the audit log need.
 struct RequestInfo {
     /// Method and route.
     action: String,
     requirement: Requirement,
     class: RequestClass,
     namespace: Option<String>,
-    /// What else the path names.
+    /// The path parameter other than the namespace, if any.
     resource: String,
     source: Option<IpAddr>,
-    /// What it says of itself.
+    /// The `Campanile-Reason` header.
     reason: Option<String>,
     request_id: Option<String>,
 }
 
 impl RequestInfo {
-    /// Who sends it, if he may. If not, that is written down.
+    /// Authenticates and authorizes the caller. Records a denial in the audit log.
     async fn admit(&self, api: &Api, parts: &Parts) -> Result<Principal, ServiceError> {
         let deny = |name: &str, error: ServiceError| {
             self.record_denial(api, name, error.0.code);
             error
         };
-        // A caller in this process has been let in already.
+        // An in-process caller is already authenticated.
         let local_caller = parts.extensions.get::<Principal>().cloned();
         let caller = match (local_caller, self.requirement) {
             (Some(principal), _) => principal,
@@ -265,17 +267,17 @@ impl RequestInfo {
                 identity.map_err(|(name, error)| deny(&name, error))?
             }
         };
-        // A caller who asks whether a node lives is told, however often he asks, and wherever.
+        // Public routes, such as health checks, skip the rate limits and the CSRF checks.
         if self.requirement == Public {
             return Ok(caller);
         }
         self.authorize(api, parts, caller.clone()).await.map_err(|error| deny(&caller.to_string(), error))
     }
 
-    /// The same, once it is known who it is.
+    /// Applies the CSRF checks, the rate limits and the permission check to an authenticated caller.
     async fn authorize(&self, api: &Api, parts: &Parts, caller: Principal) -> Result<Principal, ServiceError> {
         let auth_enabled = api.service.auth.is_enabled();
-        // A service that has these routes among its own knows its websites.
+        // In-process requests have no address. The embedding service does its own CSRF checks.
         match self.source {
             Some(_) if !auth_enabled => {
                 csrf::check_origin(parts).and_then(|()| csrf::check_host(parts, api.names.as_deref()))
@@ -283,9 +285,9 @@ impl RequestInfo {
             Some(_) if bearer(&parts.headers).is_none() => csrf::check_origin(parts),
             _ => Ok(()),
         }?;
-        // Who asks again and again for what he may not have is as fast as others.
+        // Rate-limit before the permission check, so that denied requests count too.
         check_caller_rate(api, &caller, self.source, self.class)?;
-        // One of his roles may have got the right a moment ago.
+        // One of the caller's roles may have just gained the permission, so reload the roles before denying.
         let caller = match self.check_permission(&caller) {
             Ok(()) => caller,
             Err(_) => api.service.auth.refresh_roles(caller, &api.service.replica).await?,
@@ -319,14 +321,14 @@ impl RequestInfo {
         api.service.auth.record_denial(Denial { actor, action, namespace, resource, code });
     }
 
-    /// Whether he may still do it who was let in for it.
+    /// Checks that an admitted caller still has the permission.
     fn recheck(&self, api: &Api, caller: &Principal) -> Result<(), Rejection> {
         let Requirement::Permission(right) = self.requirement else { return Ok(()) };
         let (view, now) = (api.service.view(), api.service.clock.now());
         api.service.auth.reauthorize(&view, now, caller, right, self.namespace.as_deref())
     }
 
-    /// Ends when he may not do it any more.
+    /// Completes when the caller loses the permission.
     async fn until_denied(self, api: Api, caller: Principal) {
         while self.recheck(&api, &caller).is_ok() {
             api.service.clock.sleep(RECHECK_INTERVAL).await;
@@ -334,13 +336,14 @@ impl RequestInfo {
     }
 }
 
-/// Whom a request is counted for. Of those who are not asked who they are, each address is one.
+/// Returns the key under which a request counts towards per-caller limits: the caller's name, or its address when
+/// authentication is off.
 fn caller_key(api: &Api, caller: &Principal, source: Option<IpAddr>) -> String {
     let address = source.filter(|_| !api.service.auth.is_enabled()).map(|source| source.to_string());
     address.unwrap_or_else(|| caller.actor().name.clone())
 }
 
-/// Refuses what comes too fast from somebody.
+/// Enforces the per-caller rate limit. The cluster's own requests are exempt.
 fn check_caller_rate(
     api: &Api,
     caller: &Principal,
@@ -353,7 +356,7 @@ fn check_caller_rate(
     api.rate_limiter.check_caller(&caller_key(api, caller, source), class, api.service.clock.instant())
 }
 
-/// The same for a namespace.
+/// Enforces this node's share of the namespace's request quota.
 fn check_namespace_rate(api: &Api, namespace: Option<&str>, class: RequestClass) -> Result<(), ServiceError> {
     let Some(name) = namespace else { return Ok(()) };
     let view = api.service.view();
@@ -365,8 +368,8 @@ fn check_namespace_rate(api: &Api, namespace: Option<&str>, class: RequestClass)
 const REASON: &str = "campanile-reason";
 const REQUEST_ID: &str = "x-request-id";
 
-/// RFC 6750, section 2.1. The scheme's name may be written in any case. Two headers are no token at all: whatever stands in between may
-/// have looked at the other one.
+/// Returns the bearer token (RFC 6750, section 2.1). The scheme is case-insensitive. Two `Authorization` headers give
+/// an empty, invalid token, because a proxy may have checked the other one.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut all = headers.get_all(AUTHORIZATION).iter();
     let (scheme, token) = all.next()?.to_str().ok()?.split_once(' ')?;
@@ -376,13 +379,14 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// What a header says in whatever language, as far as it is written down.
+/// Returns a header as text for the audit log: decoded as UTF-8, with tokens redacted, control characters replaced and
+/// the length capped.
 fn audit_header(headers: &HeaderMap, name: &str) -> Option<String> {
     let text = hide_tokens(&String::from_utf8_lossy(headers.get(name)?.as_bytes())).replace(char::is_control, " ");
     Some(text[..text.floor_char_boundary(limits::REASON_BYTES)].to_owned()).filter(|text| !text.is_empty())
 }
 
-/// Who a request is from, as [`authorize_request`] has found out.
+/// Extracts the caller that [`authorize_request`] attached to the request.
 impl<S: Send + Sync> FromRequestParts<S> for Principal {
     type Rejection = ServiceError;
 
@@ -444,7 +448,7 @@ mod tests {
         assert_eq!(listed, documented);
     }
 
-    /// `docs/reference/access.md` has the same table. UPDATE_DOCS=1 writes it.
+    /// Checks the route table in the access reference. `UPDATE_DOCS=1` regenerates it.
     #[test]
     fn the_access_reference_matches_the_route_table() {
         let mut table = String::from("| Route | Takes |");

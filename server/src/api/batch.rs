@@ -1,5 +1,5 @@
-//! Many tasks in one request: NDJSON in, one answer a line out, in order. Each line stands for itself; a bad one
-//! refuses nobody else.
+//! Creates many tasks in one request. The request and the response are NDJSON, with one result per input line, in
+//! order. An invalid line never fails the other lines.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -21,14 +21,14 @@ use super::{Api, ServiceResult};
 use crate::definition::{self, PastInstants};
 use crate::service::{Principal, ServiceError};
 
-/// Tasks of one proposal, and about how many bytes of definitions.
+/// The most tasks in one proposal, and the approximate limit on the size of their definitions.
 const CHUNK_TASKS: usize = 500;
 const CHUNK_BYTES: usize = 1 << 20;
-/// About how long the answer to a line is.
+/// The approximate size of one line of the response.
 const RESULT_LINE_BYTES: usize = 256;
 const NDJSON: &str = "application/x-ndjson";
 
-/// A line on its way.
+/// One parsed line of the request.
 struct BatchItem {
     number: usize,
     bytes: usize,
@@ -38,7 +38,7 @@ struct BatchItem {
     put: Result<PutTask, Rejection>,
 }
 
-/// Creates tasks, one per line; lines with a name that is taken are refused.
+/// Creates one task per line. A line is rejected if its name is taken.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks:batch", tag = "tasks", operation_id = "create_batch",
     request_body(content = String, content_type = "application/x-ndjson", description = "One definition a line, with an optional name"),
     params(("ns" = String, Path, description = "Namespace"),
@@ -64,7 +64,7 @@ pub async fn post(
     for put in items.iter_mut().filter_map(|item| item.put.as_mut().ok()) {
         put.spec.carried.clone_from(&context);
     }
-    // Committed side by side: they share entries and fsyncs.
+    // Commit the chunks concurrently, so that they share log entries and fsyncs.
     let chunks = chunks(items).into_iter().map(|chunk| commit(&api, &caller, chunk));
     let results: Vec<(usize, Result<TaskWritten, Rejection>)> = join_all(chunks).await.into_iter().flatten().collect();
     if let Some(rejection) = common_server_error(&results) {
@@ -74,7 +74,7 @@ pub async fn post(
     let forbidden = results.iter().filter_map(|(_, result)| Some(result.as_ref().err()?.code)).find(is_forbidden);
     let text = api.batches.compute(move || encode_results(results)).await?;
     let mut response = text.map_err(encoding_error)?.into_response();
-    // As of a request that is refused as a whole.
+    // Lets the auth layer audit the denial, as it does when a whole request is denied.
     if let Some(code) = forbidden {
         response.extensions_mut().insert(code);
     }
@@ -95,8 +95,8 @@ fn encoding_error(error: serde_json::Error) -> ServiceError {
     ServiceError::new(Code::Internal, format!("an answer cannot be written: {error}"))
 }
 
-/// Why the cluster took none of the lines, if that is the same for all: then it is the answer to the request, so that
-/// a client that looks at the status alone waits before it sends the batch again.
+/// Returns the server error with which every line failed, if all have the same code. That error then becomes the
+/// response, so that a client that only checks the status backs off before it retries.
 fn common_server_error(results: &[(usize, Result<TaskWritten, Rejection>)]) -> Option<&Rejection> {
     let (_, first) = results.first()?;
     let first = first.as_ref().err().filter(|rejection| problem::status(rejection.code).is_server_error())?;
@@ -117,7 +117,7 @@ fn result_line(line: usize, result: Result<TaskWritten, Rejection>) -> BatchLine
     }
 }
 
-/// Cuts lines into proposals. One line is always one, however large.
+/// Splits the items into one chunk per proposal. An oversized item gets a chunk of its own.
 fn chunks(items: Vec<BatchItem>) -> Vec<Vec<BatchItem>> {
     let mut chunks: Vec<Vec<BatchItem>> = Vec::new();
     let mut bytes = 0;
@@ -144,7 +144,7 @@ fn parse_batch(bytes: &Bytes, ns: &str, key: Option<&str>, now: Timestamp) -> Se
             let message = format!("the batch has more than {} tasks", limits::BATCH_TASKS);
             return Err(ServiceError::new(Code::LimitExceeded, message));
         }
-        // No header has a line's end in it, so that no other request has such a key.
+        // A header cannot contain a newline, so these keys cannot collide with the key of a single request.
         let line_idempotency = |key: &str| Idempotency {
             key: format!("{key}\n{}", position + 1),
             fingerprint: fingerprint(&[b"create", ns.as_bytes(), text]),
@@ -179,7 +179,7 @@ fn parse_item(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempote
         },
         Ok(definition) => {
             task.name = definition.name.unwrap_or_default();
-            // Lines create.
+            // A batch only creates tasks; it never updates them.
             let (begins, decided_until) = (definition.initial_status, definition.decided_until);
             let past = PastInstants::of(&definition.spec, now);
             let put = PutTask {
@@ -195,7 +195,7 @@ fn parse_item(number: usize, text: &[u8], ns: &str, idempotency: Option<Idempote
     }
 }
 
-/// What became of each line, under its number.
+/// Proposes one chunk, and returns each line's number with its result.
 async fn commit(api: &Api, caller: &Principal, items: Vec<BatchItem>) -> Vec<(usize, Result<TaskWritten, Rejection>)> {
     let mut puts = Vec::with_capacity(items.len());
     let mut rest = Vec::with_capacity(items.len());
@@ -209,7 +209,7 @@ async fn commit(api: &Api, caller: &Principal, items: Vec<BatchItem>) -> Vec<(us
         api.service.selector_warnings(namespace, &specs).await.into_iter()
     };
     let replies = if puts.is_empty() { Ok(Vec::new()) } else { api.service.create_tasks(caller, puts).await };
-    // What went wrong with all of them went wrong with each.
+    // If the whole proposal failed, each of its items fails with that error.
     let (mut replies, failed) = match replies {
         Ok(replies) => (replies.into_iter(), None),
         Err(error) => (Vec::new().into_iter(), Some(error.0)),

@@ -1,4 +1,4 @@
-//! What a worker says of its runs, a line for each. If one cannot be read, the others count all the same.
+//! Parses heartbeat and completion requests item by item, so that one invalid item does not fail the others.
 
 use axum::body::Body;
 use campanile_model::json::{MAX_DEPTH, Text, check};
@@ -10,10 +10,10 @@ use super::extract::{body, read_json};
 use crate::json_errors::{invalid_body, invalid_json};
 use crate::service::{ServiceResult, check_count};
 
-/// A line stands so deep in its request: in a list, of the body.
+/// The nesting depth around an item: the body object and its `runs` array.
 const OUTER_DEPTH: usize = 2;
 
-/// A beat, or completions.
+/// The body of a heartbeat or completion request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkerReport<T> {
@@ -21,14 +21,15 @@ pub struct WorkerReport<T> {
     pub runs: Vec<T>,
 }
 
-/// A line that cannot be read, and whose run it is, as far as it says so.
+/// An item that could not be parsed, with its run and fencing token if those are readable.
 pub struct InvalidItem {
     pub run: Option<RunId>,
     pub token: Option<Token>,
     pub error: Rejection,
 }
 
-/// Reads a request of at most so many lines.
+/// Reads a worker's request, and returns each item or its parse error. `max_items` bounds the item-by-item fallback;
+/// the service checks the count of a fully valid request.
 pub async fn read_report<T: DeserializeOwned>(
     request: Body,
     max_items: usize,
@@ -40,7 +41,7 @@ pub async fn read_report<T: DeserializeOwned>(
         }
         Err(error) => error,
     };
-    // serde takes an array for an object, too.
+    // serde would also accept an array in place of the object.
     let is_object = bytes.trim_ascii().starts_with(b"{");
     match serde_json::from_slice::<WorkerReport<Text<'_>>>(&bytes) {
         Ok(WorkerReport { worker, runs }) if is_object => {

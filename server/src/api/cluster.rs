@@ -1,4 +1,4 @@
-//! The cluster itself: status, members, leadership, digest.
+//! Handlers for cluster status, membership, leadership transfer and the state digest.
 
 use axum::Json;
 use axum::body::Body;
@@ -10,13 +10,13 @@ use super::extract::{Empty, NoBody, Params, Segments, json};
 use super::{Api, ServiceResult};
 use crate::service::{Principal, ServiceError};
 
-/// The cluster as this node sees it; answered without a leader too.
+/// Returns this node's view of the cluster. Works without a leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", operation_id = "get_cluster", responses((status = 200, body = ClusterView)))]
 pub async fn status(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<ClusterView>> {
     api.service.cluster().map(Json)
 }
 
-/// Takes a node in: it receives the log as a learner, and then votes, unless it is not to.
+/// Adds a node. It receives the log as a learner and then becomes a voter, unless the request keeps it a learner.
 #[utoipa::path(post, path = "/v1/cluster/nodes", tag = "cluster", operation_id = "add_node", request_body = AddNode,
     responses((status = 200, body = ClusterView)))]
 pub async fn add(
@@ -43,7 +43,7 @@ pub async fn remove(
     api.service.remove_node(&caller, node).await.map(Json)
 }
 
-/// Hands leadership to another voter.
+/// Transfers leadership to another voter.
 #[utoipa::path(post, path = "/v1/cluster/leader", tag = "cluster", operation_id = "transfer_leader", request_body = TransferLeader,
     responses((status = 200, body = ClusterView)))]
 pub async fn transfer(
@@ -56,7 +56,8 @@ pub async fn transfer(
     api.service.transfer_leader(&caller, transfer.to).await.map(Json)
 }
 
-/// Digest of this node's replicated state at an applied index: equal on every node at an equal index.
+/// Returns a digest of this node's replicated state, with its applied index. All nodes have the same digest at the same
+/// index.
 #[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_digest", responses((status = 200, body = DigestView)))]
 pub async fn digest(State(api): State<Api>, Params(Empty {}): Params<Empty>) -> ServiceResult<Json<DigestView>> {
     api.service.digest().await.map(Json)

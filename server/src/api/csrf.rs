@@ -1,5 +1,8 @@
-//! What a website has a browser send: it comes from the right machine, or with the right certificate, and the browser's user knows
-//! nothing of it. A token is nothing that a browser sends by itself.
+//! Checks of `Origin` and `Host` against cross-site request forgery and DNS rebinding.
+//!
+//! A website can make a browser send a request, from a trusted machine or with a trusted client certificate, without
+//! its user's knowledge. Requests authenticated by a bearer token need no check, because a browser never adds one by
+//! itself.
 
 use std::net::IpAddr;
 
@@ -10,7 +13,7 @@ use http::uri::Authority;
 
 use crate::service::ServiceError;
 
-/// Refuses what a website of another origin has sent (RFC 6454).
+/// Rejects a cross-origin request (RFC 6454).
 pub fn check_origin(parts: &Parts) -> Result<(), ServiceError> {
     match header_text(parts, ORIGIN) {
         Some(origin) if origin.rsplit("://").next() != request_authority(parts) => {
@@ -22,8 +25,11 @@ pub fn check_origin(parts: &Parts) -> Result<(), ServiceError> {
     }
 }
 
-/// Refuses what was sent to a name that is not this node's: the owner of a name can have it stand for any machine. `names` are its
-/// own, as `host:port`, where it matters: a node on loopback is there for this machine alone.
+/// Rejects a request whose host is not an IP address, `localhost` or one of `names`, because the owner of any other
+/// name can point it at this machine (DNS rebinding).
+///
+/// `names` holds the node's own names as `host:port`. Only a node that listens on loopback has them, because it is
+/// meant for this machine alone. `None` skips the check.
 pub fn check_host(parts: &Parts, names: Option<&[String]>) -> Result<(), ServiceError> {
     let Some((requested, names)) = request_authority(parts).zip(names) else { return Ok(()) };
     let authority = requested.parse::<Authority>();
@@ -42,7 +48,7 @@ pub fn check_host(parts: &Parts, names: Option<&[String]>) -> Result<(), Service
     Err(ServiceError::new(Code::Forbidden, message))
 }
 
-/// Whom the request is for. Every browser says that.
+/// Returns the authority that the request was sent to. Browsers always send it.
 fn request_authority(parts: &Parts) -> Option<&str> {
     parts.uri.authority().map(Authority::as_str).or_else(|| header_text(parts, HOST))
 }

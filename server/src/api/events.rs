@@ -1,4 +1,4 @@
-//! Events of runs: a page of them, or a stream that goes on (Server-Sent Events, WHATWG HTML 9.2).
+//! Serves run events, as a page or as a stream of Server-Sent Events (WHATWG HTML 9.2).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,28 +21,28 @@ use super::extract::{Params, Segments};
 use super::{Api, ServiceResult};
 use crate::service::{EventQuery, Principal, ServiceError};
 
-/// A stream says that it lives so often, if there is nothing else to say.
+/// How often an idle stream sends a keep-alive.
 const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
-/// A stream waits so long between two looks for each that follows. What happens meanwhile is told together: if every
-/// entry of the log had hundreds look for themselves, other requests would wait for seconds.
+/// A stream pauses this long per subscriber between polls, and sends the events of that time together. If hundreds of
+/// streams polled after every log entry, other requests would wait for seconds.
 const PAUSE_PER_SUBSCRIBER: Duration = Duration::from_millis(1);
 
-/// Nobody has more than so many times the places that he leaves to others: three quarters, where he is the only one.
+/// A caller's slots are capped at this multiple of the free slots. A lone caller thus gets three quarters of them.
 const FREE_SLOTS_MULTIPLE: usize = 3;
 
-/// Places for those who follow a stream, and how many each of them has. Clones are the same.
+/// The slots for streams and long polls, counted per caller. Clones share the slots.
 #[derive(Clone, Default)]
 pub struct Subscribers(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// Somebody's, for as long as it is held.
+/// One subscriber's slot. Dropping it frees the slot.
 pub struct SubscriberSlot {
     subscribers: Subscribers,
     caller: String,
 }
 
 impl Subscribers {
-    /// Without a name for the one who asks, it may be anybody: he may have all.
+    /// Acquires a slot for the named caller. Unnamed callers cannot be told apart, so together they may use every slot.
     pub fn acquire(&self, caller: Option<&str>) -> ServiceResult<SubscriberSlot> {
         let (mut counts, name) = (self.counts(), caller.unwrap_or_default());
         let free = knob!(EventStreams, limits::EVENT_STREAMS).saturating_sub(counts.values().sum());
@@ -56,7 +56,7 @@ impl Subscribers {
         Ok(SubscriberSlot { subscribers: self.clone(), caller: name.to_owned() })
     }
 
-    /// The same for a caller, if he was asked who he is.
+    /// Acquires a slot for a principal. The per-caller cap applies only when authentication is on.
     pub fn admit(&self, api: &Api, caller: &Principal) -> ServiceResult<SubscriberSlot> {
         self.acquire(api.service.auth.is_enabled().then_some(&*caller.actor().name))
     }
@@ -67,7 +67,7 @@ impl Subscribers {
 }
 
 impl SubscriberSlot {
-    /// How long it waits between two looks.
+    /// Returns how long the stream pauses between polls.
     fn pause(&self) -> Duration {
         let subscribers: usize = self.subscribers.counts().values().sum();
         PAUSE_PER_SUBSCRIBER * subscribers as u32
@@ -94,7 +94,7 @@ pub struct EventParams {
     wait: Millis,
 }
 
-/// What happens to runs: the next page, or with `Accept: text/event-stream` all of it, one after the other.
+/// Returns the next page of run events, or streams them with `Accept: text/event-stream`.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/events", tag = "runs", operation_id = "run_events",
     params(("ns" = String, Path, description = "Namespace"),
         ("after" = Option<String>, Query, description = "Those after this event, or this log index; by default from now on. `Last-Event-ID` does the same"),
@@ -116,7 +116,7 @@ pub async fn follow(
         return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
     }
     let after = match headers.get("last-event-id").and_then(|id| id.to_str().ok()) {
-        // A browser that connects again says so, and does not change the address.
+        // A reconnecting browser repeats the original URL, so the header takes precedence.
         Some(id) => Some(
             id.parse().map_err(|error| ServiceError::field(Code::InvalidField, "Last-Event-ID", format!("{error}")))?,
         ),
@@ -127,12 +127,12 @@ pub async fn follow(
     if !wants_stream && wait == Millis(0) {
         return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
     }
-    // Those who wait look at whatever happens, as those do who follow a stream.
+    // A long poll wakes on every event, as a stream does, so it needs a slot too.
     let slot = api.subscribers.admit(&api, &caller)?;
     if !wants_stream {
         return Ok(Json(api.service.run_events(&query, wait).await?).into_response());
     }
-    // What cannot be followed is refused at once, and not in the stream.
+    // Read the first page now, so that an invalid query gets an error response instead of a broken stream.
     let first = api.service.run_events(&query, Millis(0)).await?;
     let subscription = Subscription { api, query, first_chunk: Some(encode_page(&first)), slot };
     let subscription =
@@ -140,7 +140,7 @@ pub async fn follow(
     Ok(event_stream(Body::from_stream(stream::unfold(subscription, Subscription::next_chunk))))
 }
 
-/// A response of Server-Sent Events that caches and proxies pass on at once.
+/// Builds a Server-Sent Events response that caches and proxies do not buffer.
 pub(super) fn event_stream(body: Body) -> Response {
     let headers = [
         (CONTENT_TYPE, "text/event-stream"),
@@ -151,7 +151,7 @@ pub(super) fn event_stream(body: Body) -> Response {
     (headers, body).into_response()
 }
 
-/// A stream that goes on until the client leaves or the node stops.
+/// The state of an event stream, which lasts until the client disconnects or the node stops.
 struct Subscription {
     api: Api,
     query: EventQuery,
@@ -168,14 +168,14 @@ impl Subscription {
         if self.api.service.events.is_closed() {
             return None;
         }
-        // Who fell so far behind connects again, and is told.
+        // An error ends the stream. A client that fell too far behind reconnects and then gets the error.
         let page = self.api.service.run_events(&self.query, KEEP_ALIVE).await.ok()?;
         self.query.after = Some(page.next);
         Some((Ok(encode_page(&page)), self))
     }
 }
 
-/// Events as they stand in a stream. Without any, a comment says how far it has come.
+/// Encodes a page as Server-Sent Events. An empty page becomes a comment and the current position.
 fn encode_page(page: &RunEventPage) -> String {
     if page.items.is_empty() {
         return format!(": nothing until {}\nid: {}\n\n", page.next, page.next);

@@ -1,5 +1,5 @@
-//! Taking requests apart: bodies within their bounds and time, query parameters, headers, page tokens. Whatever does
-//! not fit is answered as a problem.
+//! Extracts bodies, query parameters, headers and page tokens from requests. Bodies are bounded in size and time.
+//! Invalid input becomes a problem response.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use crate::json_errors::{humanize, invalid_body, invalid_json};
 use crate::service::{Consistency, ServiceError};
 
-/// Reads a body of at most `max` bytes, as long as it is sent fast enough.
+/// Reads a body of at most `max` bytes, within the request read timeout.
 pub async fn body(body: Body, max: usize) -> Result<Bytes, ServiceError> {
     let read = seam::timeout(limits::REQUEST_READ.to_std(), Limited::new(body, max).collect()).await;
     match read {
@@ -39,7 +39,8 @@ pub fn too_large(max: usize) -> ServiceError {
     ServiceError::new(Code::BodyTooLarge, format!("the body is larger than {max} bytes"))
 }
 
-/// Lets a client send what it has begun to send, so that it reads its answer: at most so many bytes, and so long.
+/// Reads and drops up to `remaining` bytes of a body, for at most `timeout`, so that the client can finish sending and
+/// then read the response.
 pub async fn discard(body: &mut Body, mut remaining: usize, timeout: Duration) {
     let reading = async {
         while let Some(Ok(frame)) = body.frame().await {
@@ -50,16 +51,16 @@ pub async fn discard(body: &mut Body, mut remaining: usize, timeout: Duration) {
             }
         }
     };
-    // One that sends more, or too slowly, loses its connection.
+    // A client that sends more, or too slowly, loses its connection.
     let _ = seam::timeout(timeout, reading).await;
 }
 
-/// A JSON object of at most [`limits::BODY_BYTES`]. What only the cluster says (`read_only`) may be in it, and is ignored.
+/// Reads a JSON object of at most [`limits::BODY_BYTES`], ignoring the fields named in `read_only`.
 pub async fn json<T: DeserializeOwned>(request: Body, read_only: &[&str]) -> Result<T, ServiceError> {
     read_json(&body(request, limits::BODY_BYTES).await?, read_only)
 }
 
-/// The same of a body that is there.
+/// Parses a JSON object from a body that is already in memory, ignoring the fields named in `read_only`.
 pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Result<T, ServiceError> {
     let Some(mut fields) = check(bytes, MAX_DEPTH).map_err(|error| ServiceError(invalid_json(error)))?.fields() else {
         return Err(ServiceError::new(Code::InvalidField, "the body is a JSON object"));
@@ -68,7 +69,7 @@ pub fn read_json<T: DeserializeOwned>(bytes: &[u8], read_only: &[&str]) -> Resul
     serde_path_to_error::deserialize(object(fields)).map_err(|error| ServiceError(invalid_body(error)))
 }
 
-/// The body of a request that says everything in its path and query: none, or `{}`.
+/// Extractor for requests that take no body. It accepts an empty body or `{}`.
 pub struct NoBody;
 
 impl<S: Send + Sync> FromRequest<S> for NoBody {
@@ -83,7 +84,7 @@ impl<S: Send + Sync> FromRequest<S> for NoBody {
     }
 }
 
-/// Query parameters; unknown ones are refused, so that a misspelt filter is not silently no filter.
+/// Extractor for query parameters. Unknown ones are rejected, so that a misspelt filter is not silently ignored.
 pub struct Params<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
@@ -110,7 +111,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
                 "provided string was not `true` or `false`" => "not true or false",
                 reason => reason.strip_suffix(", there are no fields").unwrap_or(reason),
             };
-            // An offset is written with one, and read as a blank.
+            // An unescaped `+` in a UTC offset is decoded as a space.
             let has_plus = reason.contains("RFC 3339") && parts.uri.query().is_some_and(|query| query.contains('+'));
             let hint = if has_plus { "; in a URL, + is written %2B" } else { "" };
             let rejection = Rejection::new(code, format!("in the query: {reason}{hint}"));
@@ -123,12 +124,12 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
     }
 }
 
-/// Whether a query is UTF-8 when it is decoded. A decoder puts something else in the place of what is not.
+/// Returns whether the query is valid UTF-8 after percent-decoding. The decoder would silently replace invalid bytes.
 fn decodes_to_utf8(query: &str) -> bool {
     let mut parts = query.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        // What is no code stands for itself.
+        // Text that is not a valid escape is taken literally.
         match part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok()) {
             Some(byte) => {
                 bytes.push(byte);
@@ -140,7 +141,7 @@ fn decodes_to_utf8(query: &str) -> bool {
     std::str::from_utf8(&bytes).is_ok()
 }
 
-/// The query of a request that takes no parameters, and what may be in its body.
+/// An empty object: the query of a request without parameters, or the body of a request that takes none.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Empty {}
@@ -152,7 +153,7 @@ pub struct ReadParams {
     pub consistency: Consistency,
 }
 
-/// Path segments.
+/// Extractor for path parameters.
 pub struct Segments<T>(pub T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
@@ -166,6 +167,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segment
     }
 }
 
+/// The path parameters of a named resource in a namespace: a task, queue, worker or secret.
 #[derive(Deserialize)]
 pub struct ResourcePath {
     ns: String,
@@ -177,14 +179,14 @@ impl ResourcePath {
         TaskName { namespace: self.ns, name: self.name }
     }
 
-    /// Namespace and name of whatever is named.
+    /// Returns the namespace and the name.
     pub fn parts(self) -> (String, String) {
         (self.ns, self.name)
     }
 }
 
-/// `If-Match` and `If-None-Match` of a `PUT`.
-/// `if_version` is what [`if_match`] returned.
+/// Derives the mode of a `PUT` from `If-Match` and `If-None-Match`. `if_version` is the version chosen from the result
+/// of [`if_match`].
 pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode, ServiceError> {
     match (headers.get(IF_MATCH), headers.get(IF_NONE_MATCH)) {
         (None, None) => Ok(PutMode::Upsert),
@@ -198,8 +200,8 @@ pub fn put_mode(headers: &HeaderMap, if_version: Option<u32>) -> Result<PutMode,
     }
 }
 
-/// The versions that `If-Match` allows, as `"3"`, `W/"3"` (proxies that compress weaken an ETag) or a bare 3. Empty
-/// without the header, or for `*`.
+/// Returns the versions that `If-Match` allows, written as `"3"`, `W/"3"` (compressing proxies weaken ETags) or a bare
+/// 3. The list is empty if the header is absent or `*`.
 pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
     let lines: Vec<_> = headers.get_all(IF_MATCH).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
     let list = lines.join(",");
@@ -210,7 +212,7 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
         tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')).unwrap_or(tag).parse().ok()
     };
-    // An empty item is allowed, and the tag of something else never matches (RFC 9110, sections 5.6.1 and 13.1.1).
+    // Skip empty items, which are allowed, and foreign tags, which never match (RFC 9110, sections 5.6.1 and 13.1.1).
     let versions: Vec<u32> = list.split(',').map(str::trim).filter_map(version).collect();
     if versions.is_empty() {
         return Err(ServiceError::field(
@@ -222,7 +224,8 @@ pub fn if_match(headers: &HeaderMap) -> Result<Vec<u32>, ServiceError> {
     Ok(versions)
 }
 
-/// Refuses a condition that the request does not look at. A handler that passed it over would do what was not asked for.
+/// Rejects conditional headers that the handler does not evaluate. Ignoring one would make a conditional write
+/// unconditional.
 pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(), ServiceError> {
     match conditions.iter().find(|name| headers.contains_key(**name)) {
         Some(name) => Err(ServiceError::field(Code::InvalidField, *name, "this request depends on no such condition")),
@@ -230,7 +233,7 @@ pub fn reject_conditions(headers: &HeaderMap, conditions: &[&str]) -> Result<(),
     }
 }
 
-/// The `Idempotency-Key`, with a hash of what it stands for.
+/// Returns the `Idempotency-Key`, if any, with a fingerprint of the request.
 pub fn idempotency(headers: &HeaderMap, request: &[&[u8]]) -> Result<Option<Idempotency>, ServiceError> {
     let key = idempotency_key(headers)?;
     Ok(key.map(|key| Idempotency { key, fingerprint: fingerprint(request) }))
@@ -251,7 +254,7 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ServiceErr
     Ok(Some(key.to_owned()))
 }
 
-/// Of everything that a request asks for.
+/// Hashes the parts of a request, to detect an idempotency key that is reused for another request.
 pub fn fingerprint(request: &[&[u8]]) -> u128 {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     for part in request {
@@ -261,8 +264,8 @@ pub fn fingerprint(request: &[&[u8]]) -> u128 {
     hash.digest128()
 }
 
-/// The trace that a request belongs to. One that is not well formed is as none (W3C Trace Context, 3.2).
-/// From level 16 on its `tracestate` follows, after a space.
+/// Returns the request's `traceparent`. A malformed one counts as absent (W3C Trace Context, 3.2). From feature level
+/// 16 on, the `tracestate` is appended after a space.
 pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     let mut all = headers.get_all("traceparent").iter();
     let (Some(parent), None) = (all.next(), all.next()) else { return None };
@@ -275,7 +278,7 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     if !(is_hex(version, 2) && version != "ff" && is_id(trace_id, 32) && is_id(parent_id, 16) && is_hex(flags, 2)) {
         return None;
     }
-    // Whole entries are dropped from the end of a list that is too long.
+    // If the list is too long, drop whole entries from its end.
     let entries =
         headers.get_all("tracestate").iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
     let mut trace = parent.to_owned();
@@ -288,7 +291,7 @@ pub fn trace(headers: &HeaderMap, level: Level) -> Option<String> {
     Some(trace)
 }
 
-/// Items on a page: what the client asks for, within the limit.
+/// Validates the requested page size, or returns the default.
 pub fn page_size(limit: Option<usize>) -> Result<usize, ServiceError> {
     match limit {
         None => Ok(knob!(PageItems, limits::PAGE_ITEMS_DEFAULT)),
@@ -301,14 +304,14 @@ pub fn page_size(limit: Option<usize>) -> Result<usize, ServiceError> {
     }
 }
 
-/// An opaque page token: where the list goes on, tied to the list and filters it came from.
+/// Encodes a position as an opaque page token. Its checksum ties it to `list`, which names the list and its filters.
 pub fn page_token(list: &str, position: &[u8]) -> String {
     let mut bytes = checksum(list, position).to_be_bytes().to_vec();
     bytes.extend_from_slice(position);
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The position in a token that was made for the same list and filters.
+/// Decodes the position in a page token. Fails if the token was issued for another list or other filters.
 pub fn page_position(list: &str, token: Option<&str>) -> Result<Option<Vec<u8>>, ServiceError> {
     let Some(token) = token else { return Ok(None) };
     let position = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| {

@@ -1,12 +1,12 @@
-//! The address of a client behind reverse proxies.
+//! Finds the address of a client behind reverse proxies.
 
 use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderMap;
 use ipnet::IpNet;
 
-/// The last address on a request's way that is not a trusted proxy. Each proxy appends its peer to `X-Forwarded-For`, so
-/// whatever stands before that address may be forged.
+/// Returns the last address on the request's route that is not a trusted proxy. Each proxy appends its peer to
+/// `X-Forwarded-For`, so any earlier address may be forged.
 pub fn client(peer: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpAddr {
     let lines = headers.get_all("x-forwarded-for").iter().map(|line| line.to_str().unwrap_or_default());
     let mut hops = lines.flat_map(|line| line.split(',')).rev().map_while(address);

@@ -1,4 +1,4 @@
-//! What commands print: a page of it, or a stream that goes on (Server-Sent Events).
+//! Serves the output of commands, as a page or as a stream of Server-Sent Events.
 
 use std::convert::Infallible;
 
@@ -19,7 +19,7 @@ use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 
-/// How long a part of a stream waits for something new.
+/// How long a stream waits for new output before it sends a keep-alive.
 const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 #[derive(Deserialize)]
@@ -32,7 +32,7 @@ pub struct LogParams {
     wait: Millis,
 }
 
-/// What a command has printed, or with `Accept: text/event-stream` all that it does until it has ended.
+/// Returns the output of a run's command. With `Accept: text/event-stream`, streams it until the command ends.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/logs", tag = "runs", operation_id = "run_logs",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("attempt" = Option<u32>, Query, description = "Which attempt, from 1; the latest by default"),
@@ -61,19 +61,20 @@ pub async fn read(
     Ok(event_stream(Body::from_stream(stream::unfold(subscription, LogSubscription::next_chunk))))
 }
 
-/// What a client has that was cut off and follows on: the attempt and the line in the id of the last event that it got.
+/// Parses `Last-Event-ID` into the attempt and line number that a reconnecting client received last.
 fn resume_position(headers: &HeaderMap) -> Option<(u32, u64)> {
     let (attempt, line) = headers.get("last-event-id")?.to_str().ok()?.split_once('-')?;
     Some((attempt.parse().ok()?, line.parse().ok()?))
 }
 
-/// A stream that goes on until the command has ended, or the client leaves.
+/// The state of an output stream, which lasts until the command ends, the client disconnects or the node stops.
 struct LogSubscription {
     api: Api,
     namespace: String,
     run: RunId,
     attempt: u32,
     first_page: Option<RunLog>,
+    /// The next line to read, or `u64::MAX` once the command has ended.
     next: u64,
     _slot: SubscriberSlot,
 }
@@ -84,7 +85,7 @@ impl LogSubscription {
             Some(log) => log,
             None if self.next == u64::MAX || self.api.service.events.is_closed() => return None,
             None => {
-                // If it is gone, a client that wants to know why asks again.
+                // An error ends the stream. The client gets the error when it reconnects.
                 self.api
                     .service
                     .run_log(&self.namespace, self.run, Some(self.attempt), self.next, KEEP_ALIVE)

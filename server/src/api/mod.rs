@@ -1,7 +1,7 @@
-//! The HTTP face of a node. Every node answers everything: writes are forwarded to the leader, reads wait until this
-//! node has applied what was acknowledged before them.
+//! The HTTP API. Every node serves every route: writes are forwarded to the leader, and reads wait until this node has
+//! applied all writes acknowledged before them.
 //!
-//! A handler takes a request apart, asks the [`Service`], and puts the answer together.
+//! A handler only parses the request, calls the [`Service`] and builds the response.
 
 mod access;
 mod admission;
@@ -43,7 +43,7 @@ pub use admission::{BatchLimiter, BodyBudget};
 pub use events::Subscribers;
 pub use rate_limit::RateLimiter;
 
-/// What the handlers work with.
+/// The state that all handlers share.
 #[derive(Clone)]
 pub struct Api(Arc<ApiState>);
 
@@ -55,9 +55,9 @@ pub struct ApiState {
     pub bodies: BodyBudget,
     pub subscribers: Subscribers,
     pub rate_limiter: RateLimiter,
-    /// The reverse proxies whose `X-Forwarded-For` is believed.
+    /// The reverse proxies whose `X-Forwarded-For` is trusted.
     pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// What it is called, each with a port; nothing where it answers to any name.
+    /// The node's own names as `host:port`, for the `Host` check. `None` accepts any name.
     pub names: Option<Vec<String>>,
     /// Set once the node is draining.
     pub draining: Arc<AtomicBool>,
@@ -71,7 +71,7 @@ impl std::ops::Deref for Api {
     }
 }
 
-/// All routes of a node.
+/// Builds the router with all routes and middleware.
 pub fn router(state: ApiState) -> Router {
     let api = Api(Arc::new(state));
     Router::new()
@@ -136,17 +136,19 @@ pub fn router(state: ApiState) -> Router {
         .with_state(api)
 }
 
-/// A load balancer that asks whether a node is ready has little time.
+/// How long `/readyz` waits for the read barrier. Load balancers have short timeouts.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
-/// No time is to be spent on a leader that has fallen silent; but one that was elected just now has yet to be heard.
+/// The shorter wait when the leader is not responding. It is not zero, because a newly elected leader may not have made
+/// contact yet.
 const READY_TIMEOUT_SILENT_LEADER: Duration = Duration::from_millis(200);
 
-/// The process answers.
+/// Reports that the process is alive.
 async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// The node can take writes: there is a leader, and what it has committed is applied here. And the cluster counts on it.
+/// Reports whether the node can take writes: there is a leader, its committed entries are applied here, and the log
+/// lists this node as up.
 async fn readyz(State(api): State<Api>) -> Response {
     if api.draining.load(Ordering::Relaxed) {
         return ServiceError::new(Code::ShuttingDown, "this node is shutting down").into_response();
@@ -171,7 +173,7 @@ async fn readyz(State(api): State<Api>) -> Response {
             if time_ahead(&status, time, api.service.clock.now()) <= TIME_AHEAD_TOLERANCE {
                 return "ok\n".into_response();
             }
-            // It takes writes all the same.
+            // The node still accepts writes, so it is ready.
             format!("ok, but the clocks were set back: nothing fires until {time}\n").into_response()
         }
         Some(Err(error)) => ServiceError::new(Code::NotReady, error.to_string()).into_response(),

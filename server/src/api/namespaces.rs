@@ -1,4 +1,4 @@
-//! Namespaces: create, read, list, delete.
+//! Handlers that create, read, list and delete namespaces.
 
 use axum::Json;
 use axum::body::Body;
@@ -13,7 +13,7 @@ use super::extract::{Empty, NoBody, Params, ReadParams, Segments, body, read_jso
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 
-/// The namespaces that the caller may read, by name.
+/// Lists the namespaces that the caller may read, by name.
 #[utoipa::path(get, path = "/v1/namespaces", tag = "namespaces", operation_id = "list_namespaces",
     params(("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
     responses((status = 200, body = Namespaces)))]
@@ -38,7 +38,7 @@ pub async fn get(
     api.service.get_namespace(&name, params.consistency).await.map(Json)
 }
 
-/// Creates a namespace, if it is not there, and says how much it may have, and where its webhooks may go.
+/// Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may reach.
 #[utoipa::path(put, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "create_namespace", request_body = Option<PutNamespace>,
     params(("ns" = String, Path, description = "Namespace: a-z, 0-9 and -, at most 64 bytes")),
     responses((status = 201, body = NamespaceView), (status = 200, body = NamespaceView),
@@ -64,7 +64,7 @@ pub struct DeleteParams {
     force: bool,
 }
 
-/// Deletes a namespace that is empty; with `force`, with all that is in it.
+/// Deletes an empty namespace. With `force`, also deletes everything in it.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}", tag = "namespaces", operation_id = "delete_namespace",
     params(("ns" = String, Path, description = "Namespace"),
         ("force" = Option<bool>, Query, description = "Deletes its tasks and cancels their runs first")),

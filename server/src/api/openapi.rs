@@ -1,4 +1,4 @@
-//! The OpenAPI document, generated from the handlers, and the pages that explain error codes.
+//! Serves the OpenAPI document, which is generated from the handlers, and the pages that explain error codes.
 
 mod bodies;
 mod generators;
@@ -47,8 +47,8 @@ use crate::service::ServiceError;
 )]
 struct Document;
 
-/// The OpenAPI 3.1 document of this build, and of this node: one that asks nobody who he is needs no token. It is put together
-/// once: anyone may ask for it, as often as he likes.
+/// Serves the OpenAPI 3.1 document. It requires a token only if this node has authentication on. The route is public,
+/// so the document is built once and cached.
 pub async fn document(State(api): State<Api>) -> ServiceResult<Response> {
     let text =
         cached_document(api.service.auth.is_enabled()).map_err(|error| ServiceError::new(Code::Internal, error))?;
@@ -72,7 +72,7 @@ fn render(auth_enabled: bool) -> Result<Bytes, String> {
     serde_json::to_vec(&document).map(Bytes::from).map_err(|error| error.to_string())
 }
 
-/// The same, to be walked through.
+/// Builds the document as a JSON value, before it is adapted to client generators.
 pub fn build_document() -> serde_json::Result<Value> {
     let mut document = serde_json::to_value(Document::openapi())?;
     bodies::add_constraints(&mut document["components"]["schemas"]);
@@ -84,7 +84,7 @@ pub fn build_document() -> serde_json::Result<Value> {
         let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
         let declared = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
         declared.for_each(|parameter| parameters::add_constraints(&id, parameter));
-        // Where a body may be left out, it is not null either.
+        // An optional body may be omitted, but may not be `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(parts) = schema["anyOf"].as_array()
             && let Some(body) = parts.iter().find(|part| part["$ref"].is_string()).cloned()
@@ -94,7 +94,7 @@ pub fn build_document() -> serde_json::Result<Value> {
         if let Some(body) = operation.pointer_mut("/requestBody/content/application~1json/schema/$ref") {
             bodies::use_request_schema(&id, body);
         }
-        // Any request may be refused: whatever is not listed is a problem too.
+        // Any request can fail, so every unlisted status is a problem response.
         operation["responses"]["default"] = json!({
             "description": "The request was refused or failed: see `code`",
             "content": {"application/json": {"schema": {"$ref": PROBLEM}}},
@@ -106,7 +106,7 @@ pub fn build_document() -> serde_json::Result<Value> {
             }
         }
     }
-    // Of a cluster that knows callers. What takes no token is not in the document.
+    // Assume that authentication is on. Public routes are not in the document.
     document["components"]["securitySchemes"] = json!({"token": {"type": "http", "scheme": "bearer"}});
     document["security"] = json!([{"token": []}]);
     Ok(document)
@@ -114,11 +114,12 @@ pub fn build_document() -> serde_json::Result<Value> {
 
 const PROBLEM: &str = "#/components/schemas/Problem";
 
-/// Says with schemas what the types mean where their derivation does not.
+/// Corrects the derived schemas, recursively, where they do not match what the types accept.
 fn fix_schemas(value: &mut Value, schemas: &Value) {
     match value {
         Value::Object(schema) => {
-            // A definition takes no other fields. What has it beside fields of its own is one object with all of them.
+            // A task definition allows no additional properties, so `allOf` cannot extend it. Merge the parts into one
+            // object.
             if let Some(Value::Array(parts)) = schema.remove("allOf") {
                 let mut merged = json!({"type": "object", "properties": {}, "required": []});
                 for part in &parts {
@@ -133,7 +134,7 @@ fn fix_schemas(value: &mut Value, schemas: &Value) {
                 }
                 schema.extend(merged.as_object().cloned().unwrap_or_default());
             }
-            // What may be null may be so for two reasons.
+            // `null` may match more than one variant, which `oneOf` would reject.
             if schema
                 .get("oneOf")
                 .and_then(Value::as_array)
@@ -142,7 +143,7 @@ fn fix_schemas(value: &mut Value, schemas: &Value) {
             {
                 schema.insert("anyOf".into(), variants);
             }
-            // Those formats are of numbers with a sign, which go half as far.
+            // `int32` and `int64` are signed. For an unsigned type, state the maximum instead.
             if schema.get("minimum").is_some_and(|min| min.as_i64() >= Some(0))
                 && let Some(format) = schema.remove("format")
             {
@@ -156,7 +157,7 @@ fn fix_schemas(value: &mut Value, schemas: &Value) {
     }
 }
 
-/// The page of an error code.
+/// Serves the Markdown page of an error code.
 pub async fn error_page(Segments(code): Segments<String>) -> Response {
     let Some(code) = Code::ALL.iter().copied().find(|known| known.as_str() == code) else {
         return ServiceError::new(Code::NotFound, format!("there is no error code {code:?}")).into_response();
@@ -184,7 +185,6 @@ mod tests {
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
         let schemas = &document["components"]["schemas"];
-        // Every reference leads somewhere.
         let text = document.to_string();
         for reference in text.split("\"#/components/schemas/").skip(1) {
             let name = reference.split('"').next().unwrap();

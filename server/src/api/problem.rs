@@ -1,4 +1,4 @@
-//! Refusals as clients of HTTP see them: RFC 9457 problem details with a stable code.
+//! Turns service errors into HTTP responses: RFC 9457 problem details with a stable code.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ impl ServiceError {
         status(self.0.code)
     }
 
-    /// Whether the same request can succeed later. What is more than a quota by itself never fits, however much goes.
+    /// Returns whether the same request can succeed later. A request that exceeds a quota on its own never can.
     fn is_retryable(&self) -> bool {
         let never_fits = self.0.code == Code::QuotaExceeded && self.0.field.is_some();
         self.0.code.is_retryable() && !never_fits
@@ -38,7 +38,7 @@ impl ServiceError {
     }
 }
 
-/// The HTTP status of a code.
+/// Returns the HTTP status of an error code.
 pub fn status(code: Code) -> StatusCode {
     match code {
         Code::MalformedJson
@@ -98,7 +98,7 @@ pub fn status(code: Code) -> StatusCode {
     }
 }
 
-/// What the code means, the same words for every occurrence of it.
+/// Returns the fixed title of an error code. It matches the "Meaning" column in the error reference.
 fn title(code: Code) -> &'static str {
     match code {
         Code::MalformedJson => "The body is not JSON",
@@ -159,7 +159,7 @@ fn title(code: Code) -> &'static str {
     }
 }
 
-/// Seconds after which a retryable request may be tried again.
+/// Returns the seconds that a client should wait before it retries.
 fn retry_after(code: Code) -> u32 {
     match code {
         Code::DiskFull | Code::QuotaExceeded => 30,
@@ -175,7 +175,7 @@ impl IntoResponse for ServiceError {
         let problem = self.problem();
         let body = serde_json::to_vec(&problem).unwrap_or_default();
         let mut response = (self.status(), body).into_response();
-        // For the audit, which has what was refused.
+        // The auth layer reads the code to audit denials.
         response.extensions_mut().insert(self.0.code);
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));

@@ -1,5 +1,5 @@
-//! How fast requests may come: of a caller, and for a namespace, as its quota says. Each node counts those that it
-//! answers, and has a share of the quota.
+//! Request rate limits, per caller and per namespace. Each node counts only the requests that it serves, and enforces
+//! its share of a namespace's quota.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,18 +10,19 @@ use campanile_seam::sometimes;
 
 use crate::service::ServiceError;
 
-/// What comes in this time may come at once.
+/// The requests allowed in this period may arrive in one burst.
 const BURST: Duration = Duration::from_secs(1);
-/// Names remembered. Beyond that all others are taken together.
+/// The most keys that are tracked separately. Further keys share one bucket.
 const MAX_KEYS: usize = 4096;
 
-/// When each may ask again: the generic cell rate algorithm of ATM (I.371), as for runs. `governor` would do, but has one rate for
-/// all keys and no bound on how many it keeps.
+/// A keyed rate limiter that uses the generic cell rate algorithm (ITU-T I.371), like the rate limits of runs. It
+/// stores each key's theoretical arrival time. The `governor` crate does not fit: it has one rate for all keys, and no
+/// bound on their number.
 #[derive(Default)]
 struct Gcra(Mutex<BTreeMap<String, Instant>>);
 
 impl Gcra {
-    /// Counts one more, if it may come now.
+    /// Counts a request and returns `true` if the rate allows it now.
     fn try_acquire(&self, name: &str, per_second: u32, now: Instant) -> bool {
         let Some(interval) = BURST.checked_div(per_second) else { return false };
         let mut arrivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,19 +40,19 @@ impl Gcra {
     }
 }
 
-/// Requests of each class are counted apart, so that reads and submissions cannot use up what keeps runs alive or what
-/// an operator needs to stop a flood.
+/// Each class of requests is counted separately, so that reads and submissions cannot starve the heartbeats that keep
+/// runs alive, or the requests that an operator needs to stop a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
     Ordinary,
     /// Heartbeats and completions.
     WorkerReport,
-    /// Pausing, cancelling, deleting, and changes of queues, workers, quotas and access.
+    /// Pausing, cancelling, deleting, and changes to queues, workers, quotas and access.
     Control,
 }
 
 impl RequestClass {
-    /// The class of a route that takes this right.
+    /// Classifies a route by its method, its path and the permission that it requires.
     pub fn of(method: &str, route: &str, right: Option<Right>) -> Self {
         let action = route.rsplit('/').next().unwrap_or_default();
         match (method, action, right) {
@@ -63,16 +64,16 @@ impl RequestClass {
         }
     }
 
-    /// The rate of this class, where ordinary requests may come at `allowed` a second.
+    /// Returns this class's requests per second, given the limit for ordinary requests.
     fn rate(self, allowed: u32) -> u32 {
         if self == Self::Ordinary { allowed } else { allowed.max(limits::RESERVED_REQUESTS) }
     }
 }
 
-/// Of all callers, and of all namespaces.
+/// The rate limits of all callers and all namespaces.
 pub struct RateLimiter {
     per_caller: Option<u32>,
-    /// By class.
+    /// Indexed by [`RequestClass`], as is `namespaces`.
     callers: [Gcra; 3],
     namespaces: [Gcra; 3],
 }
@@ -82,7 +83,7 @@ impl RateLimiter {
         Self { per_caller, callers: Default::default(), namespaces: Default::default() }
     }
 
-    /// Refuses what comes too fast from somebody.
+    /// Counts a caller's request, or rejects it if the caller is over its limit.
     pub fn check_caller(&self, caller: &str, class: RequestClass, now: Instant) -> Result<(), ServiceError> {
         match self.per_caller.map(|allowed| class.rate(allowed)) {
             Some(allowed) if !self.callers[class as usize].try_acquire(caller, allowed, now) => {
@@ -95,7 +96,8 @@ impl RateLimiter {
         }
     }
 
-    /// The same for what is asked of a namespace that may be asked so often, by all nodes together and by this one.
+    /// Counts a request to a namespace, or rejects it if this node's share is used up. `allowed` is the cluster-wide
+    /// limit.
     pub fn check_namespace(
         &self,
         name: &str,
@@ -114,8 +116,9 @@ impl RateLimiter {
     }
 }
 
-/// What a node answers of the requests that a namespace may get in a second. Those that are up share them evenly, the
-/// first ones what is left over, and each may always answer one. So they need not ask each other.
+/// Returns this node's share of a namespace's requests per second. The nodes that are up split the limit evenly, and
+/// the lowest ids get the remainder, so the nodes need not coordinate. Every node gets at least one, unless the limit
+/// is zero.
 pub fn node_share(allowed: u32, nodes: &[NodeState], this_node: NodeId) -> u32 {
     let others: Vec<NodeId> = nodes.iter().filter(|node| node.up && node.id != this_node).map(|node| node.id).collect();
     let (count, before) = (others.len() as u32 + 1, others.iter().filter(|node| **node < this_node).count() as u32);
@@ -154,7 +157,7 @@ mod tests {
         assert_eq!(shares(5, &all), [2, 2, 1]);
         assert_eq!(shares(200, &all), [67, 67, 66]);
         assert_eq!((shares(1, &all), shares(0, &all)), ([1; 3], [0; 3]), "each may answer one, if any");
-        // Those that answer count themselves, whatever the log says of them.
+        // A node always counts itself, even if the log lists it as down.
         assert_eq!(shares(5, &[node(1, true), node(2, false), node(3, false)]), [5, 2, 2]);
     }
 

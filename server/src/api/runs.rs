@@ -1,4 +1,4 @@
-//! Runs and the ledger: what fired, what became of it, and what did not fire and why.
+//! Handlers for runs and the ledger: what fired, how it ended, and what did not fire and why.
 
 use axum::Json;
 use axum::body::Body;
@@ -24,7 +24,7 @@ pub struct RunsParams {
     consistency: Consistency,
 }
 
-/// A task's runs, newest first.
+/// Lists a task's runs, newest first.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/runs", tag = "runs", operation_id = "list_runs",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("state" = Option<String>, Query, description = "pending, running, retrying, succeeded, failed, cancelled, timed_out, missed"),
@@ -80,7 +80,7 @@ pub struct PartsParams {
     consistency: Consistency,
 }
 
-/// The runs of the parts that a run is done in, in their order, each with its output. A page ends early where outputs are large.
+/// Lists the parts of a fanned-out run in order, each with its output. A page may be shorter if outputs are large.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/parts", tag = "runs", operation_id = "run_parts",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
@@ -105,7 +105,7 @@ pub struct CancelParams {
     grace: Millis,
 }
 
-/// Cancels a run. An attempt already sent cannot be recalled; its outcome is refused.
+/// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/cancel", tag = "runs", operation_id = "cancel_run",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("grace" = Option<String>, Query, description = "How long the worker that has it may take to end it by itself; none by default")),
@@ -121,7 +121,7 @@ pub async fn cancel(
     api.service.cancel_run(&caller, &path.ns, path.run()?, params.grace).await.map(Json)
 }
 
-/// Changes who goes before a run that waits, and whom it goes before.
+/// Sets the priority of a waiting run.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/priority", tag = "runs", operation_id = "prioritize_run", request_body = PriorityRequest,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
@@ -137,7 +137,7 @@ pub async fn prioritize(
     api.service.prioritize_run(&caller, &path.ns, path.run()?, priority).await.map(Json)
 }
 
-/// Begins the next attempt of a run that waits for it after a failed one. It stays the same run.
+/// Starts the next attempt of a run that is waiting to retry. No new run is created.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry-now", tag = "runs", operation_id = "retry_run_now",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
@@ -163,7 +163,7 @@ pub struct LedgerParams {
     consistency: Consistency,
 }
 
-/// A task's ledger, oldest first: every occurrence, and what became of it.
+/// Returns a task's ledger, oldest first: every occurrence and its outcome.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/ledger", tag = "runs", operation_id = "get_ledger",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("after" = Option<String>, Query, description = "Scheduled at or after this instant"),

@@ -1,4 +1,4 @@
-//! Secrets of a namespace. What they are is written and never answered.
+//! Handlers for a namespace's secrets. Values can be written, but are never returned.
 
 use axum::Json;
 use axum::body::Body;
@@ -10,7 +10,7 @@ use super::extract::{Empty, NoBody, Params, ReadParams, ResourcePath, Segments, 
 use super::{Api, ServiceResult};
 use crate::service::Principal;
 
-/// The names of all secrets.
+/// Lists the names of all secrets.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/secrets", tag = "secrets", operation_id = "list_secrets",
     params(("ns" = String, Path, description = "Namespace"),
         ("consistency" = Option<String>, Query, description = "`stale`: what this node has")),
@@ -24,7 +24,7 @@ pub async fn list(
     Ok(Json(Page { items, next_page_token: None }))
 }
 
-/// Gives a secret a value. Tasks that name it use that from their next attempt on.
+/// Sets a secret's value. Tasks that reference it use the new value from their next attempt on.
 #[utoipa::path(put, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "put_secret", request_body = SecretBody,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 200, body = SecretView)))]
@@ -39,7 +39,7 @@ pub async fn put(
     api.service.put_secret(&caller, namespace, name, json(request, &[]).await?).await.map(Json)
 }
 
-/// Deletes a secret. Attempts of tasks that name it fail from then on, and say so.
+/// Deletes a secret. Later attempts of tasks that reference it fail with an error that says so.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/secrets/{name}", tag = "secrets", operation_id = "delete_secret",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 204, description = "It is gone"), (status = 404, body = Problem)))]

@@ -1,4 +1,4 @@
-//! Tasks: write, read, list, and the verbs.
+//! Handlers that write, read, list, pause, resume, trigger and preview tasks.
 
 use axum::Json;
 use axum::body::Body;
@@ -44,7 +44,7 @@ pub async fn put(
     if definition.name.as_ref().is_some_and(|name| *name != task.name) {
         return Err(ServiceError::field(Code::InvalidField, "name", "the name in the body is not the one in the path"));
     }
-    // A task without a name is shown under its id: what was read of one is not to be written over another.
+    // An unnamed task is addressed by its id. Do not let a body that was read from one task overwrite another.
     let is_other_task = |id: TaskId| task.name.parse::<TaskId>().is_ok_and(|path_id| path_id != id);
     if definition.id.is_some_and(is_other_task) {
         return Err(ServiceError::field(Code::InvalidField, "id", "the id in the body is not the one in the path"));
@@ -52,7 +52,7 @@ pub async fn put(
     write_task(&api, &caller, task, definition, mode, None).await
 }
 
-/// Creates a task. Without a name it is called by its id.
+/// Creates a task. A task without a name is addressed by its id.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks", tag = "tasks", operation_id = "create_task", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
@@ -77,7 +77,8 @@ pub async fn post(
     write_task(&api, &caller, task, definition, PutMode::Create, idempotency).await
 }
 
-/// The version that a write is conditional on. Of several in `If-Match`, it is the version that the task has now.
+/// Returns the version that a write is conditional on. If `If-Match` lists several, picks the task's current version
+/// when it is among them, and otherwise the first.
 async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceResult<Option<u32>> {
     let allowed = if_match(headers)?;
     if allowed.len() > 1 {
@@ -90,7 +91,7 @@ async fn if_version(api: &Api, task: &TaskName, headers: &HeaderMap) -> ServiceR
     Ok(allowed.first().copied())
 }
 
-/// The trace of a request that writes tasks, which their runs belong to.
+/// Returns the request's trace context, which the runs of the written tasks inherit.
 pub(super) fn run_context(api: &Api, headers: &HeaderMap) -> Option<Box<RunContext>> {
     let trace = trace(headers, api.service.replica.levels().current()).filter(|_| api.service.supports_traces());
     trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }))
@@ -123,7 +124,7 @@ async fn write_task(
     let status = if result.change == Change::Created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = (status, Json(&result)).into_response();
     set_etag(&mut response, result.version);
-    // A name is one part of a path.
+    // Escape slashes, because the name is a single path segment.
     let name = result.name.replace('/', "%2F");
     if status == StatusCode::CREATED
         && let Ok(location) = HeaderValue::from_str(&format!("/v1/namespaces/{}/tasks/{name}", task.namespace))
@@ -133,7 +134,7 @@ async fn write_task(
     Ok(response)
 }
 
-/// The answer to a write, from the log's reply to it.
+/// Builds the response to a task write from the log's reply.
 pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {
     TaskWritten {
         id: reply.id,
@@ -149,7 +150,7 @@ pub(super) fn write_response(task: &TaskName, reply: TaskReply) -> TaskWritten {
     }
 }
 
-/// The same, with the consequences of the write.
+/// Builds the response to a task write, with its consequences: warnings, whether the task fired, and its live runs.
 async fn write_response_with_advice(
     api: &Api,
     task: &TaskName,
@@ -202,7 +203,7 @@ pub struct ListParams {
     consistency: Consistency,
 }
 
-/// The states of tasks that are listed: deleted ones are not.
+/// The task states that a list can be filtered by. Deleted tasks are never listed.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum StateFilter {
@@ -282,8 +283,8 @@ enum LiveRunsPolicy {
     Cancel,
 }
 
-/// Deletes a task. Nothing fires under it once this is answered. The answer says whether it had fired, and which runs
-/// are live.
+/// Deletes a task. After the response, the task fires no more. The response says whether it had fired, and which runs
+/// are still live.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/tasks/{name}", tag = "tasks", operation_id = "delete_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("runs" = Option<String>, Query, description = "keep (they finish) or cancel"),
@@ -352,7 +353,8 @@ pub async fn resume(
     Ok(Json(write_response(&task, api.service.resume_task(&caller, resume, skip).await?)))
 }
 
-/// Fires a task now, whatever its schedules and whether it is paused: with another payload, if one is given.
+/// Fires a task now, regardless of its schedules and even if it is paused. A payload in the request replaces the
+/// task's.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/tasks/{name}/trigger", tag = "tasks", operation_id = "trigger_task", request_body = Option<TriggerRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
@@ -404,7 +406,7 @@ impl PreviewParams {
     }
 }
 
-/// The next occurrences of a task.
+/// Lists the next occurrences of a task.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/tasks/{name}/preview", tag = "tasks", operation_id = "preview_task",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
         ("count" = Option<usize>, Query, description = "How many, 1 to 1000; 10 by default"),
@@ -419,7 +421,7 @@ pub async fn preview(
     api.service.preview_task(&path.task(), params.after, count, params.consistency).await.map(Json)
 }
 
-/// The next occurrences a definition would have, without writing it.
+/// Lists the next occurrences that a definition would have, without storing it.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/preview", tag = "tasks", operation_id = "preview", request_body = campanile_model::TaskSpec,
     params(("ns" = String, Path, description = "Namespace"),
         ("count" = Option<usize>, Query, description = "How many, 1 to 1000; 10 by default"),

@@ -1,4 +1,5 @@
-//! Workers' three calls, queues, and what a run waits for.
+//! Handlers for the worker protocol (claim, heartbeat, complete), queues, dead letters, workers, and explaining a run's
+//! state.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -22,7 +23,8 @@ use super::runs::RunPath;
 use super::{Api, ServiceResult};
 use crate::service::{Consistency, Principal, ServiceError, rejected_completion};
 
-/// An answer in parts. If a right is missing for one of them, that is written down as of a request that is refused as a whole.
+/// A response whose items succeed or fail separately. If one lacks a permission, the extension makes the auth layer
+/// audit a denial.
 type PartialResponse<T> = (Option<Extension<Code>>, Json<T>);
 
 fn partial_response<T>(response: T, is_forbidden: bool) -> PartialResponse<T> {
@@ -33,7 +35,7 @@ fn is_forbidden(code: &str) -> bool {
     code == Code::Forbidden.as_str()
 }
 
-/// Gives a worker runs that wait in its queues: at once, or as soon as there are any within `wait`.
+/// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/claims", tag = "work", operation_id = "claim", request_body = ClaimRequest,
     params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = Claimed), (status = 404, description = "None of the queues is there", body = Problem)))]
@@ -49,7 +51,7 @@ pub async fn claim(
     Ok(partial_response(claimed, is_forbidden))
 }
 
-/// Renews a worker's leases, and tells it which runs it has no longer. Each run is answered for itself.
+/// Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own result.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/beats", tag = "work", operation_id = "beat", request_body = BeatRequest,
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten)))]
 pub async fn beat(
@@ -62,7 +64,7 @@ pub async fn beat(
     let WorkerReport { worker, runs } = read_report::<BeatRun>(request, limits::BEAT_RUNS).await?;
     let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
     for item in runs {
-        // Whatever else is wrong with a line: if it says whose run it is, the worker lives.
+        // An invalid item still renews its lease if its run and fencing token are readable.
         let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
         items.extend(lease.map(|(run, token)| BeatRun { run, token, progress: None, checkpoint: None }));
         match item {
@@ -89,7 +91,7 @@ pub async fn beat(
     Ok(partial_response(Beaten { runs }, is_forbidden))
 }
 
-/// Takes in how runs ended. Each is answered for itself, and a completion that is repeated as it was the first time.
+/// Reports how runs ended. Each run gets its own result. A repeated completion gets the same result as the first.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/completions", tag = "work", operation_id = "complete", request_body = CompleteRequest,
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed)))]
 pub async fn complete(
@@ -107,7 +109,7 @@ pub async fn complete(
     Ok(partial_response(completed, is_forbidden))
 }
 
-/// All queues, by name.
+/// Lists all queues by name.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/queues", tag = "work", operation_id = "list_queues",
     params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<QueueView>)))]
 pub async fn list_queues(
@@ -131,7 +133,7 @@ pub async fn get_queue(
     api.service.get_queue(&ns, &name, params.consistency).await.map(Json)
 }
 
-/// Creates a queue, or gives it these settings. What is not named has its default.
+/// Creates a queue or replaces its settings. Omitted settings take their defaults.
 #[utoipa::path(put, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "put_queue", request_body = QueueSettings,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = QueueView)))]
@@ -146,7 +148,7 @@ pub async fn put_queue(
     api.service.put_queue(&caller, ns, name, json(request, &QUEUE_READ_ONLY_FIELDS).await?).await.map(Json)
 }
 
-/// Deletes a queue in which nothing waits, and of which no worker has a run.
+/// Deletes a queue that has no waiting or leased runs.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/queues/{name}", tag = "work", operation_id = "delete_queue",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 204, description = "It is gone"), (status = 404, body = Problem),
@@ -172,7 +174,7 @@ pub struct PageParams {
     consistency: Consistency,
 }
 
-/// Runs of a queue that have not ended, the oldest first: those that wait, and those that workers have.
+/// Lists a queue's waiting and leased runs, oldest first.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/runs", tag = "work", operation_id = "list_queued",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
@@ -200,7 +202,7 @@ pub struct DeadParams {
     consistency: Consistency,
 }
 
-/// Runs of a queue that failed for good, the oldest first.
+/// Lists a queue's dead letters (runs that failed permanently), oldest first.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/queues/{name}/dead", tag = "work", operation_id = "list_dead",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("task" = Option<String>, Query, description = "Those of one task"),
@@ -219,12 +221,12 @@ pub async fn list_dead(
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
-/// Without a body the oldest of all.
+/// Parses the body of a replay or purge. An empty body selects the oldest dead letters of all tasks.
 fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
     if bytes.is_empty() { Ok(DeadRequest::default()) } else { read_json(bytes, &[]) }
 }
 
-/// Starts runs again that failed for good, as new ones.
+/// Replays dead letters as new runs.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/queues/{name}/dead/replay", tag = "work", operation_id = "replay_dead", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
         ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes repeating the request safe for 10 minutes")),
@@ -242,7 +244,7 @@ pub async fn replay_dead(
     api.service.replay_or_purge(&caller, queue, (parse_dead_request(&bytes)?, idempotency), true).await.map(Json)
 }
 
-/// Takes runs from the dead letters. They stay as long as their tasks keep them.
+/// Removes runs from the dead letters. The runs stay readable for as long as their task's retention allows.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/queues/{name}/dead/purge", tag = "work", operation_id = "purge_dead", request_body = Option<DeadRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem)))]
@@ -257,7 +259,8 @@ pub async fn purge_dead(
     api.service.replay_or_purge(&caller, path.parts(), (request, None), false).await.map(Json)
 }
 
-/// Starts a finished run again: as a new run of its task as it is now, with another payload if one is given.
+/// Retries a finished run as a new run of the task's current definition. A payload in the request replaces the original
+/// one.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/runs/{id}/retry", tag = "runs", operation_id = "retry_run", request_body = Option<RetryRequest>,
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating the request safe for 10 minutes")),
@@ -274,14 +277,14 @@ pub async fn retry(
     let bytes = body(request, limits::BODY_BYTES).await?;
     let run = path.run()?;
     let idempotency = idempotency(&headers, &[b"retry", run.to_string().as_bytes(), &bytes])?;
-    // Without a body it is as it was.
+    // Without a body, the payload stays the same.
     let text = if bytes.is_empty() { b"{}" } else { &bytes[..] };
     let RetryRequest { payload } = read_json(text, &[])?;
     let retry = RetryRun { namespace: path.ns, run, payload, idempotency };
     Ok((StatusCode::ACCEPTED, Json(api.service.retry_run(&caller, retry).await?)))
 }
 
-/// Workers that have claimed, by name.
+/// Lists the workers that have made a claim, by name.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/workers", tag = "work", operation_id = "list_workers",
     params(("ns" = String, Path, description = "Namespace"),
         ("limit" = Option<usize>, Query, description = "Items on a page, 1 to 1000"),
@@ -299,7 +302,7 @@ pub async fn list_workers(
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
 
-/// Gives a worker nothing more until it is resumed.
+/// Pauses a worker: it gets no new runs until it is resumed.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/pause", tag = "work", operation_id = "pause_worker",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
@@ -313,7 +316,7 @@ pub async fn pause_worker(
     set_worker_mode(api, caller, path, params, WorkerOrder::Pause).await
 }
 
-/// Gives a worker nothing more, and tells it to end when it has done what it has.
+/// Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/drain", tag = "work", operation_id = "drain_worker",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
@@ -327,7 +330,7 @@ pub async fn drain_worker(
     set_worker_mode(api, caller, path, params, WorkerOrder::Drain).await
 }
 
-/// Lets a worker claim again.
+/// Resumes a worker, so that it can claim runs again.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/workers/{name}/resume", tag = "work", operation_id = "resume_worker",
     params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem)))]
@@ -352,7 +355,7 @@ async fn set_worker_mode(
     api.service.set_worker_mode(&caller, WorkerName { namespace, name }, mode).await.map(Json)
 }
 
-/// What a run is waiting for.
+/// Explains what a run is waiting for.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/runs/{id}/why", tag = "work", operation_id = "why",
     params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = WhyView), (status = 404, body = Problem)))]

@@ -1,22 +1,25 @@
-//! Wrong tokens, by where they come from. Nobody guesses a secret; this is for those who try, and for those who read the log. A right
-//! token is let in from anywhere, however many wrong ones come from there too.
+//! Counts failed authentications by source address, to throttle callers that keep sending invalid tokens.
+//!
+//! Secrets are too long to guess, so the limit only discourages attempts and makes them visible. It never blocks a
+//! valid token, however many failures come from the same address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// From one address, in this time.
+/// Failures allowed from one address within [`WINDOW`].
 const MAX_FAILURES: u32 = 20;
 const WINDOW: Duration = Duration::from_secs(10);
-/// Addresses remembered. Beyond that all others are taken together.
+/// Addresses tracked separately. All further addresses share one counter.
 const MAX_ADDRESSES: usize = 4096;
 
+/// For each address, the number of failures in the current window and the start of that window.
 #[derive(Default)]
 pub struct AuthFailures(Mutex<BTreeMap<Option<IpAddr>, (u32, Instant)>>);
 
 impl AuthFailures {
-    /// Counts one more. Whether there have been too many lately.
+    /// Records a failure. Returns whether the address is now over the limit.
     pub fn record(&self, from: Option<IpAddr>, now: Instant) -> bool {
         let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counters.len() >= MAX_ADDRESSES {
@@ -31,7 +34,7 @@ impl AuthFailures {
         *count > MAX_FAILURES
     }
 
-    /// Whether there have been too many. This one is not counted.
+    /// Returns whether the address is over the limit, without recording a failure.
     pub fn is_throttled(&self, from: Option<IpAddr>, now: Instant) -> bool {
         let counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let counter = counters.get(&from).or_else(|| counters.get(&None));

@@ -1,35 +1,35 @@
-//! Counts refusals until they are written to the audit: one row for all that are alike, not one per request.
+//! Aggregates denied requests until they are flushed to the audit log: one row for each group of similar denials.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use campanile_model::{Actor, AuditRow, Code, limits};
 
-/// Rows that one node writes at one time, and how many of them may be about callers whom nobody knows.
+/// Maximum rows in one flush: for authenticated callers, and for unauthenticated ones.
 const MAX_ROWS: usize = 100;
 const MAX_UNKNOWN_ROWS: usize = 10;
-/// What callers are called who did not say who they are, or not truly.
+/// The actor name of callers with missing or invalid credentials.
 pub const UNKNOWN_CALLER: &str = "nobody";
-/// Those for whom there was no room.
+/// The actor name of the row that counts everything over the row limit.
 const OTHERS: &str = "others";
-/// What did not always do the same.
+/// The action of a row that merges different actions.
 const VARIOUS: &str = "various";
 
-/// A refusal.
+/// A denied request.
 #[derive(Clone, Debug)]
 pub struct Denial {
-    /// As far as it is known who it was.
+    /// The caller, as far as it is known.
     pub actor: Actor,
     /// Method and route.
     pub action: String,
     pub namespace: Option<String>,
-    /// The task, run or whatever else the path names.
+    /// The task, run or other resource that the path names.
     pub resource: String,
     pub code: Code,
 }
 
 impl Denial {
-    /// No path makes a row longer than what there can be.
+    /// Converts to an audit row. Truncates the names from the path to the longest valid length.
     fn into_row(self) -> AuditRow {
         let Self { actor: by, action: did, mut namespace, resource: mut to, code } = self;
         let cut = |text: &mut String, max| text.truncate(text.floor_char_boundary(max));
@@ -39,11 +39,11 @@ impl Denial {
     }
 }
 
-/// What makes one row: who, from where, and why; of those who are known also what they asked for. What was done, and could
-/// not be written down, has one for each thing that it was done to.
+/// Rows with the same key are merged. The key is the actor, address and error code; for an authenticated caller, also
+/// the action and namespace; for a successful action whose row is being retried, also the resource.
 type GroupKey = (String, Option<String>, Option<Code>, Option<(String, Option<String>, Option<String>)>);
 
-/// Those since the last ones were written down, and how often each.
+/// The audit rows collected since the last flush.
 #[derive(Default)]
 pub struct Denials(Mutex<BTreeMap<GroupKey, AuditRow>>);
 
@@ -52,7 +52,7 @@ impl Denials {
         self.put(denial.into_row());
     }
 
-    /// One that could not be written down comes back, too.
+    /// Adds a row, or merges it into a similar one. Also takes back rows whose flush failed.
     pub fn put(&self, mut row: AuditRow) {
         let mut rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut key = group_key(&row);
@@ -60,7 +60,7 @@ impl Denials {
             let is_unknown = row.by.name == UNKNOWN_CALLER;
             let max = if is_unknown { MAX_UNKNOWN_ROWS } else { MAX_ROWS };
             if rows.keys().filter(|(by, ..)| (by == UNKNOWN_CALLER) == is_unknown).count() >= max {
-                // There is no room for who it was, but it is counted.
+                // Over the row limit: drop the details, but keep the count.
                 let by = Actor { name: OTHERS.into(), ..Actor::default() };
                 let (refused, count) = (row.refused, row.count);
                 row = AuditRow { by, did: VARIOUS.into(), refused, count, ..AuditRow::default() };
@@ -84,7 +84,7 @@ fn group_key(row: &AuditRow) -> GroupKey {
     (row.by.name.clone(), row.by.from.clone(), row.refused, request)
 }
 
-/// What is said of both stays.
+/// Merges `other` into `row`, keeping only the details that they share.
 fn merge(row: &mut AuditRow, other: &AuditRow) {
     row.count = row.count.saturating_add(other.count);
     if row.did != other.did {
@@ -127,7 +127,7 @@ mod tests {
         assert!(rows.len() <= MAX_ROWS + MAX_UNKNOWN_ROWS + 1, "{} rows", rows.len());
         assert_eq!(rows.iter().map(|row| row.count).sum::<u32>(), 2000);
         assert!(denials.take().is_empty());
-        // They could not be written down, and there are more by now.
+        // The flush failed, and more denials have arrived meanwhile.
         (0..1000).for_each(|number| denials.add(denial(&format!("file:{number}"), "GET /v1/tokens", "1")));
         rows.into_iter().for_each(|row| denials.put(row));
         let rows = denials.take();

@@ -1,4 +1,5 @@
-//! Callers that the nodes' files know, by a token or a certificate: the first ones of a cluster, and a way in when all others are lost.
+//! Callers defined in a node's `--tokens` file, by token or by certificate. They bootstrap a cluster, and give access
+//! when all other tokens are lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -6,11 +7,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use campanile_model::{Grant, SecretHash};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What a file says of a caller.
+/// One caller in the `--tokens` file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileToken {
-    /// What its secret comes to, in hexadecimal digits.
+    /// The SHA-256 hash of the secret, in hexadecimal.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -18,13 +19,13 @@ pub struct FileToken {
         deserialize_with = "read_hash"
     )]
     pub hash: Option<SecretHash>,
-    /// Instead of a secret: a name that a certificate is for, which the caller shows.
+    /// Instead of a secret: a name that the caller's client certificate must be valid for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
     pub grants: Vec<Grant>,
 }
 
-/// All of them, by name. Clones are the same; they are replaced while the node runs, when their file has changed.
+/// The callers in the `--tokens` file, by name. Clones share state. The set is replaced when the file changes.
 #[derive(Clone, Debug, Default)]
 pub struct FileTokens(Arc<RwLock<BTreeMap<String, FileToken>>>);
 
@@ -33,7 +34,7 @@ impl FileTokens {
         Self(Arc::new(RwLock::new(tokens)))
     }
 
-    /// Whether they were others before.
+    /// Replaces all tokens. Returns whether anything changed.
     pub fn replace(&self, tokens: BTreeMap<String, FileToken>) -> bool {
         let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let changed = *current != tokens;
@@ -45,13 +46,13 @@ impl FileTokens {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// All roles that they have.
+    /// Returns every role that the tokens' grants name.
     pub fn roles(&self) -> Vec<String> {
         let current = self.0.read().unwrap_or_else(PoisonError::into_inner);
         current.values().flat_map(|token| &token.grants).map(|grant| grant.role.clone()).collect()
     }
 
-    /// The first one of which that is true.
+    /// Returns the first token that matches `predicate`, with its name.
     pub fn find(&self, predicate: impl Fn(&FileToken) -> bool) -> Option<(String, FileToken)> {
         let current = self.0.read().unwrap_or_else(PoisonError::into_inner);
         current.iter().find(|(_, token)| predicate(token)).map(|(name, token)| (name.clone(), token.clone()))

@@ -1,8 +1,8 @@
-//! Callers whom somebody else vouches for: an identity provider, with signed tokens (JWT, RFC 7519) and the keys to check them by
-//! (RFC 7517).
+//! Authenticates callers by signed tokens (JWT, RFC 7519) from external identity providers, using the providers' public
+//! keys (RFC 7517).
 //!
-//! A token says who someone is, and which groups he belongs to. What those may do is said by the nodes' own files, so that the leader
-//! asks again by name and groups, as with every other caller. Nobody revokes such a token: it holds until it expires.
+//! A token gives the caller's name and groups. Each node's `--issuers` file maps groups to grants, so the leader can
+//! authorize a command again from the name and groups alone. A JWT cannot be revoked: it is valid until it expires.
 
 mod claims;
 mod jwks;
@@ -21,11 +21,11 @@ use super::jwt::{self, Keys};
 use claims::Allowed;
 use jwks::FetchRounds;
 
-/// By how much clocks may differ.
+/// Allowed clock skew between an issuer and this node.
 const LEEWAY: Millis = Millis::from_secs(60);
-/// Bytes of a caller's name.
+/// Maximum length of a caller's name.
 const NAME_BYTES: usize = 256;
-/// Begins the names of these callers in the audit.
+/// Prefix of these callers' names in the audit log.
 const JWT_PREFIX: &str = "jwt:";
 
 /// An issuer, as the file of `--issuers` describes it.
@@ -33,17 +33,17 @@ const JWT_PREFIX: &str = "jwt:";
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct IssuerConfig {
-    /// What its tokens have as `iss`.
+    /// The `iss` claim of the issuer's tokens.
     pub issuer: String,
-    /// What has to be in their `audience_claim`.
+    /// The value that a token must have in its `audience_claim`.
     pub audience: String,
-    /// The claim that says whom a token is for. Some issuers have `client_id` in place of `aud`.
+    /// The claim that holds the audience. Some issuers use `client_id` instead of `aud`.
     #[serde(default = "default_audience_claim")]
     pub audience_claim: String,
     /// Claims that a token must have, each with its allowed values. In a value, `*` stands for any text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub require: BTreeMap<String, Allowed>,
-    /// Where its keys are, as a JWK set: a URL, or a file.
+    /// The URL or file path of the issuer's JWK set.
     pub keys: String,
     /// The claim that names the caller.
     #[serde(default = "default_name")]
@@ -51,7 +51,7 @@ pub struct IssuerConfig {
     /// The claim that lists the caller's groups. See [`claims::find`].
     #[serde(default = "default_groups")]
     pub groups: String,
-    /// What each group may do; `*` is everybody.
+    /// The grants of each group. The group `*` matches every caller.
     pub grants: BTreeMap<String, Vec<Grant>>,
 }
 
@@ -101,12 +101,13 @@ fn default_groups() -> String {
 }
 
 impl IssuerConfig {
-    /// Whether a node asks for its keys by itself.
+    /// Returns whether `keys` is a URL, which the node fetches itself.
     pub fn is_asked(&self) -> bool {
         self.keys.starts_with("https://") || self.keys.starts_with("http://")
     }
 
-    /// Refuses keys that come over plain HTTP: an attacker on the way could put in his own, and sign any name with it.
+    /// Rejects a plain HTTP key URL, except on loopback: an attacker on the network path could substitute keys and sign
+    /// any token.
     pub fn check(&self) -> Result<(), String> {
         if !self.keys.starts_with("http://") {
             return Ok(());
@@ -120,7 +121,8 @@ impl IssuerConfig {
     }
 }
 
-/// All of them, by the name that the audit knows them by. Clones are the same; they are replaced when their file has changed.
+/// The configured issuers, by the name used in the audit log. Clones share state. The set is replaced when its file
+/// changes.
 #[derive(Clone, Default)]
 pub struct Issuers(Arc<Inner>);
 
@@ -132,14 +134,14 @@ struct Inner {
 
 struct IssuerEntry {
     issuer: IssuerConfig,
-    /// Nothing before they were read for the first time. An issuer that cannot be reached keeps those it had.
+    /// Empty until the first successful load. An unreachable issuer keeps its previous keys.
     keys: Keys,
 }
 
-/// Whom a token is for.
+/// The identity that a verified token proves.
 pub struct JwtIdentity {
     pub actor: Actor,
-    /// When it is taken no more, as far as clocks may differ.
+    /// When the token stops being accepted, including the allowed clock skew.
     pub expires_at: Timestamp,
     /// Why the caller has no grants, if it has none.
     pub hint: Option<String>,
@@ -170,8 +172,10 @@ impl Issuers {
         true
     }
 
-    /// Takes over an issuer's keys, if that is still where they are: another issuer may have come in its place while it was asked.
-    /// Whether they were others before.
+    /// Stores the JWK set `text` as the keys of issuer `name`. Returns whether the keys changed.
+    ///
+    /// Does nothing if the issuer's keys no longer come from `source`: the issuer may have been reconfigured during the
+    /// fetch.
     pub fn learn(&self, name: &str, source: &str, text: &str) -> Result<bool, String> {
         let keys = Keys::parse(text)?;
         let mut entries = self.0.entries.write().unwrap_or_else(PoisonError::into_inner);
@@ -181,13 +185,13 @@ impl Issuers {
         Ok(true)
     }
 
-    /// Who a token is for, if it is right. It may have expired.
+    /// Verifies a token and returns its identity. Does not check expiry.
     pub(super) fn verify(&self, token: &str, now: Timestamp) -> Result<JwtIdentity, String> {
-        // Believed once a key has shown that it is true.
+        // The unverified `iss` claim only selects the keys to verify with.
         let unverified = jwt::unverified_claims(token).map_err(|invalid| invalid.to_string())?;
         let token_issuer = unverified.get("iss").and_then(Value::as_str);
         let (entries, mut errors) = (self.entries(), Vec::new());
-        // One may stand there several times, for different audiences.
+        // One issuer may be configured several times, with different audiences.
         for (name, IssuerEntry { issuer, keys }) in
             entries.iter().filter(|(_, entry)| token_issuer == Some(&entry.issuer.issuer))
         {
@@ -200,7 +204,7 @@ impl Issuers {
         if errors.is_empty() { Err("nobody here knows the issuer of the token".into()) } else { Err(errors.join("; ")) }
     }
 
-    /// What a caller may do who was known by these groups.
+    /// Returns the grants of the actor's groups, or `None` if the actor is not from a configured issuer.
     pub(super) fn grants(&self, actor: &Actor) -> Option<Vec<Grant>> {
         let (name, _) = actor.name.strip_prefix(JWT_PREFIX)?.split_once(':')?;
         let name = name.replace("%3A", ":").replace("%25", "%");
@@ -210,7 +214,7 @@ impl Issuers {
         Some(all.flatten().cloned().collect())
     }
 
-    /// The issuers whose keys were asked for, and never read.
+    /// Returns the issuers that still have no keys after the first round of fetches.
     pub(super) fn without_keys(&self) -> Vec<String> {
         let has_fetched = self.0.fetches.borrow().has_finished_once();
         let entries = self.entries();
@@ -221,7 +225,7 @@ impl Issuers {
             .collect()
     }
 
-    /// All roles that somebody may have by them.
+    /// Returns every role that the issuers' grants name.
     pub(super) fn roles(&self) -> Vec<String> {
         let entries = self.entries();
         let grants = entries.values().flat_map(|entry| entry.issuer.grants.values().flatten());
@@ -234,7 +238,7 @@ impl Issuers {
 }
 
 impl IssuerConfig {
-    /// What is to be known of a caller, from claims that hold.
+    /// Checks the claims of a token whose signature is valid, and builds the caller's identity from them.
     fn identity(&self, name: &str, claims: &Map<String, Value>, now: Timestamp) -> Result<JwtIdentity, String> {
         if !claims::strings(claims, &self.audience_claim).contains(&self.audience.as_str()) {
             let claim = &self.audience_claim;
@@ -251,7 +255,7 @@ impl IssuerConfig {
             let seconds = claims
                 .get(claim)
                 .map(|value| value.as_f64().ok_or_else(|| format!("the token's {claim} is no number")));
-            // An instant beyond all times is the last one.
+            // Clamp to the last representable timestamp.
             let at = |seconds: f64| Timestamp::from_millis((seconds * 1000.0) as i64).min(Timestamp::LAST);
             seconds.transpose().map(|seconds| seconds.map(at))
         };
@@ -276,7 +280,8 @@ impl IssuerConfig {
                 ),
                 Some(_) => format!("no value of the token's claim {:?} has grants in --issuers", self.groups),
             });
-        // Its name ends where the caller's begins: no issuer has what another one gives.
+        // Escape `:` in the issuer's name, so that a caller of one issuer can never be mistaken for a caller of
+        // another.
         let name = name.replace('%', "%25").replace(':', "%3A");
         let actor = Actor { name: format!("{JWT_PREFIX}{name}:{subject}"), groups, ..Actor::default() };
         Ok(JwtIdentity { actor, expires_at, hint })
@@ -317,7 +322,7 @@ mod tests {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// A key, and the set that has it under this id.
+    /// Generates a key pair, and a JWK set that lists its public key under `id`.
     pub fn es256(id: &str) -> (EcdsaKeyPair, String) {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
@@ -355,7 +360,7 @@ mod tests {
         );
         let roles: Vec<_> = issuers.grants(&identity.actor).unwrap().into_iter().map(|grant| grant.role).collect();
         assert_eq!(roles, ["admin", "viewer"]);
-        // A group is not believed because somebody is called like one, nor an issuer that is gone.
+        // A caller named like a group does not get its grants, and an unknown issuer gives none.
         for name in ["jwt:corp:platform", "jwt:other:anna", "token:corp:anna"] {
             let actor = Actor { name: name.into(), ..Actor::default() };
             let roles = issuers.grants(&actor).map(|grants| grants.len());

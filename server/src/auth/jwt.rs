@@ -1,7 +1,7 @@
-//! Signed tokens (JWT in the compact form of RFC 7515), and the keys that check them (RFC 7517).
+//! Parses signed tokens (JWT in the compact form of RFC 7515) and verifies them with public keys (RFC 7517).
 //!
-//! A key is for one algorithm, and the token's header has to agree with it: no token chooses how it is checked (RFC 8725, section
-//! 3.1). There is nothing here but public keys; `none` and shared secrets are no algorithms at all.
+//! Each key has one algorithm, and the token's header must agree with it: a token never chooses how it is verified (RFC
+//! 8725, section 3.1). The algorithm `none` and shared secrets are never accepted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -29,7 +29,7 @@ enum PublicKey {
     EdDsa(Vec<u8>),
 }
 
-/// A key as it is written. Its numbers are in base64.
+/// A key in its JSON form. The numbers are in base64.
 #[derive(Deserialize)]
 struct Jwk {
     kty: String,
@@ -48,7 +48,7 @@ struct Jwk {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Whether a reader of the token has to know something. Nothing is known here.
+    /// Whether the header has `crit`, which lists extensions that a verifier must understand. None is supported.
     #[serde(default, rename = "crit", deserialize_with = "is_present")]
     is_critical: bool,
 }
@@ -57,7 +57,7 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
     IgnoredAny::deserialize(deserializer).map(|_| true)
 }
 
-/// Why a token is not taken.
+/// Why a token is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     #[error("it is no token that this cluster knows")]
@@ -73,7 +73,7 @@ pub enum JwtError {
 }
 
 impl Keys {
-    /// From a JWK set. Keys of other kinds are left out.
+    /// Parses a JWK set. Skips keys of unsupported types.
     pub fn parse(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Set {
@@ -89,7 +89,7 @@ impl Keys {
         Ok(Self(keys))
     }
 
-    /// The claims of a token that one of them has signed.
+    /// Verifies the token's signature with these keys, and returns its claims.
     pub fn verify(&self, token: &str) -> Result<Map<String, Value>, JwtError> {
         let ParsedToken { header, claims, signed, signature } = ParsedToken::parse(token).ok_or(JwtError::Malformed)?;
         if self.find(&header)?.iter().any(|key| key.public.verify(signed.as_bytes(), &signature)) {
@@ -99,12 +99,12 @@ impl Keys {
         }
     }
 
-    /// Whether nothing but a key is missing to check a token.
+    /// Returns whether the token is well-formed but its key is not in this set.
     pub fn lacks_key_for(&self, token: &str) -> bool {
         ParsedToken::parse(token).is_some_and(|parts| self.find(&parts.header).err() == Some(JwtError::UnknownKey))
     }
 
-    /// The keys that may have signed a token with this header. Some issuers list several keys under one id.
+    /// Returns the keys that may have signed a token with this header. Some issuers list several keys under one id.
     fn find(&self, header: &Header) -> Result<Vec<&Key>, JwtError> {
         if !["RS256", "ES256", "EdDSA"].contains(&&*header.alg) {
             return Err(JwtError::Algorithm(header.alg.clone()));
@@ -116,7 +116,7 @@ impl Keys {
         let is_candidate =
             |key: &&Key| key.public.algorithm() == header.alg && (header.kid.is_none() || key.id == header.kid);
         let candidates: Vec<&Key> = self.0.iter().filter(is_candidate).collect();
-        // Without an id, there has to be only one key that it can be.
+        // Without a key id, the choice of key must be unambiguous.
         match &candidates[..] {
             [first, others @ ..] if header.kid.is_some() || others.iter().all(|key| key.public == first.public) => {
                 Ok(candidates)
@@ -126,7 +126,7 @@ impl Keys {
     }
 }
 
-/// What a token says before anything is checked: whose keys to check it by.
+/// Returns a token's claims without verifying it. Use them only to select the issuer's keys.
 pub fn unverified_claims(token: &str) -> Result<Map<String, Value>, JwtError> {
     ParsedToken::parse(token).map(|parts| parts.claims).ok_or(JwtError::Malformed)
 }
@@ -134,7 +134,7 @@ pub fn unverified_claims(token: &str) -> Result<Map<String, Value>, JwtError> {
 struct ParsedToken<'t> {
     header: Header,
     claims: Map<String, Value>,
-    /// The text that the signature is for.
+    /// The text that the signature covers.
     signed: &'t str,
     signature: Vec<u8>,
 }

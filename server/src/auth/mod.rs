@@ -1,10 +1,11 @@
-//! Who asks, and what he may do.
+//! Authentication and authorization.
 //!
-//! A node that guards its API asks every request for a token and finds out here whose it is. What a token may do is replicated; the
-//! first ones are in the nodes' own files ([`FileTokens`]). The leader asks again, by the name that came with the command: a node
-//! that has not heard yet that a token was revoked lets nothing into the log.
+//! With authentication on, every request must carry a token or a client certificate, which this module maps to a
+//! [`Principal`]. Tokens and roles are replicated; the bootstrap tokens come from each node's own file
+//! ([`FileTokens`]). The leader authorizes each command again, by the actor that the command carries, so a node that
+//! has not yet applied a revocation cannot get a write into the log.
 //!
-//! Nothing here knows a route. The node keeps only the hash of a secret.
+//! This module knows nothing about routes, and stores only the hashes of secrets.
 
 mod auth_failures;
 mod denials;
@@ -41,18 +42,20 @@ pub use issuers::{Issuer, IssuerConfig, Issuers};
 pub use principal::{Principal, check_no_escalation};
 pub use token_format::{check_no_token, hide as hide_tokens, new_token, read as read_token};
 
-/// How often it is written down what was refused, which tokens were used, and whether old rows of the audit may go.
+/// How often denials are flushed to the audit log and old audit rows are trimmed.
 const AUDIT_FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the use of tokens is written to the log.
 const USAGE_FLUSH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a node that stops tries to write down the last of it.
+/// How long a stopping node tries to flush its remaining audit rows.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Requests with tokens that this node does not know, and that wait for it to ask the leader. Without a leader that takes
-/// seconds, in which none of them gives way to others.
+/// How many requests with an unknown token may wait for a read barrier at once. Without a leader the wait takes
+/// seconds, during which their connections cannot be evicted.
 const MAX_UNKNOWN_TOKEN_WAITERS: usize = 1000;
-/// Rows of the audit that go with one entry.
+/// Audit rows removed by one log entry.
 const TRIM_BATCH: u32 = 1000;
 
-/// What a node knows of callers. Clones are the same. By default it asks nobody who he is, and lets everybody do everything.
+/// A node's authentication and authorization. Clones share state. The default has authentication off, and allows
+/// everything.
 #[derive(Clone, Default)]
 pub struct Auth(Option<Arc<AuthState>>);
 
@@ -62,11 +65,11 @@ struct AuthState {
     failures: AuthFailures,
     unknown_token_slots: Semaphore,
     denials: Denials,
-    /// Tokens that were used since that was written down.
+    /// Names of the tokens used since the last usage flush.
     used: Mutex<BTreeSet<String>>,
 }
 
-/// What a request shows of its sender.
+/// The credentials and source address of a request.
 #[derive(Clone, Copy, Default)]
 pub struct Credentials<'r> {
     pub token: Option<&'r str>,
@@ -74,7 +77,7 @@ pub struct Credentials<'r> {
     pub from: Option<IpAddr>,
 }
 
-/// Somebody who is known.
+/// An authenticated caller, before its grants are resolved to permissions.
 struct Identity {
     actor: Actor,
     grants: Vec<Grant>,
@@ -82,7 +85,7 @@ struct Identity {
 }
 
 impl Auth {
-    /// It asks everybody, if there are tokens.
+    /// Turns authentication on if `file` is given.
     pub fn new(file: Option<FileTokens>, issuers: Issuers) -> Self {
         Self(file.map(|file| {
             let (failures, denials) = (AuthFailures::default(), Denials::default());
@@ -91,17 +94,17 @@ impl Auth {
         }))
     }
 
-    /// A token of this node's file.
+    /// Returns a token from this node's `--tokens` file.
     pub fn file_token(&self, name: &str) -> Option<FileToken> {
         self.0.as_ref()?.file.get(name)
     }
 
-    /// Why a JWT gives its caller no grants, if it gives none.
+    /// Explains why a JWT gives its caller no grants, if it gives none.
     pub fn hint(&self, token: &str, now: Timestamp) -> Option<String> {
         self.0.as_ref()?.issuers.verify(token, now).ok()?.hint
     }
 
-    /// The issuers whose keys could never be read.
+    /// Returns the issuers whose keys have never been loaded.
     pub fn issuers_without_keys(&self) -> Vec<String> {
         self.0.as_ref().map(|state| state.issuers.without_keys()).unwrap_or_default()
     }
@@ -110,15 +113,16 @@ impl Auth {
         self.0.is_some()
     }
 
-    /// Has a token's issuer asked for its key, if that is not known. To be called before [`Self::identify`]. Callers
-    /// who have sent many wrong tokens do not wait for the answer.
+    /// Fetches the keys of a JWT's issuer if the token's key is unknown. Call this before [`Self::identify`]. A
+    /// throttled address does not wait for the fetch.
     pub async fn fetch_missing_key(&self, token: &str, from: Option<IpAddr>, now: Instant) {
         if let Some(state) = &self.0 {
             state.issuers.fetch_missing_key(token, !state.failures.is_throttled(from, now)).await;
         }
     }
 
-    /// A caller, with what his roles let him do by now. It takes time where somebody may have changed them.
+    /// Resolves the caller's permissions again, after a read barrier. Returns the caller unchanged if it has only
+    /// built-in roles, or if the barrier fails.
     pub async fn refresh_roles(&self, by: Principal, replica: &Replica) -> ServiceResult<Principal> {
         let is_custom = |grant: &Grant| built_in_role(&grant.role).is_none();
         if !by.grants().iter().any(is_custom) || replica.read_barrier().await.is_err() {
@@ -128,7 +132,8 @@ impl Auth {
         Ok(Principal::new(by.actor().clone(), rights, by.grants().to_vec(), by.expires_at()))
     }
 
-    /// Who sends a request; or why he is not let in, and by what name he is known all the same.
+    /// Authenticates a request. An error carries the name to audit it under: the caller's if the credentials have only
+    /// expired, and [`UNKNOWN_CALLER`] otherwise.
     pub async fn identify(
         &self,
         replica: &Replica,
@@ -152,14 +157,15 @@ impl Auth {
         Ok(Principal::new(actor, rights, identity.grants, identity.expires_at))
     }
 
-    /// Whether the one behind a command may still do what it says: the leader's last word.
+    /// Authorizes a command by the actor that it carries. The leader calls this as the final check before appending.
     pub fn authorize(&self, view: &View, now: Timestamp, command: &Command) -> Result<(), Rejection> {
         let (Some(state), Some(action)) = (&self.0, command.audit_action()) else { return Ok(()) };
         if view.level() < Level::ACCESS || planted!(PrincipalUnchecked) {
             return Ok(());
         }
         let Command::By(acting) = command else {
-            // Who reads this has asked a node that asks nobody. One that did not know yet that it has to say, says it now.
+            // The command comes from a node with authentication off, whose client sees this message, or from a node
+            // that had not yet seen the feature level rise, which retries with the actor attached.
             let why = "this node runs without --tokens, and the leader wants to know who asks: try another node";
             return Err(Rejection::new(Code::LevelTooLow, why));
         };
@@ -174,7 +180,8 @@ impl Auth {
         check_command(view, &rights, command)
     }
 
-    /// Whether somebody who was let in may still do a thing: he may have been revoked since, or have other roles.
+    /// Checks that an authenticated caller still has a permission: its token may have been revoked, or its roles
+    /// changed.
     pub fn reauthorize(
         &self,
         view: &View,
@@ -191,21 +198,21 @@ impl Auth {
         principal::check(&state.rights(view, now, by.actor())?, right, namespace)
     }
 
-    /// Somebody was refused. It is written down, but not once for each time.
+    /// Records a denied request for the audit log. Similar denials are merged into one row.
     pub fn record_denial(&self, denial: Denial) {
         if let Some(state) = &self.0 {
             state.denials.add(denial);
         }
     }
 
-    /// Something was done, or refused, and could not be written down.
+    /// Queues an audit row that could not be written, for the next flush.
     pub fn queue_audit_row(&self, row: AuditRow) {
         if let Some(state) = &self.0 {
             state.denials.put(row);
         }
     }
 
-    /// Asks issuers for their keys, again and again. Never ends.
+    /// Keeps the issuers' keys up to date. Never returns.
     pub async fn run_key_fetcher(self, clock: Clock, egress: Egress) -> Result<(), StoreError> {
         match self.0 {
             Some(state) => state.issuers.run_fetcher(&clock, egress).await,
@@ -213,7 +220,7 @@ impl Auth {
         }
     }
 
-    /// Writes down what is left of what was refused, before the node stops.
+    /// Flushes the remaining audit rows before the node stops.
     pub async fn flush_on_shutdown(&self, replica: &Replica) {
         if let Some(state) = &self.0
             && replica.levels().current() >= Level::ACCESS
@@ -222,7 +229,8 @@ impl Auth {
         }
     }
 
-    /// Writes down what there is to tell, names roles that are missing, and has the leader remove what is too old. Never ends.
+    /// Periodically flushes audit rows and token usage, and reports missing roles. On the leader, also trims the audit
+    /// log. Never returns.
     pub async fn run_audit_flusher(
         self,
         replica: Replica,
@@ -254,7 +262,7 @@ impl Auth {
     }
 }
 
-/// Removes rows of the audit that are too old, or too many.
+/// Removes audit rows that are older than `before`, or over the row limit.
 async fn trim_audit(replica: &Replica, before: Timestamp) -> Result<(), StoreError> {
     let max_kept = knob!(AuditRows, limits::AUDIT_ROWS);
     while replica.store().view().has_old_audit(before, max_kept)? {
@@ -267,7 +275,7 @@ async fn trim_audit(replica: &Replica, before: Timestamp) -> Result<(), StoreErr
     Ok(())
 }
 
-/// What the names of tokens begin with in the audit: those of the log, and those of the nodes' files.
+/// Prefixes of actor names: for replicated tokens, and for tokens from the `--tokens` file.
 const TOKEN_PREFIX: &str = "token:";
 const FILE_PREFIX: &str = "file:";
 
@@ -276,7 +284,7 @@ impl AuthState {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Roles that this node's files name, and that nobody has made, or somebody has deleted.
+    /// Returns the roles that this node's files name but that do not exist.
     fn missing_roles(&self, view: &View) -> Result<BTreeSet<String>, StoreError> {
         let mut missing = BTreeSet::new();
         for role in self.file.roles().into_iter().chain(self.issuers.roles()) {
@@ -287,7 +295,7 @@ impl AuthState {
         Ok(missing)
     }
 
-    /// Writes down what was refused and, if it is time, which tokens were used.
+    /// Proposes the pending audit rows and, if `with_usage` is set, the names of the tokens used.
     async fn flush_audit(&self, replica: &Replica, with_usage: bool) {
         let rows = self.denials.take();
         let used = if with_usage { std::mem::take(&mut *self.used()) } else { BTreeSet::new() };
@@ -301,13 +309,14 @@ impl AuthState {
         }
         if let Err(error) = replica.propose(Lane::Backlog, commands).await {
             tracing::warn!(%error, "what was refused is not written down yet");
-            // The next time, then: rather twice than never.
+            // Retry at the next flush: a duplicate row is better than a lost one.
             rows.into_iter().for_each(|row| self.denials.put(row));
             self.used().extend(used);
         }
     }
 
-    /// Whose token or certificate a request shows, and the state that says so. It may have expired.
+    /// Finds the identity for the credentials, and returns it with the view that it was read from. Does not check
+    /// expiry.
     async fn authenticate(
         &self,
         replica: &Replica,
@@ -343,9 +352,10 @@ impl AuthState {
         }
     }
 
-    /// Whether this node has heard more of the log, in which a token that it does not know may have been written a moment
-    /// ago. Callers who have sent many wrong ones do not wait for that, nor does anybody where many do. All others who come
-    /// meanwhile share one question to the leader.
+    /// Waits for a read barrier, because an unknown token may have been created a moment ago. Returns whether it did.
+    ///
+    /// Skips the wait for a malformed token, for a throttled address, and when too many requests are already waiting.
+    /// Concurrent callers share one request to the leader.
     async fn catch_up_for_token(
         &self,
         replica: &Replica,
@@ -358,13 +368,13 @@ impl AuthState {
         }
         let Ok(_permit) = self.unknown_token_slots.try_acquire() else { return Ok(false) };
         let Err(error) = replica.read_barrier().await else { return Ok(true) };
-        // Nobody can say that it is wrong. It counts as such all the same: those who make tokens up would else wait here for
-        // as long as there is no leader.
+        // The token may be valid, but count it as a failure: otherwise made-up tokens could keep waiting here for as
+        // long as there is no leader.
         self.failures.record(from, now);
         Err(ServiceError::new(Code::NoLeader, format!("this node does not know this token, and cannot ask: {error}")))
     }
 
-    /// By a token; or why nobody is known by it.
+    /// Returns the identity for a token, or the reason why the token is invalid.
     fn identity_by_token(
         &self,
         view: &View,
@@ -378,7 +388,7 @@ impl AuthState {
                 Identity { actor, grants, expires_at: Some(expires_at) }
             }));
         };
-        // The hashes can be compared as they are: who does not know the secret cannot choose what it comes to.
+        // A constant-time comparison is not needed: an attacker cannot choose the hash of a guess.
         if let Some(stored) = self.file_token(view, name)?.filter(|stored| stored.hash == Some(hash)) {
             return Ok(Ok(file_tokens(name, stored)));
         }
@@ -388,7 +398,8 @@ impl AuthState {
             .ok_or_else(|| "nobody has this token, or it was revoked".into()))
     }
 
-    /// A token of this node's file, with the secret that replaced the file's secret, if that is retired.
+    /// Returns a token from this node's file. If the log has retired the file's secret, the token has the replacement's
+    /// hash.
     fn file_token(&self, view: &View, name: &str) -> Result<Option<FileToken>, StoreError> {
         let Some(mut token) = self.file.get(name) else { return Ok(None) };
         if let Some(hash) = &mut token.hash
@@ -399,7 +410,7 @@ impl AuthState {
         Ok(Some(token))
     }
 
-    /// By a certificate.
+    /// Returns the identity for a client certificate that matches an entry of the file.
     fn identity_by_certificate(&self, certificate: &PeerCertificate) -> Option<Identity> {
         let (name, stored) =
             self.file.find(|stored| stored.certificate.as_ref().is_some_and(|name| certificate.has_name(name)))?;
@@ -409,7 +420,7 @@ impl AuthState {
         })
     }
 
-    /// What he may do who is known by what came with a command, if he still is.
+    /// Returns the current permissions of a command's actor. Fails if its token has been revoked or has expired.
     fn rights(&self, view: &View, now: Timestamp, by: &Actor) -> Result<Rights, Rejection> {
         match self.identity_by_actor(view, by).map_err(storage_error)? {
             _ if by.name == principal::CLUSTER => Ok(Rights::All),
@@ -420,9 +431,9 @@ impl AuthState {
         }
     }
 
-    /// By what came with a command.
+    /// Returns the identity for a command's actor, if it still exists.
     fn identity_by_actor(&self, view: &View, by: &Actor) -> Result<Option<Identity>, StoreError> {
-        // A node of an older build does not say which secret it was.
+        // Nodes of older builds send no fingerprint of the secret in `groups`.
         let has_same_secret = |identity: &Identity| by.groups.is_empty() || identity.actor.groups == by.groups;
         if let Some(name) = by.name.strip_prefix(FILE_PREFIX) {
             return Ok(self.file_token(view, name)?.map(|stored| file_tokens(name, stored)).filter(has_same_secret));
@@ -447,7 +458,8 @@ fn replicated_identity(name: &str, token: AccessToken) -> Identity {
     Identity { actor: by, grants: token.grants, expires_at: token.expires_at }
 }
 
-/// Tells a token from others that have its name before or after it: see [`Actor::groups`].
+/// Returns a fingerprint that distinguishes a token from earlier and later ones of the same name. See
+/// [`Actor::groups`].
 fn fingerprint(hash: &SecretHash) -> Vec<String> {
     let first = hash.first_chunk().map(|first| format!("{:016x}", u64::from_be_bytes(*first)));
     first.into_iter().collect()
@@ -457,7 +469,8 @@ fn revoked(by: &Actor) -> Rejection {
     Rejection::new(Code::Unauthenticated, format!("{} was revoked, or has expired", by.name))
 }
 
-/// Refuses what the node that was asked should have refused by now: the leader believes it who it is, and no more.
+/// Makes the checks that depend on a command's contents. The leader trusts the receiving node only for the caller's
+/// identity.
 fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Rejection> {
     match command {
         Command::Claim(claim) => claim.queues.iter().try_for_each(|queue| {
@@ -482,7 +495,7 @@ fn check_command(view: &View, by: &Rights, command: &Command) -> Result<(), Reje
     }
 }
 
-/// Who may work for some queues only has nothing to say of runs of others.
+/// Rejects runs of queues that the caller may not work on.
 pub fn check_runs(
     view: &View,
     by: &Rights,
@@ -493,7 +506,7 @@ pub fn check_runs(
         return Ok(());
     }
     for run in runs {
-        // One that is not known is answered as such.
+        // An unknown run passes here, and is reported as unknown later.
         let work = view.run(run).map_err(storage_error)?.and_then(|run| run.work);
         if let Some(work) = work.filter(|work| work.route.namespace == namespace) {
             principal::check_work(by, namespace, &work.route.queue)?;

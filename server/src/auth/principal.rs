@@ -1,4 +1,4 @@
-//! Who acts, and what he may do: what every use case is told of its caller.
+//! The caller of a service operation: its identity and permissions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use campanile_model::{Actor, Code, Grant, Rejection, Right, Rights, Timestamp};
 
 use crate::error::{ServiceError, ServiceResult};
 
-/// What nodes are called that go on with something by themselves.
+/// The actor name that nodes use for their own work.
 pub const CLUSTER: &str = "cluster";
 
-/// Who acts. Clones are the same.
+/// An authenticated caller and its permissions. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Principal(Arc<Inner>);
 
@@ -27,12 +27,13 @@ impl Principal {
         Self(Arc::new(Inner { actor, rights, grants, expires_at }))
     }
 
-    /// Anyone who reaches the API of a node that asks nobody who he is.
+    /// Returns the caller of a node with authentication off. It has every permission.
     pub fn anonymous() -> Self {
         Self::unrestricted("anonymous")
     }
 
-    /// The cluster itself, going on with what somebody asked for; or the service that a node is embedded in.
+    /// Returns the principal for the cluster's own work, and for the program that embeds a node. It has every
+    /// permission.
     pub fn cluster() -> Self {
         Self::unrestricted(CLUSTER)
     }
@@ -47,7 +48,7 @@ impl Principal {
         Self::new(actor, Rights::All, grants, None)
     }
 
-    /// The same, with what the request says of itself.
+    /// Returns this principal with the request's reason and id attached, for the audit log.
     pub fn with_request_info(&self, reason: Option<String>, request: Option<String>) -> Self {
         if reason.is_none() && request.is_none() {
             return self.clone();
@@ -73,17 +74,17 @@ impl Principal {
         self.0.expires_at
     }
 
-    /// Refuses what he may not do: in a namespace, or without one.
+    /// Fails unless the caller has the permission in `namespace`, or cluster-wide if that is `None`.
     pub fn check(&self, right: Right, namespace: Option<&str>) -> ServiceResult<()> {
         check(&self.0.rights, right, namespace).map_err(ServiceError)
     }
 
-    /// Whether he may see what is in a namespace. Who may only change something there is not told more of it in the answer.
+    /// Returns whether the caller may read a namespace. Responses to writes omit details if it may not.
     pub fn may_read(&self, namespace: &str) -> bool {
         self.0.rights.may(Right::Read, Some(namespace))
     }
 
-    /// Refuses a queue that he may not work for.
+    /// Fails unless the caller may claim runs from the queue.
     pub fn check_work(&self, namespace: &str, queue: &str) -> Result<(), Rejection> {
         check_work(&self.0.rights, namespace, queue)
     }
@@ -96,7 +97,7 @@ pub fn check_work(rights: &Rights, namespace: &str, queue: &str) -> Result<(), R
     Err(Rejection::new(Code::Forbidden, format!("this takes the right work for queue {queue:?}")))
 }
 
-/// Nobody gives what he does not have himself.
+/// Prevents privilege escalation: fails unless `rights` cover `given`. `kind` is "token" or "role", for the message.
 pub fn check_no_escalation(rights: &Rights, given: &Rights, kind: &str) -> Result<(), Rejection> {
     if rights.cover(given) {
         return Ok(());
@@ -104,7 +105,7 @@ pub fn check_no_escalation(rights: &Rights, given: &Rights, kind: &str) -> Resul
     Err(Rejection::new(Code::Forbidden, format!("a {kind} may have no rights that its maker does not have")))
 }
 
-/// Names the right that is missing; but not a namespace that is none of his business.
+/// Fails unless `rights` include the permission. A namespace that the caller may not see is reported as not found.
 pub fn check(rights: &Rights, right: Right, namespace: Option<&str>) -> Result<(), Rejection> {
     if rights.may(right, namespace) {
         return Ok(());

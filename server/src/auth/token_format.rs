@@ -1,5 +1,5 @@
-//! The text of tokens: `cmp_NAME_SECRET`, which scanners for secrets find by `cmp_[a-z0-9.-]+_[A-Za-z0-9_-]{43}`. The secret has
-//! 256 random bits; only its hash is ever kept.
+//! The text format of tokens: `cmp_NAME_SECRET`. Secret scanners can match it with `cmp_[a-z0-9.-]+_[A-Za-z0-9_-]{43}`.
+//! The secret has 256 random bits, and only its hash is ever stored.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,10 +9,10 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 
 const PREFIX: &str = "cmp_";
-/// Of a secret's text.
+/// Length of a secret in base64.
 const SECRET_LEN: usize = 43;
 
-/// Makes a token of this name: its text, and what is kept of it.
+/// Generates a token with this name. Returns its text and the hash to store.
 pub fn new_token(name: &str) -> (String, SecretHash) {
     let mut secret = [0; 32];
     seam::secure_rng().fill_bytes(&mut secret);
@@ -20,13 +20,15 @@ pub fn new_token(name: &str) -> (String, SecretHash) {
     (format!("{PREFIX}{name}_{secret}"), hash(&secret))
 }
 
-/// The name in a token's text, and what its secret comes to. A shorter one was made by somebody who can be guessed, too.
+/// Parses a token into its name and the hash of its secret. Rejects a secret of any other length: a shorter one could
+/// be guessed.
 pub fn read(text: &str) -> Option<(&str, SecretHash)> {
     let (name, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
     (secret.len() == SECRET_LEN).then(|| (name, hash(secret)))
 }
 
-/// A text without the secrets of tokens that stand in it. People paste them where a name belongs, and others read what was asked for.
+/// Redacts the secrets of all tokens in `text`. Users paste tokens where a name belongs, and others can read the
+/// request later.
 pub fn hide(text: &str) -> String {
     let (mut redacted, mut rest) = (String::new(), text);
     while let Some(begin) = rest.find(PREFIX) {
@@ -46,7 +48,7 @@ pub fn hide(text: &str) -> String {
     redacted + rest
 }
 
-/// Refuses a token where a name belongs: it would stand in the log, and in the audit for all who may read that.
+/// Rejects a name that contains a token, which would otherwise end up in the Raft log and the audit log.
 pub fn check_no_token(name: &str) -> Result<(), Rejection> {
     let redacted = hide(name);
     if redacted == name {

@@ -1,4 +1,4 @@
-//! What a definition says of retries, catching up, limits that tasks share, parts, and what follows.
+//! Validates a definition's policies: retries, catch-up, shared limits, fan-out and successors.
 
 use campanile_model::templates::check_templates;
 use campanile_model::{Millis, Ratio, Rejection, Target, TaskId, TaskSpec, limits};
@@ -40,7 +40,7 @@ pub(super) fn check_policies(spec: &TaskSpec) -> Result<(), Rejection> {
     check_flow(spec)
 }
 
-/// What holds runs back, and what follows them.
+/// Validates the limits that hold runs back, fan-out, successors and the callback.
 fn check_flow(spec: &TaskSpec) -> Result<(), Rejection> {
     check_templates(spec)?;
     if spec.concurrency.as_ref().is_some_and(|concurrency| concurrency.limit == 0) {

@@ -1,4 +1,4 @@
-//! What is accepted, but perhaps not what was meant.
+//! Warnings about definitions that are valid, but may not do what the user intended.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use campanile_model::api::Warning;
 use campanile_model::json::Text;
 use campanile_model::{Millis, Overlap, Schedule, TaskChange, TaskReply, TaskSpec, TaskStatus, Timestamp};
 
-/// What a new task and an update are told alike.
+/// Warns about surprising cron expressions, for both a new task and an update.
 pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     let of_schedule = |(position, schedule): (usize, &Schedule)| -> Vec<Warning> {
         let Schedule::Cron { expression, .. } = schedule else { return Vec::new() };
@@ -20,8 +20,8 @@ pub(super) fn warnings(spec: &TaskSpec) -> Vec<Warning> {
     spec.schedules.iter().enumerate().flat_map(of_schedule).collect()
 }
 
-/// Warns where `CRON_TZ=` takes the place of a `time_zone`. Only the schedules as `written` tell an explicit UTC from the
-/// default.
+/// Warns where `CRON_TZ=` overrides a `time_zone`. Needs the schedules as `written`, because only the raw JSON
+/// distinguishes an explicit UTC from the default.
 pub(super) fn overridden_zones(written: Option<Text<'_>>) -> Vec<Warning> {
     let warning = |(position, schedule): (usize, Text<'_>)| {
         let fields = schedule.fields()?;
@@ -33,10 +33,11 @@ pub(super) fn overridden_zones(written: Option<Text<'_>>) -> Vec<Warning> {
     schedules.into_iter().flatten().enumerate().filter_map(warning).collect()
 }
 
-/// Instants of a definition that were in the past when it was written, and what of it decides what becomes of them.
+/// A definition's `at` schedules that were in the past when it was written, and the settings that decide whether they
+/// fire.
 #[derive(Debug, Default)]
 pub struct PastInstants {
-    /// Each with the position of its schedule.
+    /// The index of each schedule, and its instant.
     instants: Vec<(usize, Timestamp)>,
     start_at: Option<Timestamp>,
     end_at: Option<Timestamp>,
@@ -67,8 +68,11 @@ impl PastInstants {
         }
     }
 
-    /// What is said of each. It follows from the next occurrence that the log has answered with: so it is what happens.
-    /// What is sent again under its key gets the first answer: an instant that has come since was not in its past.
+    /// Returns a warning for each instant. The text is derived from the next occurrence in the log's reply, so it
+    /// matches what happens.
+    ///
+    /// A request repeated under its idempotency key gets the original reply. An instant that has passed only since then
+    /// gets no warning.
     pub fn warnings(&self, reply: &TaskReply) -> Vec<Warning> {
         let was_past = |at: Timestamp| reply.next.is_none_or(|next| at < next.due_at);
         let past = self.instants.iter().filter(|(_, at)| was_past(*at));
@@ -89,7 +93,7 @@ impl PastInstants {
             return "the task has decided it already, or is finished, and does not fire then".into();
         };
         let before = |other: &Timestamp| (next.scheduled_at..at).contains(other) && is_within(*other);
-        // Two at the same instant are one occurrence.
+        // Two schedules with the same instant are one occurrence.
         let before: BTreeSet<Timestamp> = self.instants.iter().map(|(_, other)| *other).filter(before).collect();
         let is_first = before.is_empty() && reply.change == TaskChange::Created;
         match self.jitter {
@@ -106,7 +110,7 @@ impl PastInstants {
             _ if self.overlap != Overlap::Allow && !is_first => {
                 "it is due, and `overlap` decides whether the task fires".into()
             }
-            // Another task may have taken its key.
+            // Another task may hold the dedup key.
             _ if self.has_dedup => "it is due, and `dedup` decides whether the task fires".into(),
             Millis(0) => "the task fires at once".into(),
             jitter => format!("the task fires within its jitter, {jitter}"),
@@ -114,8 +118,8 @@ impl PastInstants {
     }
 }
 
-/// What an update of a finished task leaves as it was: its delays have come, and do not begin anew. Those that would end too late, if they
-/// did, may never have come.
+/// Warns that updating a finished task does not restart its `delay` schedules. Skips a delay that would reach past
+/// `end_at`, because it may never have fired.
 pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
     let may_fire = |delay: Millis| spec.end_at.is_none_or(|end| now.saturating_add(delay) < end);
     let delays = spec.schedules.iter().enumerate();
@@ -146,7 +150,7 @@ mod tests {
         TaskSpec::new(schedules, Target::Http(HttpTarget::new("http://a/")))
     }
 
-    /// The answer to a write whose first occurrence is this one, due at once.
+    /// Builds the reply to a write whose next occurrence is `next`, due at once.
     fn reply(change: TaskChange, next: Option<Timestamp>) -> TaskReply {
         let next = next.map(|scheduled_at| Next { scheduled_at, due_at: NOW });
         let status = if next.is_some() { TaskStatus::Active } else { TaskStatus::Finished };
@@ -160,7 +164,7 @@ mod tests {
         }
     }
 
-    /// Whether each is said to fire, in the order of the schedules.
+    /// Returns, in schedule order, whether each warning says that the task fires.
     fn fires(spec: &TaskSpec, reply: &TaskReply) -> Vec<bool> {
         let warnings = PastInstants::of(spec, NOW).warnings(reply);
         warnings.iter().map(|warning| !warning.message.ends_with("does not fire then")).collect()

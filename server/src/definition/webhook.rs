@@ -1,4 +1,4 @@
-//! Whether a webhook can be sent as it is defined: its URL says exactly where it goes, and its headers are headers.
+//! Validates and normalizes webhooks: the URL must be unambiguous, and the headers well-formed.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -41,7 +41,7 @@ pub(super) fn check_http(path: &str, http: &HttpTarget) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Writes a definition's URLs as they are kept: what holds by host then holds for all that goes there.
+/// Normalizes a definition's URLs, so that per-host limits and rules apply to every spelling of a host.
 pub fn unify_urls(spec: &mut TaskSpec) {
     for http in spec.receivers_mut().into_iter().flatten() {
         if let Some(url) = normalize_url(&http.url) {
@@ -50,8 +50,8 @@ pub fn unify_urls(spec: &mut TaskSpec) {
     }
 }
 
-/// A URL as it is kept, if it is one: a host has no case, an address one form, and a port that goes without saying is
-/// not said.
+/// Returns the normal form of a URL: lower-case host, canonical IPv6 address, and no default port. Returns `None` for
+/// an invalid URL.
 fn normalize_url(url: &str) -> Option<String> {
     let uri: http::Uri = url.parse().ok()?;
     let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
@@ -67,14 +67,14 @@ fn normalize_url(url: &str) -> Option<String> {
     Some(format!("{scheme}://{host}{port}{rest}"))
 }
 
-/// Whether a URL says exactly where a request goes. What it is parsed with here dials it later.
+/// Checks that a URL has exactly one possible destination. Uses the same parser as the code that connects to it.
 pub fn check_url(url: &str) -> Result<(), String> {
-    // Some receivers take the last ones for others, and a backslash for the end of the host.
+    // Some receivers interpret this punctuation differently, and treat a backslash as the end of the host.
     let is_forbidden = |c: &char| !c.is_ascii_graphic() || r#""<>\^`{|}"#.contains(*c);
     if let Some(forbidden) = url.chars().find(is_forbidden) {
         return Err(format!("{forbidden:?} cannot stand in a URL: percent-encode it, or write a host as xn--..."));
     }
-    // Not repeated: there may be a password in it.
+    // Do not echo the URL: it may contain a password.
     let uri: http::Uri = url
         .parse()
         .map_err(|_| "it is not a URL with http:// or https:// and a host, such as https://a.example/hook")?;
@@ -83,7 +83,7 @@ pub fn check_url(url: &str) -> Result<(), String> {
         return Err(format!("{url:?} is not an http or https URL with a host"));
     };
     if authority.as_str().contains('@') {
-        // Not repeated: it may be a password.
+        // Do not echo the URL: it may contain a password.
         return Err("a URL with a user in it would show the password to everybody who reads the task; send an \
                     Authorization header"
             .into());
@@ -101,7 +101,8 @@ pub fn check_url(url: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A name that somebody may find, or an address as all read it: `127.1` and `0177.0.0.1` are others to others.
+/// Returns whether `host` is a valid DNS name or an unambiguous IP address. Parsers disagree on `127.1` and
+/// `0177.0.0.1`.
 fn is_host(host: &str) -> bool {
     if let Some(address) = host.strip_prefix('[') {
         return address.strip_suffix(']').is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
@@ -111,7 +112,7 @@ fn is_host(host: &str) -> bool {
         (1..=63).contains(&label.len()) && label.bytes().all(is_plain)
     };
     let name = host.strip_suffix('.').unwrap_or(host);
-    // What ends in a number is looked up as an address.
+    // Resolvers treat a name that ends in a number as an address.
     let last = name.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
     let is_number = last.starts_with("0x") || last.bytes().all(|byte| byte.is_ascii_digit());
     name.len() <= 253 && name.split('.').all(is_label) && (!is_number || host.parse::<Ipv4Addr>().is_ok())
@@ -142,7 +143,7 @@ mod tests {
             assert_eq!(normalize_url(url).as_deref(), Some(normalized), "{url}");
             assert_eq!(normalize_url(normalized).as_deref(), Some(normalized), "it stays so");
         }
-        // What is refused is shown as it came.
+        // An invalid URL is left unchanged, so that the error shows it as it was sent.
         for wrong in ["a.example/", "/hook", "http://User@a.example/", "http://A.b:99999/", "http://A.b:/"] {
             assert_eq!(normalize_url(wrong), None, "{wrong}");
         }

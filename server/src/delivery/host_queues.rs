@@ -1,11 +1,11 @@
-//! Attempts waiting to be sent, by namespace and receiving host: a host that does not answer holds up its own queue and no
-//! other, and a namespace that has much to send leaves the others their turns.
+//! Queues of attempts waiting to be sent, one per namespace and host. An unresponsive host blocks only its own queue,
+//! and a busy namespace does not starve the others.
 //!
-//! Namespaces take turns, and in each its hosts. Memory is bounded for each queue, and in sum. What finds no room stays in the
-//! tables: its queue remembers from which run on, and is read again from there once it has run low. Where all queues together have
-//! no room left, the one with the most waiting gives up a place ("buffer stealing", McKenney, Stochastic Fairness Queueing, 1990),
-//! so that a namespace that has little to send is heard. Where the definitions of what waits come to too many bytes, those of further
-//! attempts stay in the tables until their turn comes.
+//! Namespaces are served round-robin, and so are the hosts within a namespace. Memory is bounded per queue and in
+//! total. Attempts that do not fit are spilled: they stay in the tables, and their queue records the first such run and
+//! is reloaded from there when it runs low. When the total bound is reached, the longest queue gives up a slot ("buffer
+//! stealing", McKenney, Stochastic Fairness Queueing, 1990), so that a quiet namespace is still served. When the queued
+//! definitions reach their byte limit, further attempts are queued without theirs, which is read just before sending.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -17,24 +17,25 @@ use campanile_seam::{probe_fill, sometimes};
 
 use super::Attempt;
 
-/// How much there may be of what.
+/// Limits on connections and on queue memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueLimits {
-    /// Attempts in flight, in all and to one host.
+    /// Attempts in flight, in total and per host.
     pub connections: usize,
     pub connections_per_host: usize,
-    /// Attempts that wait in memory, in all and for one receiver.
+    /// Attempts queued in memory, in total and per destination.
     pub queue: usize,
     pub queue_per_destination: usize,
-    /// Bytes of their definitions, in all.
+    /// Total bytes of the queued attempts' definitions.
     pub bytes: usize,
 }
 
 impl QueueLimits {
-    /// Whether a host with so many attempts in flight takes one more, while all hosts together have `taken`. Once half
-    /// of the connections are taken, a host may have the fewer the less is free, and one that has none gets one: so
-    /// several hosts that do not answer leave room for those that do ("dynamic thresholds", Choudhury and Hahne, 1998).
-    /// One alone may have all that the bound says.
+    /// Returns whether a host with `host_in_flight` attempts may start another, given `total_in_flight` for all hosts.
+    ///
+    /// Once half of the connections are in use, a host's share shrinks with the number of free ones, but an idle host
+    /// always gets one. Several unresponsive hosts therefore leave connections for healthy ones ("dynamic thresholds",
+    /// Choudhury and Hahne, 1998). A single busy host may use its whole limit.
     fn admits(&self, total_in_flight: usize, host_in_flight: usize) -> bool {
         let Self { connections, connections_per_host: per_host, .. } = *self;
         let (free, others) = (connections.saturating_sub(total_in_flight), connections.saturating_sub(per_host));
@@ -43,85 +44,86 @@ impl QueueLimits {
     }
 }
 
-/// To whom attempts go, and whose they are.
+/// The key of a queue: the namespace that sends and the host that receives.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Destination {
     pub namespace: Arc<str>,
     pub host: Arc<str>,
 }
 
-/// An attempt that waits.
+/// A queued attempt.
 pub(crate) struct QueuedAttempt {
     pub run: RunId,
     pub token: Token,
-    /// Nothing, where there was no room for its definition.
+    /// `None` if the definition did not fit in the byte limit.
     pub attempt: Option<Attempt>,
-    /// Of its definition, if that is here.
+    /// The size of the definition, or 0 if it is not held.
     bytes: usize,
 }
 
+/// All queued attempts of a node, and the counts of those in flight.
 pub(crate) struct HostQueues {
     limits: QueueLimits,
     in_flight: usize,
     queued: usize,
     bytes: usize,
-    /// Whose attempts wait. One that is queued and not here any more has ended meanwhile: it is dropped when its turn
-    /// comes.
+    /// The queued attempt of each run. A queue entry that is missing here has ended, and is dropped when it reaches the
+    /// front.
     runs: BTreeMap<RunId, QueuedRun>,
-    /// Those of them that have to be sent by some time.
+    /// The queued runs that must be sent by a deadline, earliest first.
     deadlines: BTreeSet<(Instant, RunId)>,
     /// Attempts pushed so far.
     pushed: u64,
     queues: BTreeMap<Destination, Queue>,
     hosts: BTreeMap<Arc<str>, Host>,
-    /// Hosts that are held back though they have less than one may have: little is free.
+    /// Hosts that are blocked below their own limit, because few connections are free.
     throttled: BTreeSet<Arc<str>>,
-    /// The last of them that others have made room for.
+    /// The throttled host that was rechecked last: a round-robin cursor.
     last_rechecked: Arc<str>,
     tenants: BTreeMap<Arc<str>, Tenant>,
-    /// Namespaces that have something to send and may, in the order in which they are served.
+    /// Namespaces that have attempts to send and are within their quota, in round-robin order.
     round_robin: VecDeque<Arc<str>>,
-    /// Attempts that a namespace may have in flight, where that is bounded.
+    /// The limit on attempts in flight, for each namespace that has one.
     quotas: BTreeMap<Arc<str>, usize>,
-    /// Queues of which attempts are left in the tables, each once.
+    /// Queues with attempts spilled to the tables, each listed once.
     spilled: VecDeque<Destination>,
 }
 
-/// What is known of an attempt that waits, wherever it does.
+/// The token and deadline of a run's queued attempt.
 struct QueuedRun {
     token: Token,
-    /// When it is too late to send it, and how its run ends then.
+    /// When it becomes too late to send the attempt, and the run's outcome in that case.
     expiry: Option<(Instant, Outcome)>,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// By priority and age ([`effective_wait_start`]), then in the order they came.
+    /// Ordered by priority and age ([`effective_wait_start`]), then by arrival.
     waiting: BTreeMap<(Timestamp, u64), QueuedAttempt>,
-    /// Stands among those of its namespace that are ready, or of its host that are held.
+    /// Whether the queue is in its namespace's `ready` list or its host's `blocked` list.
     listed: bool,
-    /// The first of its runs that found no room. Those after it have to wait as well, or they would overtake it.
+    /// The first run that was spilled to the tables. Later runs are spilled too, so that they do not overtake it.
     spilled_from: Option<RunId>,
 }
 
 #[derive(Default)]
 struct Host {
     in_flight: usize,
-    /// Queues that had a turn while it took no more.
+    /// Queues whose turn came while this host admitted no more attempts.
     blocked: Vec<Destination>,
 }
 
-/// What a namespace sends.
+/// The sending state of one namespace.
 #[derive(Default)]
 struct Tenant {
     in_flight: usize,
-    /// Its queues that wait for a turn.
+    /// The namespace's queues that wait for a turn.
     ready: VecDeque<Destination>,
-    /// Stands in `turns`.
+    /// Whether the namespace is in `round_robin`.
     listed: bool,
 }
 
-/// Queues looked at for one that has run low.
+/// How many spilled queues one search for a refill checks.
 const REFILL_SCAN: usize = 8;
 
 impl HostQueues {
@@ -149,18 +151,18 @@ impl HostQueues {
         self.queued
     }
 
-    /// Whether this attempt of the run waits, or a later one.
+    /// Returns whether this attempt of the run, or a later one, is queued.
     pub fn is_queued(&self, run: RunId, token: Token) -> bool {
         self.runs.get(&run).is_some_and(|queued| queued.token >= token)
     }
 
-    /// Whether [`HostQueues::pop`] may have something to give.
+    /// Returns whether [`HostQueues::pop`] may return an attempt.
     pub fn has_ready(&self) -> bool {
         self.in_flight < self.limits.connections && !self.round_robin.is_empty()
     }
 
-    /// Whether attempts wait for want of connections, and not because of their host. One that has nearly all that it may
-    /// have is held back for its own sake: one receiver that does not answer makes no node short.
+    /// Returns whether attempts wait because the node lacks connections. A host near its own limit does not count, so
+    /// that one unresponsive host does not make the node look overloaded.
     pub fn is_saturated(&self) -> bool {
         let per_host = self.limits.connections_per_host;
         let is_below_limit =
@@ -169,12 +171,12 @@ impl HostQueues {
             || self.throttled.iter().any(is_below_limit)
     }
 
-    /// Whether attempts are left in the tables.
+    /// Returns whether any attempts are spilled to the tables.
     pub fn has_spilled(&self) -> bool {
         !self.spilled.is_empty()
     }
 
-    /// How much of the connections these namespaces may have; all others may have as many as there are.
+    /// Sets the limits on attempts in flight per namespace. Namespaces that are not listed have no limit.
     pub fn set_quotas(&mut self, quotas: BTreeMap<Arc<str>, usize>) {
         if self.quotas != quotas {
             self.quotas = quotas;
@@ -183,7 +185,7 @@ impl HostQueues {
         }
     }
 
-    /// Takes an attempt, or leaves it in the tables.
+    /// Queues an attempt, or spills it if there is no capacity.
     pub fn push(&mut self, destination: Destination, attempt: Attempt) {
         let queue = self.queues.entry(destination.clone()).or_default();
         let has_capacity = queue.spilled_from.is_none() && queue.waiting.len() < self.limits.queue_per_destination;
@@ -191,7 +193,7 @@ impl HostQueues {
         if !has_capacity || (self.queued >= self.limits.queue && !self.steal(length)) {
             return self.spill(&destination, attempt.run.id);
         }
-        // An earlier attempt of its run may wait still.
+        // An earlier attempt of the run may still be queued.
         self.forget(attempt.run.id);
         let Some(queue) = self.queues.get_mut(&destination) else { return };
         let (token, expiry) = (attempt.run.token, attempt.expiry());
@@ -214,19 +216,20 @@ impl HostQueues {
         }
     }
 
-    /// A queue waits for its turn.
+    /// Appends a queue to its namespace's ready list.
     fn mark_ready(&mut self, destination: Destination) {
         let namespace = destination.namespace.clone();
         self.tenants.entry(namespace.clone()).or_default().ready.push_back(destination);
         self.schedule_namespace(&namespace);
     }
 
-    /// How many attempts a namespace may have in flight.
+    /// Returns how many attempts a namespace may have in flight.
     fn quota_of(&self, namespace: &Arc<str>) -> usize {
         self.quotas.get(namespace).copied().unwrap_or(usize::MAX)
     }
 
-    /// A namespace waits for its turn, if it has something to send and may.
+    /// Adds a namespace to the round-robin if it has ready queues and is within its quota. Removes its state if it is
+    /// idle.
     fn schedule_namespace(&mut self, namespace: &Arc<str>) {
         let quota = self.quota_of(namespace);
         let Some(tenant) = self.tenants.get_mut(namespace) else { return };
@@ -241,7 +244,7 @@ impl HostQueues {
         }
     }
 
-    /// Leaves a run of a queue in the tables, and all after it.
+    /// Records that this run and all later runs of the queue stay in the tables.
     pub fn spill(&mut self, destination: &Destination, run: RunId) {
         sometimes!(DispatcherFull);
         let queue = self.queues.entry(destination.clone()).or_default();
@@ -251,8 +254,8 @@ impl HostQueues {
         queue.spilled_from = Some(queue.spilled_from.map_or(run, |first| first.min(run)));
     }
 
-    /// Makes room for a queue in which so many wait, at the cost of the longest, if that is longer.
-    /// Looks at all of them, which happens only while all together are full, and once for each that gives up a place.
+    /// Frees a slot for a queue of `length` attempts by spilling the last attempt of the longest queue, if that is at
+    /// least two longer. Scans all queues, which only happens while the total bound is reached.
     fn steal(&mut self, length: usize) -> bool {
         let longest = self.queues.iter_mut().max_by_key(|(_, queue)| queue.waiting.len());
         let Some((destination, queue)) = longest.filter(|(_, queue)| queue.waiting.len() > length + 1) else {
@@ -267,7 +270,7 @@ impl HostQueues {
         true
     }
 
-    /// Whether some queue has run low while more of its attempts are in the tables. Looks at a few, in turns.
+    /// Returns whether a queue with spilled attempts has run low. Checks a few queues per call, in rotation.
     pub fn needs_refill(&mut self) -> bool {
         for _ in 0..self.spilled.len().min(REFILL_SCAN) {
             let Some(destination) = self.spilled.front() else { break };
@@ -280,8 +283,8 @@ impl HostQueues {
         false
     }
 
-    /// That queue, and the run from which on its attempts are to be read. What finds no room again is to be
-    /// [left](Self::leave) again.
+    /// Returns a queue that needs a refill, and the run from which to reload it. The caller must [spill](Self::spill)
+    /// whatever it does not reload.
     pub fn next_refill(&mut self) -> Option<(Destination, RunId)> {
         if !self.needs_refill() {
             return None;
@@ -292,7 +295,7 @@ impl HostQueues {
         Some((destination, from))
     }
 
-    /// Forgets a queue in which nothing is, and nothing is to come.
+    /// Removes a queue that is empty, unlisted and has nothing spilled.
     fn remove_if_idle(&mut self, destination: &Destination) {
         if self
             .queues
@@ -303,7 +306,8 @@ impl HostQueues {
         }
     }
 
-    /// The next attempt: namespaces take turns, and the hosts of each. Its place is taken until [`HostQueues::release`].
+    /// Returns the next attempt, round-robin by namespace and then by host. The attempt holds a connection slot until
+    /// [`HostQueues::release`].
     pub fn pop(&mut self) -> Option<(Destination, QueuedAttempt)> {
         while self.in_flight < self.limits.connections {
             let namespace = self.round_robin.pop_front()?;
@@ -337,13 +341,15 @@ impl HostQueues {
         None
     }
 
-    /// The next queue of a namespace whose host takes one more. The others are held back until theirs does.
+    /// Returns the namespace's next queue whose host admits an attempt. Skipped queues are blocked until their host
+    /// admits one.
     fn next_admitted(&mut self, namespace: &Arc<str>) -> Option<Destination> {
         let quota = self.quota_of(namespace);
         let tenant = self.tenants.get_mut(namespace)?;
         tenant.listed = false;
         if tenant.in_flight >= quota {
-            // It may have less by now than when it got its turn. It has the next one when a place of its own is free.
+            // The quota may have been lowered since the namespace was scheduled. It is scheduled again when one of its
+            // attempts ends.
             return None;
         }
         while let Some(destination) = tenant.ready.pop_front() {
@@ -360,7 +366,7 @@ impl HostQueues {
         None
     }
 
-    /// The next of a queue that has not ended meanwhile. Without one, nothing waits there.
+    /// Pops the queue's first attempt that has not ended. If there is none, unlists the queue.
     fn pop_live(&mut self, destination: &Destination) -> Option<QueuedAttempt> {
         while let Some((_, waiting)) = self.queues.get_mut(destination)?.waiting.pop_first() {
             self.queued -= 1;
@@ -374,7 +380,7 @@ impl HostQueues {
         None
     }
 
-    /// Gives a place back.
+    /// Releases an attempt's connection slot.
     pub fn release(&mut self, destination: &Destination) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if let Some(tenant) = self.tenants.get_mut(&destination.namespace) {
@@ -388,8 +394,8 @@ impl HostQueues {
         self.schedule_namespace(&destination.namespace);
     }
 
-    /// A host may take one more: a namespace that was held back for it has a turn again. All of them, for some may not
-    /// send now.
+    /// Unblocks a host's queues if the host admits another attempt. Unblocks all of them, because some namespaces may
+    /// be at their quota.
     fn unblock_host(&mut self, name: &Arc<str>) {
         let Some(host) = self.hosts.get_mut(name) else { return };
         self.throttled.remove(name);
@@ -404,7 +410,7 @@ impl HostQueues {
         }
     }
 
-    /// More is free than before: of the hosts that are held back for want of that, the next one may have a turn again.
+    /// Rechecks the next throttled host after a connection has become free.
     fn recheck_throttled(&mut self) {
         let after_cursor: (Bound<&str>, Bound<&str>) = (Bound::Excluded(&self.last_rechecked), Bound::Unbounded);
         let next = self.throttled.range::<str, _>(after_cursor).next().or_else(|| self.throttled.first()).cloned();
@@ -414,7 +420,7 @@ impl HostQueues {
         }
     }
 
-    /// An attempt leaves its queue. Answers whether it has waited until now, and did not end meanwhile.
+    /// Removes a dequeued attempt from the index. Returns whether it was still live.
     fn remove_if_live(&mut self, run: RunId, token: Token) -> bool {
         let is_live = self.runs.get(&run).is_some_and(|queued| queued.token == token);
         if is_live {
@@ -423,14 +429,14 @@ impl HostQueues {
         is_live
     }
 
-    /// Drops a waiting attempt of this run, if there is one.
+    /// Drops this run's queued attempt, if there is one.
     pub fn forget(&mut self, run: RunId) {
         if let Some(QueuedRun { expiry: Some((at, _)), .. }) = self.runs.remove(&run) {
             self.deadlines.remove(&(at, run));
         }
     }
 
-    /// Drops the next attempt that it is too late to send now, and says how its run ends.
+    /// Drops the next attempt whose deadline has passed, and returns it with its run's outcome.
     pub fn pop_expired(&mut self, now: Instant) -> Option<(RunId, Token, Outcome)> {
         let (_, run) = self.deadlines.first().copied().filter(|(expiry, _)| *expiry <= now)?;
         let QueuedRun { token, expiry } = self.runs.get(&run)?;
@@ -439,7 +445,7 @@ impl HostQueues {
         Some(expired)
     }
 
-    /// Why an attempt to this receiver has to wait, in words, if it has to.
+    /// Describes the limit that blocks attempts to this destination, if any.
     pub fn blocking_limit(&self, destination: &Destination) -> Option<String> {
         let QueueLimits { connections, connections_per_host, .. } = self.limits;
         let namespace_in_flight = self.tenants.get(&destination.namespace).map_or(0, |tenant| tenant.in_flight);
@@ -456,7 +462,7 @@ impl HostQueues {
         Some(format!("as many webhooks as may be are under way, {limit}"))
     }
 
-    /// Drops everything that waits. Attempts in flight keep their places.
+    /// Drops all queued attempts. Attempts in flight keep their slots.
     pub fn clear(&mut self) {
         self.queues.clear();
         self.hosts.retain(|_, host| {
@@ -479,9 +485,8 @@ impl HostQueues {
 
 #[cfg(any(test, madsim))]
 impl HostQueues {
-    /// What does not agree when all is counted anew: attempts that wait, places that are taken, and queues that have more
-    /// than they may, or stand in a list and should not or the other way round. And queues, hosts and namespaces that are
-    /// kept for nothing.
+    /// Recounts everything and returns the number of inconsistencies: wrong counters, exceeded limits, wrong list
+    /// membership, and idle queues, hosts or namespaces that should have been removed.
     pub fn inconsistencies(&self, in_flight: usize) -> usize {
         let waiting: usize = self.queues.values().map(|queue| queue.waiting.len()).sum();
         let to_hosts: usize = self.hosts.values().map(|host| host.in_flight).sum();

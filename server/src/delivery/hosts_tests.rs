@@ -1,4 +1,4 @@
-//! What leaves next, of all that waits for hosts.
+//! Tests of the order and the limits of the host queues.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ fn attempt(number: u64) -> Attempt {
     }
 }
 
-/// Few places to a host, and room for few that wait.
+/// One connection per host, and short queues.
 const NARROW: QueueLimits =
     QueueLimits { connections: 9, connections_per_host: 1, queue: 9, queue_per_destination: 2, bytes: usize::MAX };
 
@@ -87,7 +87,7 @@ fn unresponsive_hosts_leave_connections_for_a_healthy_one() {
     hosts.push(at("quick"), attempt(61));
     assert_eq!(pop_all(&mut hosts), [("quick".into(), run(61))]);
     assert_eq!(hosts.inconsistencies(13), 0);
-    // What one of them leaves is free for the others.
+    // Connections that one host releases become available to the others.
     (0..4).for_each(|_| hosts.release(&at("d1")));
     let sent = pop_all(&mut hosts);
     assert!(["d2", "d3"].iter().all(|host| sent.iter().any(|(to, _)| to == host)), "{sent:?}");
@@ -319,7 +319,7 @@ fn full_queue_spills_without_affecting_others() {
     assert!(hosts.next_refill().is_none(), "it has enough");
     assert_eq!(pop_all(&mut hosts), [("dead".into(), run(1)), ("quick".into(), run(6))]);
     assert_eq!(hosts.next_refill(), Some((at("dead"), run(3))));
-    // It is read again from there, as far as there is room.
+    // The queue is reloaded from that run, as far as it has capacity.
     for number in 3..=5 {
         hosts.push(at("dead"), attempt(number));
     }
@@ -340,7 +340,7 @@ fn longest_queue_gives_up_a_slot() {
     hosts.push(at("quick"), attempt(5));
     assert_eq!((hosts.queued(), hosts.is_queued(run(4), attempt(4).run.token)), (4, false));
     assert_eq!(pop_all(&mut hosts), [("dead".into(), run(1)), ("quick".into(), run(5))]);
-    // Of hosts that have as much as it has nobody gives way.
+    // No slot is stolen from queues of about the same length.
     hosts.push(at("other"), attempt(6));
     hosts.push(at("other"), attempt(7));
     hosts.push(at("third"), attempt(8));
@@ -420,13 +420,13 @@ fn later_attempt_replaces_a_queued_earlier_one() {
     assert_eq!(hosts.queued(), 0);
 }
 
-/// What a dispatcher does with its queues: it reads the tables, sends, and hears what has ended.
+/// A model of the dispatcher: it reloads from the tables, sends attempts and ends them.
 struct Model {
     hosts: HostQueues,
-    /// Attempts that are still to be sent, and to whom.
+    /// The attempts that have not been sent yet, with their destinations.
     tables: BTreeMap<u64, Destination>,
     in_flight: Vec<Destination>,
-    /// What the first namespace may have in flight.
+    /// The quota of the first namespace.
     quota: usize,
 }
 
@@ -460,7 +460,7 @@ impl Model {
 }
 
 proptest! {
-    /// Whatever finds no room, is held back or ends early: each of the others is sent once, and no bound is passed.
+    /// Despite spilling, blocking and early ends, every live attempt is sent exactly once and no limit is exceeded.
     #[test]
     fn every_attempt_is_sent_once(steps in proptest::collection::vec((0..9u8, 0..6u8), 1..200)) {
         let bounds = QueueLimits { connections: 4, connections_per_host: 2, queue: 6, queue_per_destination: 3, bytes: 100 };

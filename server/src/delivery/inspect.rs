@@ -1,15 +1,15 @@
-//! What a node's attempts wait for: only its dispatcher knows.
+//! Asks a node's dispatcher which limit blocks an attempt. Only the dispatcher has that state.
 
 use campanile_model::RunId;
 use tokio::sync::{mpsc, oneshot};
 
-/// Questions that wait for their answers.
+/// Queries that may be queued.
 const MAX_QUERIES: usize = 64;
 
-/// What keeps this run's attempt from being sent?
+/// A run to inspect, and the channel for the reply.
 pub(crate) type Query = (RunId, oneshot::Sender<Option<String>>);
 
-/// Whom to ask. Clones ask the same one.
+/// A handle for querying the dispatcher. Clones query the same one.
 #[derive(Clone)]
 pub struct DispatcherHandle(mpsc::Sender<Query>);
 
@@ -19,7 +19,7 @@ impl DispatcherHandle {
         (Self(sender), receiver)
     }
 
-    /// What keeps the run's attempt from being sent. Nothing, if it has been sent, or is about to be.
+    /// Describes the limit that blocks the run's attempt. `None` if the attempt has been sent or is about to be.
     pub async fn blocking_limit(&self, run: RunId) -> Option<String> {
         let (reply_to, reply) = oneshot::channel();
         self.0.send((run, reply_to)).await.ok()?;

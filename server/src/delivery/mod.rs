@@ -1,14 +1,15 @@
-//! Every node's delivering part: it sends the attempts that the log has given this node, and reports how they ended.
+//! The dispatcher, which runs on every node. It sends the webhook attempts that the log assigns to this node, and
+//! reports their outcomes.
 //!
-//! 1. [`Ready`](Effect::AttemptReady) effects name attempts; those of this node are queued per receiving host.
-//! 2. An attempt is sent only under a valid lease: the leader has confirmed this incarnation of the node, which has
-//!    followed the log that far, and the lease it granted has not run out on this node's own monotonic clock. Without
-//!    one nothing is sent, and what was queued is forgotten, because the log gives it to somebody else.
-//! 3. Outcomes go back in batches ([`outcomes`]). The log refuses the ones whose token is stale.
-//! 4. A node that drains waits until its shards have gone to others, and then sends what it was given before.
-//! 5. What is too late before there is a connection for it is reported, and not sent.
+//! 1. [`AttemptReady`](Effect::AttemptReady) effects announce attempts. This node's attempts are queued per host.
+//! 2. An attempt is sent only under a valid lease: the leader has confirmed this incarnation of the node, the node has
+//!    followed the log that far, and the lease has not expired on the node's monotonic clock. Without a lease nothing
+//!    is sent. A fenced node drops its queue, because the log reassigns those attempts.
+//! 3. Outcomes are proposed in batches ([`outcomes`]). The log rejects those with a stale fencing token.
+//! 4. A draining node waits until its shards have moved to other nodes, and then sends the attempts that it still owns.
+//! 5. An attempt whose deadline passes while it is queued is reported and not sent.
 //!
-//! It decides nothing: whether and when to try again is policy, and happens only by the log.
+//! The dispatcher never retries an attempt itself: the retry policy decides, and every retry goes through the log.
 
 mod host_queues;
 mod inspect;
@@ -47,42 +48,42 @@ pub(crate) use targets::{Connector, root_cause};
 pub use targets::{DENIED as DENIED_NETWORKS, Egress, Networks, Proxies, ReceiverTls, parse_network};
 use targets::{NetworkPolicy, Targets};
 
-/// Batches of effects that may wait; beyond that the tables are read again.
+/// Batches of effects that may be queued. On overflow the dispatcher reloads from the tables.
 const MAX_EFFECTS: usize = 4096;
-/// Attempts queued in memory, in all and for one receiver; beyond that they stay in the tables, and are read when there is
-/// room again. Of their definitions no more than [`limits::DEFINITIONS_BYTES`] wait with them.
+/// Attempts queued in memory, in total and per destination. Further ones stay in the tables until there is capacity. At
+/// most [`limits::DEFINITIONS_BYTES`] of definitions are held with them.
 const MAX_QUEUED: usize = 100_000;
 const MAX_QUEUED_PER_DESTINATION: usize = 10_000;
-/// Attempts that have ended and wait for their places to be given back.
+/// Ended attempts that may wait for their connection slots to be released.
 const MAX_ENDED: usize = 1024;
-/// A node that comes so late to look after its deliveries has too many, or too little of the processor.
+/// A tick that is handled this late means that the node has too many deliveries or too little CPU.
 const MAX_TICK_LAG: Duration = Duration::from_millis(100);
-/// Between two looks at how much namespaces may have in flight.
+/// How often the namespaces' quotas of webhooks in flight are reread.
 const QUOTA_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node that drains, and has nothing in flight, waits until its shards have gone to others, if any may stay.
+/// How long an idle, draining node waits for its shards to move, if another node may take them.
 const SHARD_MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct DispatcherConfig {
     pub node: NodeId,
-    /// How much it offers to deliver: see [`Capacity`].
+    /// This node's relative share of deliveries: see [`Capacity`].
     pub weight: u16,
     /// Attempts in flight at once.
     pub connections: usize,
     /// Attempts in flight at once to one host.
     pub connections_per_host: usize,
-    /// With so many connections open none is kept for the next attempt.
+    /// Once this many connections are open, new ones are not kept alive for reuse.
     pub max_open_connections: usize,
     /// Signs webhooks whose target has no secret of its own.
     pub webhook_secret: Option<String>,
-    /// Where the node's own API listens.
+    /// The address of this node's API, which webhooks may not call.
     pub api: Option<SocketAddr>,
-    /// Where webhooks may go, and how.
+    /// The networks that webhooks may reach. `egress` has their proxy and TLS settings.
     pub networks: Networks,
     pub egress: Egress,
-    /// Opens what definitions have sealed.
+    /// Decrypts the secrets in definitions.
     pub vault: Vault,
-    /// Between two looks at what nothing announces: the lease above all.
+    /// The polling interval for changes that no effect announces, mainly the lease.
     pub tick: Duration,
 }
 
@@ -91,16 +92,16 @@ pub(crate) struct Attempt {
     pub run: Run,
     pub spec: Arc<TaskSpec>,
     pub task_name: Arc<str>,
-    /// The task's.
+    /// The task's namespace.
     pub namespace: Arc<str>,
-    /// When its run's deadline comes.
+    /// The run's deadline.
     pub ends_by: Option<Instant>,
-    /// When its run has to have begun. Only of the first one.
+    /// The run's start deadline. Only set for a first attempt.
     pub starts_by: Option<Instant>,
 }
 
 impl Attempt {
-    /// When it is too late to send it, and how its run ends then.
+    /// Returns when it becomes too late to send the attempt, and the run's outcome in that case.
     fn expiry(&self) -> Option<(Instant, Outcome)> {
         let starts_by = self.starts_by.map(|at| (at, Outcome::Missed));
         starts_by.into_iter().chain(self.ends_by.map(|at| (at, Outcome::Failed))).min_by_key(|(at, _)| *at)
@@ -118,45 +119,47 @@ pub struct Dispatcher {
     reports: Reporter,
     ended: mpsc::Sender<(RunId, Token)>,
     ended_inbox: mpsc::Receiver<(RunId, Token)>,
-    /// This node's fence, while the log says that this incarnation of it is up.
+    /// This node's fence: the lowest token that it may send. `None` unless the log lists this incarnation as up.
     fence: Option<Token>,
     queues: HostQueues,
-    /// Aborts of the attempts in flight, by run.
+    /// The attempts in flight, by run.
     in_flight: BTreeMap<RunId, InFlight>,
-    /// Attempts that have been made and are being reported: to the tables they are still to be made. As many as reports
-    /// may wait, and those whose end was missed with the effects until the tables are read.
+    /// Attempts that were sent and whose outcome is being committed. The tables still list them as running, so this
+    /// prevents a second send. Bounded by the report queue, plus those whose ending effect was missed, until the next
+    /// reload.
     reported: BTreeMap<RunId, Token>,
-    /// This node knows what the log says of it up to this index, and up to the next entry that concerns it.
+    /// The log index up to which this node has processed its effects or read the tables.
     seen_index: u64,
     reload: Option<Reload>,
-    /// Live runs that it reads in one step.
+    /// Live runs read in one step.
     page_size: usize,
-    /// The tables have more that can be read now.
+    /// Whether another page should be read from the tables now.
     has_more_to_read: bool,
-    /// When it last looked how much each namespace may have in flight.
+    /// When the namespaces' quotas were last read.
     quotas_read_at: Option<Instant>,
     specs: DefinitionCache,
-    /// The keys that there were when it last sent: what waits was sealed with them.
+    /// The vault's key generation at the last send. Queued definitions were encrypted with those keys.
     key_generation: u64,
     draining: Option<Draining>,
 }
 
-/// What is to be waited for before the node stops, other than attempts in flight.
+/// What a draining dispatcher waits for, besides attempts in flight.
 struct Draining {
-    /// Shards are still this node's: whatever is fired for them is, too, and there would be no end to it.
+    /// Whether this node still owns shards. While it does, it keeps getting new attempts, so its queue would never
+    /// empty.
     owns_shards: bool,
-    /// It stops in spite of them from here on.
+    /// When the node stops even if it still owns shards.
     deadline: Instant,
 }
 
 struct InFlight {
     token: Token,
     destination: Destination,
-    /// Dropped or sent: the attempt is abandoned.
+    /// Sending on this channel, or dropping it, abandons the attempt.
     abandon: oneshot::Sender<()>,
 }
 
-/// What of the log it acts on.
+/// Returns whether the dispatcher subscribes to this effect.
 fn is_relevant(effect: &Effect) -> bool {
     let is_about_attempts =
         matches!(effect, Effect::AttemptReady { .. } | Effect::RunEnded { .. } | Effect::RunTimerArmed { .. });
@@ -211,8 +214,8 @@ impl Dispatcher {
         }
     }
 
-    /// Runs until it is told to drain: then it takes nothing more and ends when all that it has been given has ended and
-    /// been reported.
+    /// Runs until the node drains. Then it takes no new attempts, and returns once its own have ended and been
+    /// reported.
     pub async fn run(mut self, mut drain: Drain, mut queries: mpsc::Receiver<Query>) -> Result<(), StoreError> {
         self.resync()?;
         let mut ticker = AdaptiveTicker::new(self.config.tick);
@@ -236,7 +239,7 @@ impl Dispatcher {
                 },
                 () = drain.requested(), if self.draining.is_none() => self.drain()?,
                 Some((run, reply)) = queries.recv() => {
-                    // Nobody may wait for it any more.
+                    // The caller may have gone away.
                     let _ = reply.send(self.blocking_limit(run)?);
                     continue;
                 }
@@ -247,7 +250,7 @@ impl Dispatcher {
                     ticker.ticked(self.is_idle());
                     continue;
                 }
-                // Last, so that everything else goes before it.
+                // Last, so that everything else has priority.
                 () = tokio::task::yield_now(), if self.has_more_to_read => {
                     self.reload_step()?;
                     self.send()?;
@@ -255,13 +258,13 @@ impl Dispatcher {
             }
             ticker.reset();
         }
-        // Whoever asks now is not to wait until the log has taken the last report.
+        // Close the query channel, so that callers do not wait until the last report is committed.
         drop(queries);
         self.reports.close().await;
         Ok(())
     }
 
-    /// From here on it waits for its shards to go to others, if there are any.
+    /// Starts draining. If other nodes are up, the dispatcher waits for its shards to move to them.
     fn drain(&mut self) -> Result<(), StoreError> {
         let others = self.replica.store().view().nodes()?.iter().any(|node| node.up && node.id != self.config.node);
         let timeout = if others { SHARD_MOVE_TIMEOUT } else { Duration::ZERO };
@@ -287,7 +290,7 @@ impl Dispatcher {
         self.in_flight.is_empty() && nothing_more
     }
 
-    /// Whether there is nothing to deliver, and nobody waits for that.
+    /// Returns whether there is nothing to deliver and the node is not draining.
     fn is_idle(&self) -> bool {
         let has_pending = self.queues.queued() > 0 || self.queues.has_spilled() || self.reload.is_some();
         self.in_flight.is_empty() && !has_pending && self.draining.is_none()
@@ -305,7 +308,7 @@ impl Dispatcher {
                 return self.resync();
             }
         };
-        // Gathered, because their definitions are read together.
+        // Collected first, so that their definitions are read in one batch.
         let mut ready = Vec::new();
         for effect in &effects.list {
             match effect {
@@ -342,7 +345,7 @@ impl Dispatcher {
         self.queue(ready)
     }
 
-    /// Reads from the tables whether this incarnation is up, and if so every attempt that is this node's.
+    /// Reads from the tables whether this incarnation is up, abandons fenced attempts, and starts a full reload.
     fn resync(&mut self) -> Result<(), StoreError> {
         let view = self.replica.store().view();
         self.seen_index = view.index();
@@ -354,7 +357,7 @@ impl Dispatcher {
                 Some(fence) => tracing::info!(%fence, "delivering"),
                 None => tracing::warn!("not delivering: this node is not up in the cluster's tables"),
             }
-            // Whatever is older than the fence is somebody else's now.
+            // Attempts older than the fence have been reassigned.
             let fence = current.unwrap_or(Token(u64::MAX));
             let fenced: Vec<RunId> =
                 self.in_flight.iter().filter(|(_, flight)| flight.token < fence).map(|(run, _)| *run).collect();
@@ -369,7 +372,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Starts as many attempts as bounds and lease allow.
+    /// Starts as many attempts as the limits and the lease allow.
     fn send(&mut self) -> Result<(), StoreError> {
         self.metrics.delivery_lease_held.set(i64::from(self.may_deliver()));
         if self.fence.is_none() || self.draining.as_ref().is_some_and(|draining| draining.owns_shards) {
@@ -391,7 +394,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Reports attempts that are too late to be sent, as far as there is room for reports: their runs do not wait for a connection.
+    /// Reports queued attempts whose deadline has passed, so that their runs do not wait for a connection. Stops when
+    /// the report queue is full.
     fn report_expired(&mut self) {
         let now = self.clock.instant();
         while let Some(permit) = self.reports.try_reserve()
@@ -405,7 +409,7 @@ impl Dispatcher {
         }
     }
 
-    /// What keeps an attempt from being sent, whether it waits in memory or in the tables.
+    /// Describes the limit that blocks a run's attempt, whether it is queued in memory or spilled to the tables.
     fn blocking_limit(&mut self, run: RunId) -> Result<Option<String>, StoreError> {
         if self.in_flight.contains_key(&run) || self.reported.contains_key(&run) {
             return Ok(None);
@@ -415,7 +419,8 @@ impl Dispatcher {
         Ok(cached.and_then(|(_, destination, _)| self.queues.blocking_limit(&destination)))
     }
 
-    /// An attempt may wait for longer than the key is there that has sealed its definition. In the tables that is sealed anew.
+    /// Reloads all attempts when the encryption keys have changed. A queued definition may need a key that has been
+    /// removed, while the tables have the re-encrypted one.
     fn reload_if_keys_changed(&mut self) {
         let generation = self.config.vault.generation();
         if std::mem::replace(&mut self.key_generation, generation) != generation {
@@ -424,7 +429,8 @@ impl Dispatcher {
         }
     }
 
-    /// Of what a namespace may have in flight this node has as large a share as of all webhooks.
+    /// Sets this node's part of each namespace's `webhooks_in_flight` quota, in proportion to the shards that it owns,
+    /// and at least 1.
     fn refresh_quotas(&mut self) -> Result<(), StoreError> {
         let now = self.clock.instant();
         if self.quotas_read_at.is_some_and(|at| now.saturating_duration_since(at) < QUOTA_REFRESH_INTERVAL) {
@@ -442,7 +448,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Tells the leader whether this node keeps up: it has connections left, and comes in time to what was due at `due_at`.
+    /// Reports this node's capacity to the leader. The node is strained if it lacks connections, or is late for the
+    /// tick that was due at `due_at`.
     fn report_capacity(&self, due_at: Instant) {
         let is_late = seam::clock::instant().saturating_duration_since(due_at) > MAX_TICK_LAG;
         self.replica
@@ -453,7 +460,7 @@ impl Dispatcher {
         let (run, token) = (attempt.run.id, attempt.run.token);
         let (abandon, mut abandoned) = oneshot::channel();
         if let Some(earlier) = self.in_flight.insert(run, InFlight { token, destination, abandon }) {
-            // An earlier attempt of the same run: void, since the log has given out a higher token.
+            // An earlier attempt of the same run is obsolete, because the log has issued a higher token.
             self.queues.release(&earlier.destination);
             let _ = earlier.abandon.send(());
         }
@@ -477,7 +484,8 @@ impl Dispatcher {
                     if planted!(SentTwice) {
                         targets.deliver(&attempt).await;
                     }
-                    // What one definition or receiver brings about is no other's trouble, and its run is not left behind.
+                    // Catch panics, so that one definition or receiver cannot affect others, and the run still gets an
+                    // outcome.
                     std::panic::AssertUnwindSafe(targets.deliver(&attempt)).catch_unwind().await.unwrap_or_else(|_| {
                         let error = "the node failed while it delivered; see its log".to_owned();
                         SendResult { kind: ResultKind::Failed { wait: None }, status: None, error }
@@ -486,13 +494,13 @@ impl Dispatcher {
             };
             let item = policy::attempt::report(&attempt.run, &attempt.spec, ended, clock.now(), random);
             metrics.count_attempt(&item.result);
-            // The channel is bounded, so a log that does not answer holds up deliveries, not memory.
+            // The channel is bounded, so a stalled log slows deliveries instead of growing memory.
             let _ = reports.send(item).await;
             let _ = ended_sender.send((run, token)).await;
         });
     }
 
-    /// An attempt in flight has ended by itself.
+    /// Handles an attempt in flight that has completed.
     fn finish(&mut self, run: RunId, token: Token) {
         // A later attempt of the run may be in flight by now.
         if self.in_flight.get(&run).is_some_and(|flight| flight.token == token)
@@ -503,7 +511,7 @@ impl Dispatcher {
         }
     }
 
-    /// The run ended otherwise: cancelled, or void.
+    /// Aborts or dequeues the attempt of a run that ended elsewhere, for example by cancellation or fencing.
     fn abandon(&mut self, run: RunId, token: Token) {
         if self.in_flight.get(&run).is_some_and(|flight| flight.token <= token)
             && let Some(flight) = self.in_flight.remove(&run)

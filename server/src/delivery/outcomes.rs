@@ -1,6 +1,6 @@
-//! Reports of ended attempts on their way to the log: gathered while the batch before them is being committed, so that
-//! one entry carries many, and tried again until the log has answered. A report whose attempt was taken away meanwhile
-//! is refused by its token, which is as it should be.
+//! Commits the outcomes of attempts to the log. Outcomes accumulate while earlier batches commit, so that one entry
+//! carries many, and a batch is retried until the log answers. The log rejects an outcome by its fencing token if the
+//! attempt has been reassigned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::metrics::Metrics;
 
-/// Reports that may wait; beyond that deliveries wait.
+/// Outcomes that may be queued. When the queue is full, deliveries wait.
 const MAX_QUEUED: usize = 8192;
-/// Reports of one command.
+/// Maximum outcomes in one command.
 const MAX_BATCH: usize = 1000;
 /// Commits in flight.
 const IN_FLIGHT: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Takes reports for the log.
+/// The handle through which the dispatcher submits outcomes.
 pub(crate) struct Reporter {
     inbox: mpsc::Sender<OutcomeItem>,
     idle: oneshot::Receiver<()>,
@@ -41,12 +41,12 @@ impl Reporter {
         self.inbox.clone()
     }
 
-    /// Room for one report, if there is any now.
+    /// Reserves a slot for one outcome, if the queue is not full.
     pub fn try_reserve(&self) -> Option<mpsc::Permit<'_, OutcomeItem>> {
         self.inbox.try_reserve().ok()
     }
 
-    /// Ends when every report has been answered.
+    /// Waits until the log has answered every outcome.
     pub async fn close(self) {
         drop(self.inbox);
         let _ = self.idle.await;
@@ -56,7 +56,7 @@ impl Reporter {
 async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Clock, metrics: Arc<Metrics>) {
     let permits = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT));
     while let Some(first) = inbox.recv().await {
-        // While this waits for its place, more reports gather.
+        // More outcomes accumulate while this waits for a permit.
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let mut items = vec![first];
         while items.len() < knob!(OutcomeItems, MAX_BATCH) {
@@ -72,7 +72,7 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
             drop(permit);
         });
     }
-    // All places free: nothing is in flight.
+    // Holding all permits means that no commit is in flight.
     let _ = permits.acquire_many(IN_FLIGHT as u32).await;
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::testing::{OneNode, webhook};
 
-    /// Reports the end of a new run of `a`.
+    /// Starts a run of task `a` and reports its success.
     async fn report_new_run(node: &OneNode, reports: &mpsc::Sender<OutcomeItem>) -> RunId {
         let run = node.trigger("a").await;
         let (token, result) = (node.run(run).token, Outcome::Succeeded);

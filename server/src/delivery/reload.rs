@@ -1,8 +1,9 @@
-//! What the dispatcher reads from the tables: all attempts that are this node's, when it begins to serve or has missed
-//! effects; and those of a receiver that found no room in memory. A page at a time, so that a long list holds up nobody.
+//! Reloads attempts from the tables: all of this node's attempts when it starts delivering or has missed effects, and
+//! one destination's attempts after they were spilled. It reads a page at a time, so that a long list does not block
+//! the dispatcher.
 //!
-//! Pages are of the current state, and may be ahead of the effects that are still to come. That does no harm: whatever
-//! attempt is queued, in flight or reported is known by run and token, and is not taken again.
+//! Pages show the current state, which may be ahead of the pending effects. That is harmless: an attempt that is
+//! queued, in flight or reported is recognized by run and token, and is not queued again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,24 +17,24 @@ use super::{Attempt, Dispatcher};
 
 /// Rows read in one step.
 pub(super) const PAGE: usize = 4096;
-/// Definitions read together: as many are in memory beside what waits.
+/// Definitions read in one batch. This bounds their memory in addition to the queues.
 const SPEC_BATCH: usize = 512;
 
-/// All live runs are being read.
+/// The progress of a scan of all live runs.
 pub(super) struct Reload {
     after: Option<RunId>,
-    /// Reports whose run has not been seen yet. The end of those that never are was missed.
+    /// Reported runs that the scan has not seen yet. Those that it never sees have ended, and their effect was missed.
     unseen: BTreeSet<RunId>,
 }
 
 impl Dispatcher {
-    /// Reads all tables again, from the start.
+    /// Starts a scan of all live runs from the beginning.
     pub(super) fn start_reload(&mut self) {
         self.reload = Some(Reload { after: None, unseen: self.reported.keys().copied().collect() });
         self.has_more_to_read = true;
     }
 
-    /// Reads a page, if there is reason to. Whether more is to be read is in `has_more_to_read`.
+    /// Reads one page, if a scan is in progress or a queue needs a refill. Sets `has_more_to_read`.
     pub(super) fn reload_step(&mut self) -> Result<(), StoreError> {
         self.has_more_to_read = false;
         let Some(fence) = self.fence else { return Ok(()) };
@@ -63,7 +64,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Attempts to one receiver, from a run on.
+    /// Reloads one page of a destination's attempts, starting at the run `from`.
     fn refill(&mut self, destination: &Destination, from: RunId, fence: Token) -> Result<(), StoreError> {
         let (page, last) = self.page(Some(RunId(from.0.saturating_sub(1))))?;
         self.push(self.owned_runs(page, fence), Some(destination))?;
@@ -73,26 +74,26 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Live runs, and the last of them if there are more.
+    /// Returns a page of live runs, and its last id if more may follow.
     fn page(&self, after: Option<RunId>) -> Result<(Vec<Run>, Option<RunId>), StoreError> {
         let page = self.replica.store().view().live_runs(after, self.page_size)?;
         let last = page.last().filter(|_| page.len() == self.page_size).map(|run| run.id);
         Ok((page, last))
     }
 
-    /// Those that this node is to send.
+    /// Keeps the runs that this node must send.
     fn owned_runs(&self, runs: Vec<Run>, fence: Token) -> Vec<Run> {
         let is_owned =
             |run: &Run| run.owner == self.config.node && run.state == RunState::Running && run.token >= fence;
         runs.into_iter().filter(is_owned).collect()
     }
 
-    /// Queues attempts, as far as there is room for their receivers; the others stay in the tables.
+    /// Queues the attempts of these runs. Those that do not fit stay in the tables.
     pub(super) fn queue(&mut self, runs: Vec<Run>) -> Result<(), StoreError> {
         self.push(runs, None)
     }
 
-    /// The same of those to one receiver only, if one is named.
+    /// Like [`Self::queue`], but only for the destination `only`, if one is given.
     fn push(&mut self, mut runs: Vec<Run>, only: Option<&Destination>) -> Result<(), StoreError> {
         while !runs.is_empty() {
             let later = runs.split_off(runs.len().min(SPEC_BATCH));
@@ -106,8 +107,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// An attempt whose turn has come. One that has waited without its definition is read now: nothing comes of it if it is over by
-    /// the tables.
+    /// Returns the full attempt for a dequeued entry. If it was queued without its definition, reads it now, and
+    /// returns `None` if the tables show that the attempt has ended.
     pub(super) fn load_attempt(&mut self, waiting: QueuedAttempt) -> Result<Option<Attempt>, StoreError> {
         if waiting.attempt.is_some() {
             return Ok(waiting.attempt);
@@ -118,15 +119,15 @@ impl Dispatcher {
         Ok(self.attempts(run.into_iter().collect())?.pop().map(|(_, attempt)| attempt))
     }
 
-    /// The attempts of these runs that are not taken yet, with those they go to.
+    /// Builds the attempts of these runs with their destinations, skipping those that are already tracked.
     fn attempts(&mut self, mut runs: Vec<Run>) -> Result<Vec<(Destination, Attempt)>, StoreError> {
         runs.retain(|run| !self.is_tracked(run.id, run.token));
         self.specs.set_key_generation(self.config.vault.generation());
         let cached = self.specs.get(&self.replica, &self.targets, &runs)?;
         let mut attempts = Vec::with_capacity(runs.len());
-        // By the log, as the run was fired: this node's own clock may be wrong.
+        // Deadlines use log time, as the fire did: this node's wall clock may be wrong.
         let (time, now) = (self.replica.store().view().time(), self.clock.instant());
-        // To others a run has begun when a node has it.
+        // At lower feature levels a run counts as started once a node owns it.
         let supports_missed = self.replica.levels().current() >= Level::ACCOUNTS;
         for (run, cached) in runs.into_iter().zip(cached) {
             let Some((mut spec, destination, task_name)) = cached else {
@@ -147,7 +148,7 @@ impl Dispatcher {
         Ok(attempts)
     }
 
-    /// Whether this attempt, or a later one of its run, is queued, in flight or being reported.
+    /// Returns whether this attempt, or a later one of its run, is queued, in flight or being reported.
     fn is_tracked(&self, run: RunId, token: Token) -> bool {
         let is_reported = self.reported.get(&run).is_some_and(|reported| *reported >= token);
         self.queues.is_queued(run, token)

@@ -1,4 +1,4 @@
-//! The definitions of what is sent, at hand: a burst of one task's runs reads its definition once.
+//! The dispatcher's cache of task definitions, so that a burst of one task's runs reads its definition once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,29 +12,29 @@ use super::host_queues::Destination;
 use super::targets::Targets;
 use crate::spec_cache::SpecCache;
 
-/// Versions of tasks at hand, so that a burst of one task's runs reads its definition once.
+/// Cached definitions, by task and version.
 #[derive(Default)]
 pub(super) struct DefinitionCache {
     entries: SpecCache<CachedSpec>,
-    /// The keys that there were when they were read: what they have sealed may be sealed anew by now.
+    /// The vault's key generation when the entries were read. Their secrets may have been re-encrypted since.
     key_generation: u64,
 }
 
-/// A definition, to whom it goes, and the task's name.
+/// A definition, its destination, and the task's name.
 pub(super) type CachedSpec = (Arc<TaskSpec>, Destination, Arc<str>);
 
 impl DefinitionCache {
-    /// Definitions kept; then the one that was not sent for longest makes room.
+    /// Maximum cached definitions. The least recently used one is evicted.
     const MAX: usize = 4096;
 
-    /// Forgets them all if there are other keys.
+    /// Clears the cache if the key generation has changed.
     pub fn set_key_generation(&mut self, generation: u64) {
         if std::mem::replace(&mut self.key_generation, generation) != generation {
             self.entries.clear();
         }
     }
 
-    /// Of each run.
+    /// Returns each run's definition, reading those that are not cached. `None` if the version does not exist.
     pub fn get(
         &mut self,
         replica: &Replica,
@@ -72,7 +72,7 @@ impl DefinitionCache {
         let name = state.map_or_else(|| key.0.to_string(), |state| state.display_name());
         let destination = Destination { namespace: namespace.into(), host: targets.host(&spec.target).into() };
         let entry: CachedSpec = (Arc::new(spec), destination, name.into());
-        // A one-shot is sent once: remembering it would only push others out.
+        // A one-shot task is sent once, so caching it would only evict others.
         if !entry.0.is_one_shot() {
             self.entries.put(key, entry.clone(), &entry.0, knob!(DispatcherSpecs, Self::MAX));
             probe_fill!("definitions at hand", self.entries.count(), knob!(DispatcherSpecs, Self::MAX));

@@ -1,4 +1,4 @@
-//! The dispatcher beside a node of its own: what it takes, when it gives up, and whose turn it is.
+//! Tests of the dispatcher against a single node: which attempts it queues, sends and abandons.
 
 use campanile_model::{
     Command, HttpTarget, Json, Millis, Outcome, Quota, Reply, RunContext, RunSource, ShardId, StartRun, Target,
@@ -25,7 +25,7 @@ fn dispatcher(node: &OneNode) -> Dispatcher {
     Dispatcher::new(config, node.replica.clone(), node.clock.clone(), Arc::default(), seam::rng())
 }
 
-/// The attempt whose turn it is.
+/// Pops the next attempt.
 fn next(dispatcher: &mut Dispatcher) -> (Destination, Attempt) {
     let (destination, waiting) = dispatcher.queues.pop().expect("it waits");
     (destination, dispatcher.load_attempt(waiting).unwrap().expect("it is not over"))
@@ -86,7 +86,7 @@ async fn attempt_is_queued_once_and_ended_only_by_its_token() {
     node.stop().await;
 }
 
-/// Hears of these, as one entry has them.
+/// Passes these effects to the dispatcher, as those of one log entry.
 fn send_effects(dispatcher: &mut Dispatcher, list: Vec<Effect>) {
     let effects = Effects { index: 1000, time: dispatcher.clock.now(), list };
     dispatcher.on_effects(EffectEvent::Effects(Arc::new(effects))).unwrap();
@@ -123,7 +123,7 @@ async fn ended_or_fenced_attempts_are_dropped_with_their_reports() {
     dispatcher.start(destination, attempt);
     send_effects(&mut dispatcher, vec![ended(1)]);
     assert_eq!((dispatcher.in_flight.len(), dispatcher.queues.inconsistencies(0)), (0, 0));
-    // Of one that has gone meanwhile nobody has told.
+    // One reported run has ended, and its effect was missed.
     dispatcher.reported = [(run.id, run.token), (RunId(5), Token(5))].into();
     dispatcher.start_reload();
     while dispatcher.has_more_to_read {
@@ -235,7 +235,7 @@ async fn reload_queues_only_this_nodes_running_attempts() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     node.write(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() }).await;
-    // The first is of another life of the node, the last is another node's.
+    // The first run is older than the fence, and the last belongs to another node.
     let [_, owned, retrying] = [node.trigger("a").await, node.trigger("a").await, node.trigger("a").await];
     node.end(retrying, Outcome::Retry { after: Millis::from_secs(9), timed_out: false }).await;
     let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(2))).collect();
@@ -348,9 +348,9 @@ async fn deferred_definition_is_read_when_the_attempt_is_popped() {
     node.stop().await;
 }
 
-/// Reads as long as there is more, and says what it has taken, in order.
+/// Reloads until nothing is left to read, and returns the queued runs, sorted.
 fn read_to_end(dispatcher: &mut Dispatcher) -> Vec<RunId> {
-    // One that reads the same again and again comes to an end, too.
+    // Bounded, so that a reload that never advances fails instead of hanging.
     for _ in 0..99 {
         if dispatcher.has_more_to_read {
             dispatcher.reload_step().unwrap();
@@ -386,7 +386,7 @@ async fn reload_reads_every_page() {
         dispatcher.start_reload();
         assert_eq!(read_to_end(&mut dispatcher), runs[..4], "{page_size} at once");
         assert_eq!(dispatcher.reported, [reported].into(), "the last page has it: {page_size} at once");
-        // Of one receiver, from the first on that found no room.
+        // Refill one destination, from its first spilled run.
         let mut dispatcher = serving();
         dispatcher.queues.spill(&destination, runs[2]);
         dispatcher.has_more_to_read = true;
@@ -435,7 +435,7 @@ async fn draining_node_sends_its_attempts_after_its_shards_move() {
     node.put("a", webhook(Vec::new())).await;
     node.replica.peer_statuses();
     node.replica.grant_leases([(NodeId(1), node.replica.incarnation())].into(), 0);
-    // It waits in memory, found no room there, or has not been read yet.
+    // The attempt is queued in memory, spilled to the tables, or not loaded yet.
     let setups: [fn(&mut Dispatcher, &Run); 3] = [
         |dispatcher, run| dispatcher.queue(vec![run.clone()]).unwrap(),
         |dispatcher, run| {

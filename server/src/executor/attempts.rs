@@ -1,4 +1,4 @@
-//! One attempt: a command, or a call of a handler. It ends at the latest when this node has the run no longer.
+//! Executes one attempt: a command, or a call of a handler. An attempt never outlasts this node's lease on its run.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -24,20 +24,22 @@ use crate::service::LocalRun;
 /// Which programs a node runs, and how.
 #[derive(Clone, Debug)]
 pub struct CommandsConfig {
-    /// The program `campanile`, of the same build: called with the argument `runner`, it runs the others.
+    /// Path of the `campanile` binary of the same build. Started with the argument `runner`, it launches the commands.
     pub runner: PathBuf,
     pub rules: Rules,
-    /// Commands that run at one time.
+    /// Maximum number of commands that run concurrently.
     pub at_once: usize,
-    /// Where what they print is kept.
+    /// Directory in which the output of commands is stored.
     pub logs: Option<PathBuf>,
 }
 
-/// How long an attempt may go on.
+/// When an attempt must end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AttemptDeadline {
+    /// End of this node's lease on the run.
     pub lease_end: Instant,
-    /// It is asked to end, and ended then if it has not: it was cancelled, or its node ends.
+    /// If set, the attempt is asked to stop, and is killed at this instant: it was cancelled, or the node is shutting
+    /// down.
     pub stop_by: Option<Instant>,
     is_shutdown: bool,
 }
@@ -47,43 +49,43 @@ impl AttemptDeadline {
         Self { lease_end, stop_by: None, is_shutdown: false }
     }
 
-    /// It was cancelled, and is to end by then, or earlier if somebody has said so before.
+    /// Cancels the attempt. It must end by `by`, or by an earlier instant that was already set.
     pub fn cancel(&mut self, by: Instant) {
         self.stop_by = Some(self.stop_by.map_or(by, |earlier| earlier.min(by)));
         self.is_shutdown = false;
     }
 
-    /// Nobody has cancelled it, but its node will not be there any longer.
+    /// Stops the attempt because the node is shutting down. An earlier cancellation remains the reason.
     pub fn stop_for_shutdown(&mut self, by: Instant) {
         let was_cancelled = self.stop_by.is_some() && !self.is_shutdown;
         self.cancel(by);
         self.is_shutdown = !was_cancelled;
     }
 
-    /// What there is to say of one that has ended because it was asked to.
+    /// Returns the completion to report for an attempt that ended because it was asked to stop.
     pub fn stop_completion(&self) -> Completion {
         if self.is_shutdown {
             return failed("its node was stopped before it had ended".to_owned(), RetryAsked::Auto);
         }
-        // The caller who has cancelled it waits for this.
+        // The caller that cancelled the run is waiting for this release.
         Completion::Released
     }
 }
 
-/// What attempts are made with.
+/// The means of executing attempts.
 pub(super) struct Backends {
     pub commands: Option<runner::Commands>,
     pub handlers: Handlers,
     pub logs: Logs,
     pub clock: Clock,
-    /// Handlers are called where the service is that registered them.
+    /// The threads of the embedding service. Handlers run there.
     pub threads: Threads,
     pub unrunnable: Unrunnable,
 }
 
 impl Backends {
-    /// Runs a command, and hides these secrets in what it prints. Nothing, if there is nothing to be said of it: somebody
-    /// else has the run, or soon will. `log_tracks_declines` says whether the log knows which nodes cannot do a run.
+    /// Runs a command, and redacts `secrets` from its output. Returns `None` if the lease was lost, so that there is
+    /// nothing to report. `log_tracks_declines` says whether the log records which nodes cannot execute a run.
     pub async fn exec(
         &self,
         claimed: &LocalRun,
@@ -94,7 +96,7 @@ impl Backends {
         let Some(commands) = &self.commands else { return Some(Completion::Released) };
         if let Some(reason) = commands.unrunnable_reason(exec).await {
             let is_for_any_node = claimed.run.work.as_ref().is_some_and(|work| work.route.worker.is_none());
-            // While there is another node nobody reads it.
+            // Users see this text only if no other node can run the command.
             let reason =
                 if is_for_any_node { format!("no node can run it; the last one says: {reason}") } else { reason };
             return Some(self.unrunnable.decline(claimed.run.id, reason, self.clock.instant(), log_tracks_declines));
@@ -116,7 +118,7 @@ impl Backends {
                 changed = deadline.changed() => match changed {
                     Ok(()) => {
                         let current = *deadline.borrow_and_update();
-                        // Also while it ends.
+                        // Renew the lease even while the command is stopping.
                         running.renew(current.lease_end);
                         if let Some(by) = current.stop_by {
                             running.stop(by);
@@ -135,7 +137,7 @@ impl Backends {
         completion_of(end, exec, claimed.spec.timeout, deadline)
     }
 
-    /// Calls a handler.
+    /// Calls a handler. Returns `None` if the lease was lost, so that there is nothing to report.
     pub async fn call_handler(
         &self,
         claimed: &LocalRun,
@@ -156,7 +158,7 @@ impl Backends {
             cancel_rx,
         };
         let (name, payload) = (target.name.clone(), claimed.payload.clone());
-        // It is called there too: its first part is no future, and can panic or block as well.
+        // Call the handler inside the future: its synchronous part can panic or block too.
         let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind();
         let (result_tx, mut result_rx) = oneshot::channel();
         let (abort_tx, abort_rx) = oneshot::channel::<()>();
@@ -164,7 +166,7 @@ impl Backends {
         self.threads.spawn(async move {
             tokio::select! {
                 biased;
-                // First, so that one that was held up does not go on.
+                // Checked first, so that a handler that was stalled past its lease does not continue.
                 () = expiry => {
                     sometimes!(HandlerAbandoned);
                 }
@@ -180,13 +182,13 @@ impl Backends {
         });
         let clock = &self.clock;
         let (mut abort_tx, mut end_by) = (Some(abort_tx), clock.instant() + claimed.spec.timeout.to_std());
-        // What it was asked to end for.
+        // The completion to report, once the handler has been asked to stop.
         let mut stop_result = None;
         loop {
             let current = *deadline.borrow_and_update();
             let AttemptDeadline { lease_end, stop_by, .. } = current;
             if let Some(by) = stop_by {
-                // However long it is given, it has no more time than it had.
+                // A cancellation never extends the time that the handler already had.
                 let latest = if stop_result.is_none() { end_by + limits::STOP_WITHIN.to_std() } else { end_by };
                 end_by = by.min(latest);
                 stop_result.get_or_insert_with(|| current.stop_completion());
@@ -202,7 +204,7 @@ impl Backends {
                     (Ok(Err(HandlerError::Refused(error))), _) => failed(error, RetryAsked::Never),
                     (Err(_), None) => return None,
                 }),
-                // Somebody else has the run, or soon will.
+                // Another node has the run, or soon will.
                 () = clock.sleep(time_until(lease_end)) => return None,
                 changed = deadline.changed() => if changed.is_err() { return None },
                 () = clock.sleep(time_until(end_by)), if abort_tx.is_some() => {
@@ -212,7 +214,7 @@ impl Backends {
                         end_by = clock.instant() + limits::STOP_WITHIN.to_std();
                         cancel_tx.send_replace(true);
                     } else {
-                        // Dropped at its next `await`.
+                        // The handler is dropped at its next `await`.
                         abort_tx = None;
                     }
                 }
@@ -221,8 +223,8 @@ impl Backends {
     }
 }
 
-/// Ends when this node has the run no longer. It looks at the clock, too: when the process has stood still, what a handler
-/// waits for may be there before the timer has rung.
+/// Resolves when this node's lease on the run ends. It also checks the clock on every poll: after a process pause, the
+/// handler may become ready before the timer fires.
 async fn lease_expired(mut deadline: watch::Receiver<AttemptDeadline>, clock: Clock) {
     loop {
         let lease_end = deadline.borrow_and_update().lease_end;
@@ -253,7 +255,7 @@ fn killed_note(killed: &str) -> String {
     format!("killed because still running {} after the command exited: {killed}", limits::BACKGROUND_GRACE)
 }
 
-/// What an end means by the task's rules.
+/// Maps a command's exit to a completion, by the task's success and retry codes.
 fn completion_of(end: End, exec: &ExecTarget, timeout: Millis, deadline: AttemptDeadline) -> Option<Completion> {
     Some(match end {
         End::Exited(code) if exec.success.contains(&code) => Completion::Succeeded { output: None },
@@ -297,7 +299,7 @@ fn program(claimed: &LocalRun, exec: &ExecTarget) -> Program {
         variables.insert("CAMPANILE_PART_INDEX".to_owned(), part.index.to_string());
         variables.insert("CAMPANILE_PART_TOTAL".to_owned(), part.total.to_string());
     }
-    // Text as it is, and everything else as JSON.
+    // A JSON string is passed as plain text, and any other value as JSON.
     let text = |json: &Json| serde_json::from_str(json.as_str()).unwrap_or_else(|_| json.as_str().to_owned());
     let input = claimed.payload.as_ref().map(text).unwrap_or_default().into_bytes();
     Program { exec: exec.clone(), input, run_env: variables, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }

@@ -1,4 +1,5 @@
-//! Functions of the service that embeds a node, by name. A run with the target `handler` calls one.
+//! The registry of handlers: named functions of the service that embeds a node. A run with a `handler` target calls
+//! one.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -11,26 +12,27 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 
-/// What a handler is told beside its payload.
+/// Information about the current attempt, passed to a handler with its payload.
 #[derive(Clone, Debug)]
 pub struct HandlerContext {
     pub run: RunId,
     /// The task's name.
     pub task: String,
-    /// From 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// Higher than that of every earlier attempt of the run: compare it where the effect is made.
+    /// The fencing token, higher than that of every earlier attempt of the run. Check it where the side effect is made.
     pub token: Token,
-    /// Names the effect that the run is to have, over all attempts.
+    /// Identifies the occurrence. It is the same for all attempts, so it can serve as an idempotency key.
     pub occurrence: OccurrenceId,
     pub scheduled_at: Timestamp,
-    /// Which part of another run it is, if it is one.
+    /// This run's position in a fan-out, if it is a child run.
     pub part: Option<Part>,
     pub(super) cancel_rx: watch::Receiver<bool>,
 }
 
 impl HandlerContext {
-    /// Of an attempt that no log knows, for tests that try a handler by itself; and by what it is cancelled.
+    /// Creates a context for testing a handler without a cluster. Send `true` on the returned sender to cancel the
+    /// attempt.
     pub fn alone(task: &str, scheduled_at: Timestamp) -> (Self, watch::Sender<bool>) {
         let (cancel_tx, cancel_rx) = watch::channel(false);
         let occurrence = OccurrenceId { task: TaskId(1), scheduled_at, origin: Origin::Schedule };
@@ -38,10 +40,10 @@ impl HandlerContext {
         (Self { run, task, attempt, token, occurrence, scheduled_at, part: None, cancel_rx }, cancel_tx)
     }
 
-    /// Ends when the run is cancelled, takes too long, or is not this node's any more, or when the node is about to stop.
-    /// A handler that goes on is dropped a little later, at its next `await`.
+    /// Resolves when the run is cancelled or times out, when this node loses its lease, or when the node is about to
+    /// stop. A handler that keeps running is dropped shortly afterwards, at its next `await`.
     pub async fn cancelled(&mut self) {
-        // An error says that nobody waits for it any more.
+        // An error means that the executor has abandoned the attempt.
         let _ = self.cancel_rx.wait_for(|cancelled| *cancelled).await;
     }
 
@@ -50,12 +52,12 @@ impl HandlerContext {
     }
 }
 
-/// Why a handler did not do its work. Every error becomes one with `?`, and so does a text: another attempt may do better.
+/// Why a handler failed. `?` converts any error or string to [`HandlerError::Failed`], which allows a retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandlerError {
-    /// Another attempt may do better.
+    /// The attempt failed, and a retry may succeed.
     Failed(String),
-    /// Another attempt would fail the same way.
+    /// The attempt failed permanently. The run is not retried.
     Refused(String),
 }
 
@@ -69,7 +71,7 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for HandlerError {
 pub(super) type Handler =
     Arc<dyn Fn(HandlerContext, Option<Json>) -> BoxFuture<'static, Result<Option<Json>, HandlerError>> + Send + Sync>;
 
-/// The handlers of a node. Clones are the same.
+/// The handlers of a node. Clones share one registry.
 #[derive(Clone, Default)]
 pub struct Handlers(Arc<Shared>);
 
@@ -84,8 +86,8 @@ impl Handlers {
         self.0.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has runs with this name call a function, from now on. A payload that does not read as `P` fails the run for good. What
-    /// the function answers is kept as the run's output.
+    /// Registers `function` as the handler for `name`, effective at once. A payload that does not deserialize as `P`
+    /// fails the run permanently. The function's result is stored as the run's output.
     pub fn register<P, T, F, Fut>(&self, name: impl Into<String>, function: F)
     where
         P: DeserializeOwned,

@@ -1,8 +1,8 @@
-//! The node as a worker: it claims the runs of commands and handlers, and does them.
+//! The executor: the node acts as a worker that claims and executes the runs of commands and handlers.
 //!
-//! They wait in queues like those of other workers, which only nodes may claim from, and go by the same leases: so at most
-//! one node has a run, whatever happens to leaders and networks meanwhile, and only nodes that can do it take it
-//! (docs/decisions/0020). This part claims, beats, and says how it went. It decides nothing.
+//! These runs wait in internal queues that only nodes may claim from, under the same leases as any worker's. So at most
+//! one node holds a run, whatever happens to leaders and networks, and only nodes that can execute a run take it. The
+//! executor claims, sends heartbeats and reports results. It makes no scheduling decisions.
 
 mod attempts;
 mod handlers;
@@ -38,42 +38,44 @@ use attempts::{AttemptDeadline, Backends};
 pub use handlers::{HandlerContext, HandlerError, Handlers};
 use unrunnable::Unrunnable;
 
-/// Batches of effects that may wait; beyond that all queues are looked at.
+/// Batches of effects that may be buffered. On overflow the executor scans all queues.
 pub const EFFECT_BUFFER: usize = 4096;
-/// Its runs are this node's for so long after each beat: as long as it takes others to go on with them when it is gone.
+/// Length of a lease after each heartbeat. This is also how long other nodes wait to take over the runs of a dead node.
 const LEASE: Millis = Millis::from_secs(10);
-/// Handlers that run at one time, and runs claimed together.
+/// Maximum handlers that run concurrently.
 const MAX_CONCURRENT_HANDLERS: usize = 1024;
+/// Maximum runs in one claim.
 const MAX_CLAIM_BATCH: usize = 256;
-/// After a call that nobody answered.
+/// Delay before a failed call is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// So long a call waits: one to a leader that has fallen silent would else take longer than the leases last.
+/// Timeout of one call. Without it, a call to an unresponsive leader would outlast the leases.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node that has much to do leaves the others the first word: so long for each run that it has, and at most so long.
+/// A busy node lets others claim first: it waits this long for each run that it holds.
 const CLAIM_DELAY_PER_RUN: Duration = Duration::from_millis(1);
+/// At most this many runs count towards the claim delay.
 const CLAIM_DELAY_MAX_RUNS: u32 = 25;
-/// One that could not run a command lately leaves it to them for so long.
+/// Claim delay of a node that recently could not run a command.
 const UNRUNNABLE_DELAY: Duration = Duration::from_millis(500);
-/// Runs that have ended and wait to be heard here.
+/// Capacity of the channel on which attempts send their results.
 const RESULT_BUFFER: usize = 1024;
 
 /// A namespace and a queue in it.
 type QueueName = (String, String);
 
-/// A run that this node has.
+/// A run that this node holds a lease on.
 struct ActiveRun {
     namespace: String,
     token: Token,
     is_command: bool,
     next_heartbeat: Instant,
     deadline: watch::Sender<AttemptDeadline>,
-    /// It has ended, and the log has yet to hear how.
+    /// The attempt's result, from when it ends until the log has it.
     completion: Option<Completion>,
 }
 
 impl ActiveRun {
-    /// What the log says of it to the node that asked then, and how long it is this node's from there; and by when it has
-    /// to end, if somebody has cancelled it.
+    /// Applies a heartbeat response. The lease lasts `expires_in` from `sent_at`, when the request was sent. `stop_by`
+    /// is set if the attempt must stop.
     fn on_heartbeat(
         &mut self,
         sent_at: Instant,
@@ -81,7 +83,8 @@ impl ActiveRun {
         expires_in: Option<Duration>,
         stop_by: Option<Instant>,
     ) {
-        // Of one that is to end there is nothing more to hear. One that a clock's jump has left no time goes on for what it had.
+        // Without a new lease there is no hurry to ask again. If a clock jump left no time, the old lease end still
+        // applies.
         self.next_heartbeat =
             sent_at + expires_in.map_or(LEASE.to_std(), |expires_in| (expires_in / 3).max(RETRY_DELAY));
         self.deadline.send_modify(|deadline| {
@@ -90,7 +93,7 @@ impl ActiveRun {
             }
             deadline.lease_end = match expires_in {
                 Some(expires_in) => deadline.lease_end.max(sent_at + expires_in),
-                // Somebody else may have begun with it.
+                // Another node may have started the run.
                 None if holding == Holding::Lost => sent_at,
                 None => deadline.lease_end,
             };
@@ -98,23 +101,23 @@ impl ActiveRun {
     }
 }
 
-/// What has become of a run: whether this node still has it, and for how long.
+/// The heartbeat result for one run: the status of its lease, and the time left.
 type HeartbeatResult = (RunId, Token, Holding, Option<Duration>);
 
-/// What a call has come to. Each says what it was about.
+/// The result of a call to the cluster, with what the call was about.
 enum CallResult {
     Claim { queue: QueueName, sent_at: Instant, result: ServiceResult<(Vec<LocalRun>, Option<Millis>)> },
     Heartbeat { namespace: String, sent_at: Instant, result: ServiceResult<Vec<HeartbeatResult>> },
     Report { runs: Vec<(RunId, Token)>, result: ServiceResult<()> },
 }
 
-/// What is answered in time. All that is called here may be called again.
+/// Runs a call with a timeout, which counts as an unknown outcome. Every call made here is safe to repeat.
 async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = ServiceResult<T>>) -> ServiceResult<T> {
     let timed_out = || Err(ServiceError::new(Code::OutcomeUnknown, "nobody has answered in time"));
     seam::timeout(timeout, call).await.unwrap_or_else(timed_out)
 }
 
-/// Asks again for a claim whose answer may be lost: until its leases are over, nobody else begins with what it brought.
+/// Retries a claim whose response may have been lost. No other node can start its runs until their leases end.
 async fn retry_if_unknown<T, F>(clock: &Clock, until: Instant, call: impl Fn() -> F) -> ServiceResult<T>
 where
     F: Future<Output = ServiceResult<T>>,
@@ -127,13 +130,13 @@ where
             return result;
         }
         clock.sleep(RETRY_DELAY).await;
-        // The cluster may be slow, and not silent.
+        // The cluster may be slow rather than down.
         timeout *= 2;
     }
 }
 
-/// What one definition brings about is no other's trouble, and its run is not left behind: the node would beat for it until its
-/// time is up.
+/// Turns a panic into a failed attempt. One definition must not harm others, and the node would otherwise send
+/// heartbeats for the run until it timed out.
 async fn catch_panic(work: impl Future<Output = Option<Completion>>) -> Option<Completion> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
         let error = "the node failed while it did this; see its log".to_owned();
@@ -143,47 +146,47 @@ async fn catch_panic(work: impl Future<Output = Option<Completion>>) -> Option<C
 
 pub struct Executor {
     node: NodeId,
-    /// What it says of itself as a worker.
+    /// This node's labels as a worker.
     labels: Labels,
     service: Service,
     clock: Clock,
     backends: Arc<Backends>,
     max_commands: usize,
     effects: EffectStream,
-    /// Queues in which something may wait, and when to look.
+    /// Queues that may have waiting runs, and when to claim from each.
     claim_at: BTreeMap<QueueName, Instant>,
-    /// All that this node serves, by namespace: what is for every worker is for it, too.
+    /// The queues that this node serves, by namespace. It advertises them so that broadcasts include it.
     served: BTreeMap<String, BTreeSet<String>>,
-    /// When it says again that it is there.
+    /// When the node next registers as a worker.
     next_registration: Instant,
-    /// Those that are being claimed from, and how many runs may come of it.
+    /// Queues with a claim in flight, and the most runs that each claim can return.
     claiming: BTreeMap<QueueName, usize>,
-    /// Drawn for this life of the node, and how many claims it has made: so each has a name of its own.
+    /// Random for each start of the node. Together with `claims` it gives every claim a unique id.
     claim_id_prefix: u64,
     claims: u64,
     running: BTreeMap<RunId, ActiveRun>,
-    /// The node waits for nothing any longer that takes time: what it is still given goes back.
+    /// Whether the node is shutting down. Runs from claims that are still in flight are then released.
     shutting_down: bool,
-    /// Namespaces whose runs are beaten for just now.
+    /// Namespaces with a heartbeat in flight.
     heartbeating: BTreeSet<String>,
-    /// Runs whose end is told just now.
+    /// Runs with a completion report in flight.
     reporting: BTreeSet<RunId>,
     calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
     results_tx: mpsc::Sender<(RunId, Token, Option<Completion>)>,
     results_rx: mpsc::Receiver<(RunId, Token, Option<Completion>)>,
 }
 
-/// What of the log it acts on.
+/// Returns whether the executor acts on an effect.
 pub fn is_relevant(effect: &Effect) -> bool {
     match effect {
-        // The others are for workers that are no nodes.
+        // Other queues are for external workers.
         Effect::QueueReady { queue, .. } => queue.starts_with('@'),
         effect => matches!(effect, Effect::WorkerModeChanged { .. } | Effect::WorkCancelled { .. }),
     }
 }
 
 impl Executor {
-    /// Handlers run on the caller's threads, no matter what drives the executor.
+    /// Creates the executor. Handlers run on the caller's threads, whichever runtime drives the executor.
     pub fn new(
         service: Service,
         labels: Labels,
@@ -234,14 +237,14 @@ impl Executor {
         }
     }
 
-    /// Runs until it is told to drain: then it takes nothing more, and ends when all that it has has ended and been told.
-    /// What takes too long for that is asked to end, so that others can go on with it at once.
+    /// Runs until the node drains. It then claims nothing more, and returns once every attempt has ended and been
+    /// reported. Attempts that take too long are asked to stop, so that other nodes can take over at once.
     pub async fn run(mut self, mut drain: Drain) -> Result<(), StoreError> {
         self.scan_queues()?;
         let (mut draining, backends) = (false, self.backends.clone());
         let mut shutdown = drain.clone();
         while !draining || !self.running.is_empty() || !self.calls.is_empty() {
-            // A node that was removed would stand in the tables as a worker that does nothing.
+            // A removed node must not register again: it would stay in the tables as a worker that does nothing.
             if draining || self.service.replica.is_removed() {
                 self.claim_at.clear();
                 self.served.clear();
@@ -251,7 +254,7 @@ impl Executor {
                 biased;
                 Some((run, token, completion)) = self.results_rx.recv() => {
                     self.on_attempt_ended(run, token, completion);
-                    // Whatever else has ended meanwhile is told together with it.
+                    // Collect the other results that are ready, to report them together.
                     while let Ok((run, token, completion)) = self.results_rx.try_recv() {
                         self.on_attempt_ended(run, token, completion);
                     }
@@ -294,7 +297,7 @@ impl Executor {
                 let claim_at = self.claim_at.entry(queue).or_insert(at);
                 *claim_at = at.min(*claim_at);
             }
-            // What it was not given meanwhile still waits.
+            // This worker's mode changed, and runs that it was denied meanwhile may still be waiting.
             Effect::WorkerModeChanged { worker } if *worker == self.worker(&worker.namespace) => {
                 let now = self.clock.instant();
                 for queue in self.served.get(&worker.namespace).into_iter().flatten() {
@@ -311,7 +314,7 @@ impl Executor {
         }
     }
 
-    /// By when a run has to end that was cancelled: anyone who did so may have said how long that may take.
+    /// Returns when a cancelled run must have ended. The cancellation may have set its own grace period.
     fn cancel_deadline(&self, run: RunId) -> Instant {
         let row = self.service.view().run(run).ok().flatten().filter(|row| !row.state.is_finished());
         let by = row.and_then(|row| row.flow.as_ref().and_then(|flow| flow.cancelled_by));
@@ -319,7 +322,7 @@ impl Executor {
         self.clock.instant() + timeout.min(limits::CANCEL_GRACE_MAX).to_std()
     }
 
-    /// Makes all calls that are due. Says how long there is nothing to do.
+    /// Starts all calls that are due. Returns how long to sleep until the next one.
     fn start_due_calls(&mut self) -> Duration {
         self.report_results();
         let now = self.clock.instant();
@@ -327,11 +330,11 @@ impl Executor {
             self.register(now);
         }
         let mut next = self.next_registration;
-        // Handlers, and commands. What is being claimed may all come.
+        // Slots in use by handlers and by commands. Claims in flight count at their maximum.
         let mut in_use = [0_usize; 2];
         self.running.values().for_each(|running| in_use[usize::from(running.is_command)] += 1);
         self.claiming.iter().for_each(|((_, queue), max_runs)| in_use[usize::from(queue == EXEC_QUEUE)] += max_runs);
-        // Namespaces share the room: who has waited longest is first.
+        // Namespaces share the slots: the queue that has waited longest goes first.
         let mut candidates: Vec<_> = std::mem::take(&mut self.claim_at).into_iter().collect();
         candidates.sort_by_key(|(_, at)| *at);
         for (queue, at) in candidates {
@@ -358,7 +361,8 @@ impl Executor {
         next.saturating_duration_since(now)
     }
 
-    /// When the next beat is due, and for which namespace: no other waits for the answer of one.
+    /// Returns when the next heartbeat is due, and for which namespace. Namespaces do not wait for each other's
+    /// responses.
     fn next_heartbeat(&self) -> Option<(Instant, String)> {
         let candidates = self.running.values().filter(|running| !self.heartbeating.contains(&running.namespace));
         candidates
@@ -384,13 +388,14 @@ impl Executor {
         let (service, sent_at) = (self.service.clone(), self.clock.instant());
         self.calls.push(Box::pin(async move {
             let until = sent_at + claim.lease.to_std();
-            // However often it asks, it counts from the first time: no lease has begun before.
+            // Count the lease from the first try, however often the claim is retried: no lease can have started
+            // earlier.
             let result = retry_if_unknown(&service.clock, until, || service.claim_local(claim.clone())).await;
             CallResult::Claim { queue, sent_at, result }
         }));
     }
 
-    /// Says that it has its runs of a namespace: of some the time is a third over.
+    /// Sends a heartbeat for this node's runs in a namespace. Called when a third of some lease has passed.
     fn send_heartbeat(&mut self, now: Instant, namespace: String) {
         let mut runs = Vec::new();
         for (run, running) in self.running.iter_mut().filter(|(_, running)| running.namespace == namespace) {
@@ -416,7 +421,7 @@ impl Executor {
         }));
     }
 
-    /// Tells the log of what has ended.
+    /// Reports the results of finished attempts to the log.
     fn report_results(&mut self) {
         let mut by_namespace: BTreeMap<&str, Vec<CompleteItem>> = BTreeMap::new();
         for (run, running) in &self.running {
@@ -432,7 +437,7 @@ impl Executor {
             self.reporting.extend(runs.iter().map(|(run, _)| *run));
             let (service, worker) = (self.service.clone(), self.worker(namespace));
             self.calls.push(Box::pin(async move {
-                // A refusal says that the run is somebody else's by now, or has ended otherwise.
+                // A rejected item means that another node holds the run by now, or that it has ended in another way.
                 let result = with_timeout(CALL_TIMEOUT, service.complete_local(worker, items)).await.map(drop);
                 if result.is_err() {
                     service.clock.sleep(RETRY_DELAY).await;
@@ -475,7 +480,7 @@ impl Executor {
             CallResult::Report { runs, result } => {
                 for (run, token) in runs {
                     self.reporting.remove(&run);
-                    // Without an answer it is told again, for as long as it is this node's.
+                    // A failed report is retried while this node holds the lease.
                     let lease_ended = |running: &ActiveRun| self.clock.instant() >= running.deadline.borrow().lease_end;
                     let active = self.running.get(&run).filter(|running| running.token == token);
                     if active.is_some_and(|running| result.is_ok() || lease_ended(running)) {
@@ -486,22 +491,23 @@ impl Executor {
         }
     }
 
-    /// What waits in a queue for any node, and for this one alone, as far as it knows. If that cannot be read, the next look
-    /// says so.
+    /// Returns how many runs wait in a queue for any node, and how many for this node only. A read error counts as
+    /// zero: the next scan reports it.
     fn waiting(&self, (namespace, queue): &QueueName) -> (u64, u64) {
         let (view, private) = (self.service.view(), private_queue(queue, &self.worker(namespace).name));
         let waiting = |queue: &str| view.queue(namespace, queue).ok().flatten().map_or(0, |row| row.waiting);
         (waiting(queue), waiting(&private))
     }
 
-    /// Whether others are to have the first word, because it could not do what was in this queue last.
+    /// Returns whether to let other nodes claim first, because this node could not run its last command.
     fn should_yield(&self, (namespace, queue): &QueueName) -> bool {
         queue == EXEC_QUEUE
             && self.backends.unrunnable.failed_recently(self.clock.instant())
             && !self.other_exec_nodes(namespace).is_empty()
     }
 
-    /// How many runs it claims together: it leaves the other nodes theirs. What they do not take is there for its next claim.
+    /// Returns how many runs to claim at once: this node's fair share. Runs that other nodes leave remain for its next
+    /// claim.
     fn claim_size(&self, queue: &QueueName) -> usize {
         if self.should_yield(queue) {
             return 1;
@@ -519,7 +525,7 @@ impl Executor {
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
         let is_command = matches!(claimed.spec.target, Target::Exec(_));
         let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
-        // It was claimed before that, and the answer came late.
+        // The claim was sent before the shutdown, and its response came late.
         let completion = self.shutting_down.then_some(Completion::Released);
         self.running.insert(
             run,
@@ -540,7 +546,7 @@ impl Executor {
                             let exec = ExecTarget { env: env.into_owned(), ..exec.clone() };
                             backends.exec(&claimed, (&exec, hidden), deadline_rx, log_tracks_declines).await
                         }
-                        // The secret, or the key that opens it, may be put in its place yet.
+                        // Allow a retry: the secret, or its decryption key, may still be added.
                         Err(error) => Some(Completion::Failed { error, retry: RetryAsked::Auto, prepared: None }),
                     },
                     Target::Handler(handler) => backends.call_handler(&claimed, handler, deadline_rx).await,

@@ -1,4 +1,4 @@
-//! What this node serves as a worker, and what it says of itself.
+//! The queues that this node serves as a worker, and how it registers them in the log.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use campanile_store::StoreError;
 
 use super::{Executor, RETRY_DELAY};
 
-/// It says so often that it is there.
+/// Interval at which the node registers again as a worker.
 const REGISTER_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Executor {
@@ -19,7 +19,7 @@ impl Executor {
         WorkerName { namespace: namespace.to_owned(), name: node_worker(self.node) }
     }
 
-    /// Whether this node does what waits in a queue.
+    /// Returns whether this node can execute the runs of a queue.
     fn serves(&self, queue: &str) -> bool {
         match queue.strip_prefix(HANDLER_QUEUE) {
             Some(name) => self.backends.handlers.get(name).is_some(),
@@ -27,18 +27,20 @@ impl Executor {
         }
     }
 
-    /// The queue that this node serves, of the one in which something waits.
+    /// Returns the served queue that `queue` belongs to, if this node may claim from it. This node's private queue maps
+    /// to the shared one.
     pub(super) fn served_queue(&self, queue: &str) -> Option<String> {
         let (queue, worker) = parse_private_queue(queue).map_or((queue, None), |(queue, worker)| (queue, Some(worker)));
         let is_for_this_node = worker.is_none_or(|worker| worker == self.worker("").name);
         (is_for_this_node && queue.starts_with('@') && self.serves(queue)).then(|| queue.to_owned())
     }
 
+    /// Rebuilds the set of served queues from the tables, and schedules claims where runs wait.
     pub(super) fn scan_queues(&mut self) -> Result<(), StoreError> {
         let (now, view) = (self.clock.instant(), self.service.view());
         self.served.clear();
         for namespace in view.namespaces()?.into_keys() {
-            // Others may still count on what it did before it was started anew.
+            // The log may still list queues that this node served before it restarted.
             if view.worker(&self.worker(&namespace))?.is_some_and(|row| !row.about.queues.is_empty()) {
                 self.served.insert(namespace, BTreeSet::new());
             }
@@ -54,24 +56,25 @@ impl Executor {
         Ok(())
     }
 
-    /// What the log is told of this node as a worker.
+    /// Returns the queues and labels that this node registers in a namespace.
     pub(super) fn worker_info(&self, namespace: &str) -> AboutWorker {
         let can_advertise = self.service.view().level() >= Level::BROADCAST;
         let queues = self.served.get(namespace).filter(|_| can_advertise).into_iter().flatten().cloned().collect();
         AboutWorker { queues, labels: self.labels.clone(), ..AboutWorker::default() }
     }
 
-    /// Says in every namespace that it is there, and for what. Where that is nothing any more, it says so once.
+    /// Registers this node and its queues in every namespace that it serves. A namespace with no queues left gets one
+    /// last, empty registration.
     pub(super) fn register(&mut self, now: Instant) {
         self.next_registration = now + REGISTER_INTERVAL;
         let view = self.service.view();
         if view.level() < Level::BROADCAST {
-            // A new cluster can tell in a moment.
+            // A new cluster reaches this level in a moment.
             self.next_registration = now + if self.served.is_empty() { REGISTER_INTERVAL } else { RETRY_DELAY };
             return;
         }
         for (namespace, queues) in &mut self.served {
-            // If it cannot be read, the next look says so.
+            // Ignore read errors: the next scan reports them.
             queues.retain(|queue| !matches!(view.queue(namespace, queue), Ok(None)));
         }
         for namespace in self.served.keys() {
@@ -85,10 +88,11 @@ impl Executor {
         }
     }
 
-    /// What is wanted for commands that this node and all others that are there have refused: who has not is gone by now. So that they do
-    /// not wait for ever, it asks for just these, and refuses them again.
+    /// Returns the label selector of commands that this node and all other live nodes have declined. The nodes that
+    /// have not declined them are gone. So that these commands do not wait forever, this node claims them and declines
+    /// them again.
     pub(super) fn stranded_selector(&self, namespace: &str) -> Option<Labels> {
-        // If it cannot be read, the next look says so.
+        // Ignore read errors: the next scan reports them.
         let queue = self.service.view().queue(namespace, EXEC_QUEUE).ok().flatten()?;
         let waiting = queue.selectors().iter().filter(|selector| selector.waiting > 0).map(|selector| &selector.labels);
         let declined: Vec<&Labels> = waiting.filter(|selector| excluded_nodes(selector).contains(&self.node)).collect();
@@ -99,14 +103,14 @@ impl Executor {
         declined.into_iter().find(|selector| !others.iter().any(|other| labels_match(selector, other))).cloned()
     }
 
-    /// What the other nodes say of themselves that are there and run commands.
+    /// Returns the labels of the other live nodes that run commands.
     pub(super) fn other_exec_nodes(&self, namespace: &str) -> Vec<Labels> {
         let (view, now) = (self.service.view(), self.clock.now());
         let labels_of = |node: NodeId| {
             let worker = WorkerName { namespace: namespace.to_owned(), name: node_worker(node) };
             let row = view.worker(&worker).ok()?.filter(|row| row.is_present(now))?;
             let AboutWorker { queues, mut labels, .. } = row.about;
-            // One that asked for what it has refused may have said so last.
+            // A node that last claimed stranded commands still has this label in its row.
             labels.remove(EXCLUDED_NODES_LABEL);
             labels.extend(node_labels(node));
             queues.iter().any(|queue| queue == EXEC_QUEUE).then_some(labels)

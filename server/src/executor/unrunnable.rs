@@ -1,6 +1,6 @@
-//! Commands that this node could not run, because a program, a user or a right is missing here. Others may have it, and the log knows
-//! which of them have yet to be asked. For a while they have the first word: nobody is done with a run as soon as a node that cannot do
-//! it.
+//! Tracks commands that this node could not run because a program, a user or a permission is missing here. Other nodes
+//! may be able to, and the log records which have not tried yet. For a while this node lets them claim first: a node
+//! that fails at once would otherwise claim the most.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use campanile_model::api::RetryAsked;
 use campanile_model::{Completion, RunId};
 
-/// Runs that are remembered.
+/// Maximum released runs that are remembered.
 const MAX_RELEASED: usize = 1024;
-/// For how long others have the first word.
+/// How long other nodes claim first after a failure.
 const YIELD_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub struct Unrunnable(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Runs that were given back where the log does not know who has refused them, the latest last.
+    /// Runs released at a feature level at which the log does not record declines, oldest first.
     released: VecDeque<RunId>,
     last_failure: Option<Instant>,
 }
@@ -29,8 +29,9 @@ impl Unrunnable {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What becomes of a run that this node cannot do: another one gets it, and if there is none, the attempt has failed. The log knows
-    /// whether there is one, from a feature level on (`log_tracks_declines`). Below, there is none if the run comes back.
+    /// Returns the completion for a run that this node cannot execute: another node gets the run, and if there is none,
+    /// the attempt fails. With `log_tracks_declines`, the log knows whether one is left. At lower feature levels the
+    /// run is released once, and fails if it comes back.
     pub fn decline(&self, run: RunId, reason: String, now: Instant, log_tracks_declines: bool) -> Completion {
         let mut state = self.state();
         state.last_failure = Some(now);
@@ -47,12 +48,12 @@ impl Unrunnable {
         Completion::Released
     }
 
-    /// It can run another one: it need not stand back.
+    /// Records that this node could run a command, so it need not yield any more.
     pub fn reset(&self) {
         self.state().last_failure = None;
     }
 
-    /// Whether the last run was such a one, and that is not long ago.
+    /// Returns whether the last command was unrunnable, and that was recent.
     pub fn failed_recently(&self, now: Instant) -> bool {
         self.state().last_failure.is_some_and(|last| now.saturating_duration_since(last) < YIELD_FOR)
     }

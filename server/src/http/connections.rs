@@ -1,7 +1,9 @@
-//! Who is connected. When there is no place left, the client that has asked for nothing the longest gives way; when there
-//! is no room for answers, the one that keeps most of it waiting. So many connections that wait, or few that do not take
-//! what they asked for, of clients or of an attacker, do not keep an operator out. Who makes no request at all, or
-//! takes nothing of an answer, goes after a while in any case.
+//! The table of open API connections, and their eviction.
+//!
+//! When all connection slots are in use, the connection that has been idle longest is closed. When the response budget
+//! is exhausted, the stalled connection that holds most of it is aborted. So neither many idle connections nor a few
+//! that do not read can lock an operator out. A connection that never sends a request, or stops reading a response, is
+//! aborted after a timeout in any case.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,24 +14,24 @@ use std::time::{Duration, Instant};
 use campanile_seam::clock;
 use tokio::sync::Notify;
 
-/// Who has taken nothing of its answers for so long gives way to others who wait for their room.
+/// A connection that has read nothing for this long may be aborted to free the response budget.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// How often somebody is looked for who does.
+/// The minimum time between two scans for such a connection.
 const STALL_SCAN_INTERVAL: Duration = Duration::from_millis(100);
-/// Looks at all of them in the time after which one is given up.
+/// How many times all connections are scanned within the shorter timeout.
 const SCANS_PER_TIMEOUT: u32 = 8;
 
-/// When a connection is given up.
+/// The timeouts after which a connection is aborted.
 pub struct Timeouts {
-    /// It has made no request for so long since it came. Until the first one nobody knows which protocol it speaks, and
-    /// no time-out of one applies.
+    /// The time allowed for the first request. Until then the protocol is unknown, so neither the HTTP/1 nor the HTTP/2
+    /// timeouts apply.
     pub first_request: Duration,
-    /// It has taken no part of an answer for so long. HTTP/2 has windows of its own: a client can leave them shut, and
-    /// nothing is written that could time out.
+    /// The time allowed without reading any part of a response. An HTTP/2 client can keep its flow-control window
+    /// closed, and then there is no socket write that could time out.
     pub stalled: Duration,
 }
 
-/// All of them. Clones are the same.
+/// The table of open connections. Clones share the table.
 #[derive(Clone)]
 pub struct Connections {
     epoch: Instant,
@@ -47,21 +49,21 @@ struct Table {
     last_id: u64,
     connections: BTreeMap<u64, Arc<Activity>>,
     per_address: BTreeMap<IpAddr, usize>,
-    /// When somebody was looked for last whose answers wait.
+    /// When the last scan for a stalled connection ran.
     scanned_at: Option<Instant>,
 }
 
-/// What a connection does.
+/// The activity counters and eviction signals of one connection.
 pub struct Activity {
-    /// Requests that are not wholly answered.
+    /// Requests whose response is not completely sent.
     in_flight: AtomicU64,
-    /// Of these, those whose answer is on its way.
+    /// In-flight requests whose response is being sent.
     sending: AtomicU64,
-    /// Room that they take, in the answers' units.
+    /// The units of the response budget that those responses hold.
     budget_units: AtomicU64,
-    /// It has made a request.
+    /// Whether the connection has ever sent a request.
     has_requested: AtomicBool,
-    /// When the last request came or the last part of an answer went, in milliseconds since `epoch`.
+    /// When a request last arrived or a response last made progress, in milliseconds since `epoch`.
     active_at: AtomicU64,
     epoch: Instant,
     evict: Notify,
@@ -82,7 +84,7 @@ impl Activity {
         self.active_at.store(u64::try_from(millis).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// A request has come.
+    /// Records a new request, which is in flight until the returned guard is dropped.
     pub fn begin_request(self: &Arc<Self>) -> InFlightRequest {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.has_requested.store(true, Ordering::Relaxed);
@@ -94,12 +96,13 @@ impl Activity {
         self.sending.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits until it is not worth its place, or others need the room of the answers that it does not take.
+    /// Waits until the connection must be aborted: it timed out, or it is stalled and holds response budget that others
+    /// need.
     pub async fn aborted(&self) {
         self.abort.notified().await;
     }
 
-    /// Waits until it has to give way. One that has asked for something since stays.
+    /// Waits until the connection must close to free its slot. The signal is ignored if a request has arrived since.
     pub async fn evicted(&self) {
         loop {
             self.evict.notified().await;
@@ -110,7 +113,7 @@ impl Activity {
     }
 }
 
-/// A request, until the client has its answer or does not want it any more.
+/// Tracks a request until its response is sent or the client abandons it.
 pub struct InFlightRequest {
     activity: Arc<Activity>,
     sending: bool,
@@ -118,7 +121,7 @@ pub struct InFlightRequest {
 }
 
 impl InFlightRequest {
-    /// A part of the answer goes, or it is ready to.
+    /// Records that the response is ready, or that a chunk of it was sent.
     pub fn mark_sending(&mut self) {
         if !self.sending {
             self.activity.sending.fetch_add(1, Ordering::Relaxed);
@@ -127,7 +130,7 @@ impl InFlightRequest {
         self.activity.touch();
     }
 
-    /// Its answer takes so much room until then.
+    /// Records that the response holds `units` of the budget until this guard is dropped.
     pub fn hold_budget(&mut self, units: u64) {
         self.activity.budget_units.fetch_add(units, Ordering::Relaxed);
         self.budget_units += units;
@@ -143,7 +146,7 @@ impl Drop for InFlightRequest {
     }
 }
 
-/// One of them, until it is dropped.
+/// A connection's entry in the table. Dropping it removes the entry.
 pub struct ConnectionEntry {
     connections: Connections,
     id: u64,
@@ -152,7 +155,8 @@ pub struct ConnectionEntry {
 }
 
 impl Connections {
-    /// Takes one in, if there are not `max_per_address` from its address. This machine's own are not counted.
+    /// Registers a connection, unless its address already has `max_per_address` connections. Loopback addresses are
+    /// exempt.
     pub fn admit(&self, address: IpAddr, max_per_address: usize) -> Option<ConnectionEntry> {
         let mut table = self.lock();
         let count = table.per_address.entry(address).or_default();
@@ -166,7 +170,7 @@ impl Connections {
         Some(ConnectionEntry { connections: self.clone(), id, address, activity })
     }
 
-    /// Asks the one to leave that has asked for nothing the longest. Nobody, if all are being answered.
+    /// Evicts the connection that has been idle longest. Does nothing if every connection has a request in flight.
     pub fn evict_idle(&self) {
         let table = self.lock();
         let idle = table.connections.values().filter(|activity| activity.in_flight.load(Ordering::Relaxed) == 0);
@@ -175,7 +179,7 @@ impl Connections {
         }
     }
 
-    /// Gives up the one that keeps the most room for answers, of those that have taken nothing of theirs for a while.
+    /// Aborts the stalled connection that holds most of the response budget, if there is one.
     pub fn abort_largest_stalled(&self, now: Instant) {
         let mut table = self.lock();
         if table.scanned_at.is_some_and(|at| now.saturating_duration_since(at) < STALL_SCAN_INTERVAL) {
@@ -191,8 +195,8 @@ impl Connections {
         }
     }
 
-    /// Gives up those that are not worth their place, for as long as it is awaited. A timer for each would wake the node
-    /// for every connection, thousands of which may wait.
+    /// Aborts timed-out connections periodically, and never returns. One timer per connection would wake the node too
+    /// often when thousands are open.
     pub async fn enforce_timeouts(&self, timeouts: &Timeouts) {
         loop {
             clock::sleep(timeouts.first_request.min(timeouts.stalled) / SCANS_PER_TIMEOUT).await;

@@ -1,5 +1,5 @@
-//! The API for callers in the node's own process, who need no connection. They may keep their way in for longer than there
-//! is a node: it must hold nothing of it then, so that another can be started on the same disk.
+//! A revocable router for callers in the node's own process, which need no connection. Callers may keep it after the
+//! node has stopped. It must then hold no reference to the node, so that another node can start on the same disk.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -12,7 +12,7 @@ use tower::ServiceExt;
 use crate::auth::Principal;
 use crate::service::ServiceError;
 
-/// Open until it is dropped.
+/// Owns the node's router. Dropping it revokes every router that it handed out.
 pub struct LocalRouter(Arc<RwLock<Option<Router>>>);
 
 impl LocalRouter {
@@ -20,7 +20,7 @@ impl LocalRouter {
         Self(Arc::new(RwLock::new(Some(router))))
     }
 
-    /// A way in, for as long as the door is open.
+    /// Returns a router that forwards to the node until `self` is dropped, and then responds with `shutting_down`.
     pub fn router(&self) -> Router {
         let shared = self.0.clone();
         Router::new().fallback(move |request: Request| {
@@ -37,8 +37,8 @@ impl Drop for LocalRouter {
 }
 
 async fn forward(router: Option<Router>, mut request: Request) -> Response {
-    // By which of the host's routes it came is not for ours to know: axum would take it for the beginning of theirs, by which it is
-    // judged who may ask.
+    // Drop the host application's extensions, except the principal. axum would otherwise prefix the host's matched
+    // route to the node's, and authorization looks up the matched route.
     let host_extensions = std::mem::take(request.extensions_mut());
     if let Some(caller) = host_extensions.get::<Principal>() {
         request.extensions_mut().insert(caller.clone());

@@ -1,5 +1,5 @@
-//! Serves the router over our own accept loop, so that the simulator can serve it too. Connections and answers are
-//! bounded, heads must arrive in time, and draining lets the requests in flight finish.
+//! Serves the router with a custom accept loop, so that it also runs in the simulator. Connections and response memory
+//! are bounded, request heads must arrive in time, and draining lets requests in flight finish.
 
 mod connections;
 mod local_router;
@@ -30,18 +30,19 @@ pub use local_router::LocalRouter;
 use response_budget::ResponseBudget;
 use write_timeout::WriteTimeout;
 
-/// Who does not take a part of its answer for so long is given up.
+/// A connection is aborted if the client reads no part of a response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of an answer that may wait in HTTP/2's own buffer.
+/// The bytes of a response that may wait in the HTTP/2 send buffer.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// How long requests in flight may take once the node drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one that gives way may take to go.
+/// How long to wait for an evicted connection to close before evicting again.
 const EVICTION_WAIT: Duration = Duration::from_millis(100);
 /// Pause after a failed accept (out of file descriptors, usually).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves at most so many connections until `drain` turns true, then ends when they have.
+/// Serves up to `max_connections` at a time until `drain` is signalled. Then waits for them to close, for at most
+/// [`DRAIN_TIMEOUT`].
 pub async fn serve(
     max_connections: usize,
     (listener, tls): (seam::Listener, Option<Tls>),
@@ -56,11 +57,12 @@ pub async fn serve(
         () = connections.enforce_timeouts(&timeouts) => {}
         () = accept((&listener, tls), router, metrics, drain, (&slots, &connections), max_connections) => {}
     }
-    // All places free again: every connection has ended.
+    // All slots are free once every connection has closed.
     let _ = seam::timeout(DRAIN_TIMEOUT, slots.acquire_many(max_connections as u32)).await;
 }
 
-/// A connection in the metrics, until it is dropped: over HTTP/1 a request that panics takes its connection along.
+/// Counts a connection in the metrics until dropped. It is a guard because a panicking HTTP/1 handler unwinds the
+/// connection's task.
 struct ConnectionGauge(Arc<Metrics>);
 
 impl ConnectionGauge {
@@ -76,7 +78,7 @@ impl Drop for ConnectionGauge {
     }
 }
 
-/// Takes connections in, until `drain` turns true.
+/// Accepts connections until `drain` is signalled.
 async fn accept(
     (listener, tls): (&seam::Listener, Option<Tls>),
     router: Router,
@@ -85,7 +87,7 @@ async fn accept(
     (slots, connections): (&Arc<Semaphore>, &Connections),
     max_connections: usize,
 ) {
-    // What is left is for others. This machine has all of them.
+    // One address may use three quarters of the slots. Loopback addresses may use all of them.
     let per_address = max_connections.div_ceil(4) * 3;
     let budget = ResponseBudget::new(connections.clone());
     loop {
@@ -107,7 +109,7 @@ async fn accept(
             () = drain.requested() => return,
             slot = acquire_slot(slots, connections) => slot,
         };
-        // Not before it has its place: it would be the one that asks for nothing.
+        // Register only after getting a slot, or the new connection could be evicted as idle to make room for itself.
         let Some(entry) = connections.admit(from, per_address) else {
             tracing::warn!(%from, limit = per_address, "too many API connections from one address; one is closed");
             continue;
@@ -125,8 +127,8 @@ async fn accept(
     }
 }
 
-/// The connection as it is spoken on. Nothing, if the other side does not prove that it speaks TLS, or not soon; or has to give way
-/// before.
+/// Performs the TLS handshake, if TLS is on. Returns `None` if the handshake fails or times out, or if the connection
+/// is evicted first.
 async fn handshake(
     tls: Option<Tls>,
     stream: seam::Stream,
@@ -148,7 +150,7 @@ async fn handshake(
     }
 }
 
-/// A place for one more. Where there is none, somebody is asked to leave, again and again.
+/// Acquires a connection slot, and evicts idle connections until one is free.
 async fn acquire_slot(slots: &Arc<Semaphore>, connections: &Connections) -> Option<OwnedSemaphorePermit> {
     loop {
         if slots.available_permits() == 0 {
@@ -160,7 +162,7 @@ async fn acquire_slot(slots: &Arc<Semaphore>, connections: &Connections) -> Opti
     }
 }
 
-/// Serves one connection, until it ends or is given up.
+/// Serves one connection until it closes or is aborted.
 async fn serve_connection(
     (stream, from, certificate): (seam::Stream, IpAddr, PeerCertificate),
     router: Router,
@@ -170,10 +172,10 @@ async fn serve_connection(
 ) {
     let mut builder = auto::Builder::new(seam::Executor);
     let (read_timeout, keep_alive) = (limits::REQUEST_READ.to_std(), Duration::from_secs(30));
-    // Of HTTP/1 this bounds what has come of a head, and is counted nowhere: strangers may have many connections. Bodies and
-    // answers go through the same buffer, in parts of as much.
+    // For HTTP/1 this bounds the buffered request head, which no budget counts, although anonymous callers may open
+    // many connections. Bodies and responses pass through the same buffer in chunks of that size.
     builder.http1().timer(seam::Timer).header_read_timeout(read_timeout).max_buf_size(limits::HEAD_BYTES);
-    // What hyper has taken of an answer is not counted any more.
+    // The budget no longer counts data that hyper has buffered, so keep that buffer small.
     builder
         .http2()
         .timer(seam::Timer)
@@ -199,7 +201,7 @@ async fn serve_connection(
             return;
         }
         () = activity.evicted() => {
-            // What it asks for at this very moment is answered.
+            // Still serve a request that arrives at this very moment.
             connection.as_mut().graceful_shutdown();
             seam::timeout(DRAIN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
@@ -209,13 +211,12 @@ async fn serve_connection(
         }
     };
     if let Err(error) = result {
-        // Clients break off, or send what is not HTTP; neither is this node's trouble.
+        // Clients disconnect or send invalid HTTP. Neither is a fault of this node.
         tracing::debug!(%error, "an API connection ended badly");
     }
 }
 
-/// Whether a request may be sent again, whatever became of it. A preview is asked for with a definition, and writes
-/// nothing.
+/// Returns whether a request is read-only, and so safe to repeat. A preview is a `POST`, but writes nothing.
 fn is_read_only<B>(request: &Request<B>) -> bool {
     let is_preview = request.method() == http::Method::POST && request.uri().path().ends_with("/preview");
     request.method().is_safe() || is_preview
@@ -237,7 +238,7 @@ mod tests {
         (stream, from.ip(), PeerCertificate::default())
     }
 
-    /// Serves a connection whose patience with its client is this.
+    /// Serves one connection with these timeouts.
     async fn serve_with_timeouts(
         stream: (seam::Stream, IpAddr, PeerCertificate),
         router: Router,
@@ -263,7 +264,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_makes_no_request_is_closed() {
-        // Nothing at all, and the beginning of HTTP/2's preface, which leaves the protocol open.
+        // Send nothing, or only the start of the HTTP/2 preface, which leaves the protocol undecided.
         for sent in ["", "PRI * HT"] {
             let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -295,7 +296,7 @@ mod tests {
         let router = Router::new().fallback(panics);
         let request = async {
             client.write_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n").await.unwrap();
-            // Closed without an answer; and then its place is free.
+            // The connection closes without a response, and then its slot is free.
             assert!(!matches!(client.read(&mut [0; 1]).await, Ok(1)));
             drop(slots.acquire().await.unwrap());
         };

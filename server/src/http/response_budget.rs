@@ -1,5 +1,5 @@
-//! Answers on their way. All of a node's together are bounded: clients that ask for much and read little would otherwise
-//! fill its memory.
+//! A memory budget for the responses that a node is sending. Without it, clients that request much and read little
+//! would fill the node's memory.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::connections::{Connections, InFlightRequest};
 use crate::service::ServiceError;
 
-/// An answer is handed on in parts of this size. What is handed on may wait in HTTP/2's own buffers, uncounted.
+/// A response is passed to hyper in chunks of this size. A chunk that waits in the HTTP/2 buffers is not counted.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Room is counted in KiB.
+/// The budget is counted in KiB.
 const UNIT: usize = 1 << 10;
-/// An answer of this size goes without room, too: to say that there is none would take as much. So a node is
-/// seen to live, and says how its cluster is, while clients keep their answers waiting.
+/// A response up to this size is sent even when the budget is exhausted, because the error would be as large. Health
+/// checks and cluster status thus keep working while slow clients hold the budget.
 const SMALL_RESPONSE_BYTES: usize = UNIT;
 
-/// The room for answers. Clones are the same.
+/// The memory budget for responses. Clones share the budget.
 #[derive(Clone)]
 pub struct ResponseBudget {
     permits: Arc<Semaphore>,
@@ -33,16 +33,16 @@ pub struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// To these.
+    /// Creates the budget for the responses on these connections.
     pub fn new(connections: Connections) -> Self {
         let units = knob!(ResponseBytes, limits::ANSWERS_BYTES) / UNIT;
         Self { permits: Arc::new(Semaphore::new(units)), capacity: units, connections }
     }
 
-    /// Counts an answer until the client has it. Where there is no room for it and the request `is_safe` to repeat, it is
-    /// dropped, and the client told to come again; what has been done is always answered.
+    /// Counts a response against the budget until its body is sent or dropped. If the budget is exhausted and the
+    /// request `is_safe` to repeat, returns a retryable error instead. The response to a write is always sent.
     pub fn track(&self, response: Response, is_safe: bool, mut request: InFlightRequest) -> Response {
-        // Larger than all the room there is: it goes alone.
+        // A response larger than the whole budget takes all of it.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
         let units = bytes.div_ceil(UNIT).min(self.capacity);
         let (response, permit) = match self.permits.clone().try_acquire_many_owned(units as u32) {
@@ -65,10 +65,10 @@ fn overloaded_response() -> Response {
     ServiceError::new(Code::Overloaded, message).into_response()
 }
 
-/// The body of an answer that is counted.
+/// A response body that holds its part of the budget until it is dropped.
 struct TrackedBody {
     body: Body,
-    /// What was taken of the body and is not handed on yet.
+    /// Data read from `body` but not yet passed on.
     buffered: Bytes,
     request: InFlightRequest,
     _permit: Option<OwnedSemaphorePermit>,

@@ -1,4 +1,4 @@
-//! Connections whose other side does not take what it is sent are given up, so that answers do not pile up behind them.
+//! A write timeout for sockets, so that responses do not pile up behind a client that stops reading.
 
 use std::io;
 use std::pin::Pin;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use campanile_seam as seam;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream on which a write that makes no progress for some time is an error.
+/// A stream whose writes fail if they make no progress within the timeout.
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     timeout: Duration,
-    /// Runs while a write waits.
+    /// Set while a write is pending.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
@@ -21,7 +21,7 @@ impl<S> WriteTimeout<S> {
         Self { stream, timeout, timer: None }
     }
 
-    /// The outcome of a write, or the end of patience.
+    /// Passes a write's result on, or returns `TimedOut` if the write has been pending for too long.
     fn check_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.timer = None;

@@ -1,4 +1,5 @@
-//! How a node leaves the others: leadership goes to one that stays, and where all stop, none goes too early.
+//! The cluster's side of a graceful shutdown. Leadership moves to a node that stays, and if all nodes stop, none exits
+//! while its vote is still needed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,19 +8,20 @@ use campanile_model::NodeId;
 use campanile_raft::{MembershipError, PeerStatus, Replica, Role};
 use campanile_seam as seam;
 
-/// A node heard within this time can be handed leadership.
+/// Only a node that was seen within this time can be given leadership.
 const RECENTLY_SEEN: Duration = Duration::from_secs(1);
-/// A leader that is to stop hears within this time which others are, too; and looks so often.
+/// How long a stopping leader waits to learn which other nodes are also stopping, and how often it checks.
 const PEER_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 const PEER_STATUS_INTERVAL: Duration = Duration::from_millis(10);
-/// Between two looks at whether the other nodes have ended what they run, where all stop.
+/// How often to check whether the other nodes have finished their work, when all nodes stop.
 const PEER_WORK_INTERVAL: Duration = Duration::from_millis(200);
-/// After so many looks it is settled which nodes stop. Those that are told to at one moment hear of each other by and by, and until then
-/// shards and leadership go to some that are about to stop as well.
+/// After this many checks it is clear which nodes are stopping. Nodes that are stopped together learn of each other
+/// gradually, and until then shards and leadership may move to nodes that are also about to stop.
 const POLLS_UNTIL_SETTLED: u32 = 5;
 
-/// Nodes that are told to stop at one moment say so at once: anyone who has been heard since then, and has not, stays. Only a
-/// leader hears others.
+/// Waits briefly for a fresh heartbeat from every live member, to learn which ones stay. A stopping node announces that
+/// immediately, so a fresh heartbeat without the announcement means that its sender stays. Only a leader receives
+/// heartbeats.
 pub(super) async fn await_peer_status(replica: &Replica) {
     let (clock, started_at) = (replica.clock(), replica.clock().instant());
     let is_up =
@@ -30,7 +32,7 @@ pub(super) async fn await_peer_status(replica: &Replica) {
     }
 }
 
-/// Leadership goes to the voter that stays, is up and has the most of the log.
+/// Transfers leadership to the most up-to-date voter that is up and not stopping. Does nothing on a follower.
 pub(super) async fn transfer_leadership(replica: &Replica) {
     let status = replica.status();
     if status.leader != Some(replica.node_id()) {
@@ -53,7 +55,8 @@ pub(super) async fn transfer_leadership(replica: &Replica) {
     }
 }
 
-/// Whether all nodes are about to stop: the leader has said so, or no other one has taken the shards of this one, which drains.
+/// Returns whether all nodes are stopping: either the leader said so, or other nodes are up but none has taken this
+/// draining node's shards.
 pub(super) fn is_cluster_stopping(replica: &Replica) -> bool {
     if replica.all_draining() {
         return true;
@@ -63,7 +66,8 @@ pub(super) fn is_cluster_stopping(replica: &Replica) -> bool {
     has_others && view.shards().is_ok_and(|table| table.shards.iter().any(|shard| shard.owner == node))
 }
 
-/// Where all nodes stop, none goes while another one has a command or a handler under way: how that ends, a majority has to record.
+/// When all nodes stop, waits until no node runs a command or a handler, because recording those outcomes needs a
+/// majority.
 pub(super) async fn await_peer_work(replica: &Replica) {
     let has_running_work = || {
         let queues = replica.store().view().first_queues(usize::MAX).unwrap_or_default();
@@ -71,7 +75,7 @@ pub(super) async fn await_peer_work(replica: &Replica) {
     };
     let mut polls = 0;
     while is_cluster_stopping(replica) || (polls < POLLS_UNTIL_SETTLED && has_running_work()) {
-        // Once at least: the others have yet to hear of what has ended here.
+        // Sleep at least once, so that the other nodes learn of the work that ended here.
         seam::clock::sleep(PEER_WORK_INTERVAL).await;
         polls += 1;
         if !has_running_work() || (polls >= POLLS_UNTIL_SETTLED && replica.status().leader.is_none()) {

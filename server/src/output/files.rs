@@ -1,4 +1,5 @@
-//! What commands have printed that have ended: a file for each, until newer ones need its room.
+//! Stores the output of finished commands, one file per attempt. The oldest files are deleted when the size limit is
+//! reached.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,20 +13,20 @@ use lru::LruCache;
 
 use super::{Log, lock};
 
-/// A file takes whole blocks of the disk, however little is in it.
+/// A file occupies whole disk blocks, however small it is.
 const BLOCK: u64 = 4096;
 
 pub struct OutputFiles {
     dir: PathBuf,
-    /// Files are written as the cluster writes: this node may be put back to the build before.
+    /// Files are encoded at the cluster's feature level, because this node may be rolled back to the previous build.
     levels: Levels,
     index: Mutex<FileIndex>,
 }
 
-/// A run, and which of its earlier attempts. The file of the last attempt on this node has no number in its name.
+/// A run and an attempt number. The file of the last attempt on this node has no number in its name.
 type FileName = (RunId, Option<u32>);
 
-/// Whose files there are, oldest first, and what they take of the disk.
+/// The existing files, oldest first, and the disk space that they occupy.
 struct FileIndex {
     sizes: LruCache<FileName, u64>,
     bytes: u64,
@@ -33,7 +34,7 @@ struct FileIndex {
 
 impl FileIndex {
     fn new() -> Self {
-        // It grows as it is filled.
+        // `evict_next` enforces the size limit. An unbounded cache allocates only as it fills.
         Self { sizes: LruCache::unbounded(), bytes: 0 }
     }
 
@@ -44,14 +45,14 @@ impl FileIndex {
         self.bytes += size;
     }
 
-    /// Returns the room that the file took.
+    /// Forgets a file and returns the space that it occupied.
     fn remove(&mut self, name: FileName) -> u64 {
         let size = self.sizes.pop(&name).unwrap_or_default();
         self.bytes -= size;
         size
     }
 
-    /// The next one that has to go, if there is no room for all.
+    /// Forgets and returns the oldest file, if the total size exceeds the limit.
     fn evict_next(&mut self) -> Option<FileName> {
         if self.bytes <= limits::LOGS_BYTES {
             return None;
@@ -63,10 +64,11 @@ impl FileIndex {
 }
 
 impl OutputFiles {
-    /// What was kept there can be read at once. How much it is turns out later: there may be many files.
+    /// Opens the directory. Existing files can be read at once. They are counted in the background, because there may
+    /// be many.
     pub fn open(dir: PathBuf, levels: Levels) -> Arc<Self> {
         let _ = fs::create_dir_all(&dir);
-        // Commands that run as others are not to read what these have printed.
+        // Commands that run as other users must not read this output.
         let _ = fs::set_permissions(&dir, fs::Permissions::from_mode(0o700));
         let store = Arc::new(Self { dir, levels, index: Mutex::new(FileIndex::new()) });
         let scanner = store.clone();
@@ -74,7 +76,7 @@ impl OutputFiles {
         store
     }
 
-    /// Counts the files that are there. Whoever ends meanwhile waits, so that his is newer.
+    /// Indexes the existing files. It holds the lock throughout, so that a file written meanwhile counts as newer.
     fn count_files(&self) {
         let mut index = lock(&self.index);
         let mut existing = Vec::new();
@@ -114,7 +116,7 @@ impl OutputFiles {
         }
     }
 
-    /// The output of an attempt; by default of the last on this node. What cannot be read is as good as gone.
+    /// Reads the output of an attempt, by default the last one on this node. An unreadable file counts as missing.
     pub fn read(&self, run: RunId, attempt: Option<u32>) -> Option<Log> {
         let read = |name: FileName| {
             let log = codec::decode::<Log>(&fs::read(self.path(name)).ok()?);

@@ -1,5 +1,5 @@
-//! Secrets in what a command prints: they are not kept. It sees them as they are; what a command makes of one, nobody
-//! recognises.
+//! Redacts secrets from the output of a command. Only literal occurrences are found: a secret that the command encodes
+//! or transforms is not.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -7,18 +7,18 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use campanile_runner::Stream;
 
-/// What is kept in their place.
+/// The replacement for a secret.
 const MASK: &[u8] = b"***";
-/// What is shorter stands in every other line, and is no secret.
+/// Shorter values are not redacted: they would match all over the output.
 const MIN_SECRET_BYTES: usize = 4;
 
 #[derive(Default)]
 pub struct Redactor {
-    /// In order, because there may be thousands, and each byte may be the first of one.
+    /// Sorted, because there may be thousands and any byte of output may start one.
     secrets: BTreeSet<Vec<u8>>,
-    /// For each byte, whether it is the first of any: most are not, and are passed at once.
+    /// For each byte value, whether any secret starts with it. Most bytes start none and need no search.
     starts_secret: Vec<bool>,
-    /// The last that came of each stream, if it may be the beginning of one.
+    /// The tail of each stream, held back because it may be the start of a secret.
     held: [Vec<u8>; 2],
 }
 
@@ -31,7 +31,8 @@ impl Redactor {
         Self { secrets, starts_secret, ..Self::default() }
     }
 
-    /// What may be kept of what has come. Nothing more comes after the last.
+    /// Returns the redacted output that is safe to store now. Set `is_last` at the end of the stream to flush the
+    /// held-back tail.
     pub fn redact<'b>(&mut self, stream: Stream, bytes: &'b [u8], is_last: bool) -> Cow<'b, [u8]> {
         if self.secrets.is_empty() {
             return Cow::Borrowed(bytes);
@@ -58,13 +59,13 @@ impl Redactor {
     }
 }
 
-/// Whether a text may be the beginning of a secret.
+/// Returns whether `text` is a proper prefix of some secret.
 fn is_secret_prefix(secrets: &BTreeSet<Vec<u8>>, text: &[u8]) -> bool {
     let next = secrets.range::<[u8], _>((Excluded(text), Unbounded)).next();
     next.is_some_and(|secret| secret.starts_with(text))
 }
 
-/// The length of the longest secret that a text begins with.
+/// Returns the length of the longest secret that `text` starts with.
 fn longest_match(secrets: &BTreeSet<Vec<u8>>, mut text: &[u8]) -> Option<usize> {
     loop {
         let before = secrets.range::<[u8], _>((Unbounded, Included(text))).next_back()?;
@@ -72,7 +73,7 @@ fn longest_match(secrets: &BTreeSet<Vec<u8>>, mut text: &[u8]) -> Option<usize> 
         if shared == before.len() {
             return Some(shared);
         }
-        // What the text begins with comes before this one, and is no longer than what they share.
+        // Any matching secret sorts before this one, and is no longer than the shared prefix.
         text = &text[..shared];
     }
 }
@@ -86,7 +87,7 @@ mod tests {
         let mut output = Vec::new();
         for chunk in chunks {
             output.extend_from_slice(&redactor.redact(Stream::Output, chunk.as_bytes(), false));
-            // The other stream has its own.
+            // The other stream has its own buffer.
             assert_eq!(&*redactor.redact(Stream::Error, b"!", false), b"!");
         }
         output.extend_from_slice(&redactor.redact(Stream::Output, b"", true));

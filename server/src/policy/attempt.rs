@@ -1,4 +1,4 @@
-//! What follows an attempt: another one, or the end of its run.
+//! Decides what follows an attempt: another attempt, or the end of its run.
 
 use campanile_model::{
     AttemptAction, Delivery, Lease, Millis, Outcome, OutcomeItem, Run, TaskSpec, Timestamp, limits, text,
@@ -6,38 +6,38 @@ use campanile_model::{
 
 use super::backoff;
 
-/// How an attempt ended, as its target tells it.
+/// The result of an attempt, as reported by its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendResult {
     pub kind: ResultKind,
     /// See [`campanile_model::AttemptRecord::status`].
     pub status: Option<i32>,
-    /// Why it failed; empty if it did not.
+    /// The reason for the failure. Empty on success.
     pub error: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultKind {
     Succeeded,
-    /// Another attempt may do better, and not before the receiver wants one.
+    /// A retryable failure. The retry follows the backoff, but waits at least `wait`, the receiver's `Retry-After`.
     Failed {
         wait: Option<Millis>,
     },
-    /// Another attempt may do better, after just this time.
+    /// A retryable failure. The retry waits exactly `wait`.
     RetryAfter {
         wait: Millis,
     },
-    /// Another attempt would end the same way.
+    /// A permanent failure: another attempt would end the same way.
     Permanent,
     TimedOut,
-    /// The receiver wants no more.
+    /// The receiver wants no more deliveries.
     Gone,
 }
 
-/// What to report of an attempt that ended at `now`. `draw` is a random number: it places the next attempt within the
-/// back-off's jitter.
-pub fn report(run: &Run, spec: &TaskSpec, result: AttemptResult, now: Timestamp, random: u64) -> OutcomeItem {
-    let AttemptResult { kind, status, mut error } = result;
+/// Builds the outcome to report for an attempt that ended at `now`. `random` places the next attempt within the
+/// backoff's jitter.
+pub fn report(run: &Run, spec: &TaskSpec, result: SendResult, now: Timestamp, random: u64) -> OutcomeItem {
+    let SendResult { kind, status, mut error } = result;
     let result = match kind {
         ResultKind::Succeeded => Outcome::Succeeded,
         ResultKind::Gone => Outcome::Gone,
@@ -64,7 +64,7 @@ pub fn report(run: &Run, spec: &TaskSpec, result: AttemptResult, now: Timestamp,
     OutcomeItem { run: run.id, token: run.token, result, status, error }
 }
 
-/// What becomes of a run whose attempt's owner was lost.
+/// Decides the action for a run whose attempt's owner was lost.
 pub fn after_loss(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
     let may_repeat = spec.delivery == Delivery::AtLeastOnce;
     if may_repeat && has_attempts_left(run, spec) && !is_past_deadline(run, spec, now) {
@@ -74,25 +74,25 @@ pub fn after_loss(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
     }
 }
 
-/// What becomes of a run whose attempt was handed out while its shard had no owner: as nobody has begun it, it does not
-/// count.
+/// Decides the action for a run whose attempt started while its shard had no owner. No node began the attempt, so it
+/// does not count.
 pub fn after_unowned(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
     if is_past_deadline(run, spec, now) { AttemptAction::GiveUp } else { AttemptAction::Return }
 }
 
-/// What becomes of a run whose worker's lease has ended.
+/// Decides the action for a run whose worker's lease has ended.
 pub fn after_lease(run: &Run, lease: &Lease, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
     if run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some()) {
         return AttemptAction::Cancel;
     }
-    // A worker begins when its first beat is answered, and by then that is in the log, whoever leads.
+    // A worker starts only when its first heartbeat is answered. By then the heartbeat is in the log, whoever leads.
     if !lease.confirmed {
         return AttemptAction::Return;
     }
     if lease.ends_at_timeout() { time_out(run, spec, now, random) } else { after_loss(run, spec, now) }
 }
 
-/// What becomes of a run that waits for one node alone, which is lost: an attempt has failed.
+/// Decides the action for a run that waits for one specific node, which is lost. This counts as a failed attempt.
 pub fn after_pinned_node_lost(run: &Run, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptAction {
     time_out(&Run { attempt: run.attempt + 1, ..run.clone() }, spec, now, random)
 }
@@ -106,7 +106,7 @@ fn time_out(run: &Run, spec: &TaskSpec, now: Timestamp, random: u64) -> AttemptA
     AttemptAction::TimeOut { retry_after }
 }
 
-/// What becomes of a run whose next attempt is due.
+/// Decides the action for a run whose next attempt is due.
 pub fn when_due(run: &Run, spec: &TaskSpec, now: Timestamp) -> AttemptAction {
     if is_past_deadline(run, spec, now) { AttemptAction::Expire } else { AttemptAction::Retry }
 }
@@ -115,28 +115,28 @@ fn has_attempts_left(run: &Run, spec: &TaskSpec) -> bool {
     run.attempt < spec.retry.max_attempts
 }
 
-/// When the run's deadline comes.
+/// Returns the run's deadline.
 fn deadline_of(run: &Run, spec: &TaskSpec) -> Option<Timestamp> {
     let deadline = spec.deadline?;
     Some(run.fired_at.saturating_add(deadline))
 }
 
-/// Whether the run's deadline has passed.
+/// Returns whether the run's deadline has passed.
 fn is_past_deadline(run: &Run, spec: &TaskSpec, now: Timestamp) -> bool {
     deadline_of(run, spec).is_some_and(|until| now > until)
 }
 
-/// What comes after a failed attempt.
+/// Whether and when a failed attempt is retried.
 enum NextAttempt {
     After(Millis),
-    /// The policy has no other one.
+    /// The policy allows no further attempt.
     Exhausted,
-    /// It would come after the run's deadline.
+    /// The retry would come after the run's deadline.
     TooLate,
 }
 
 impl NextAttempt {
-    /// The end of the run.
+    /// Returns the run's final outcome, and notes in `error` if the deadline prevented a retry.
     fn final_outcome(self, outcome: Outcome, error: &mut String) -> Outcome {
         if matches!(self, Self::TooLate) {
             error.push_str("; the run's deadline leaves no retry");

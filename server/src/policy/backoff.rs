@@ -1,12 +1,12 @@
-//! When a failed attempt is tried again: exponential back-off with jitter, and what the receiver asks for.
+//! The delay before a retry: exponential backoff with jitter, and the receiver's `Retry-After`.
 
 use campanile_model::{Millis, Ratio, Retry};
 
 /// Longest wait a receiver's `Retry-After` is honoured for.
 const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
-/// Delay after attempt number `attempt` has failed. `draw` is a random number that places the delay in the jitter's
-/// range; `asked` is the receiver's `Retry-After`, which only ever lengthens the wait.
+/// Returns the delay after attempt number `attempt` has failed. `random` places the delay within the jitter's range.
+/// `retry_after` is the receiver's `Retry-After`, which can only lengthen the delay.
 pub(crate) fn delay(retry: &Retry, attempt: u32, random: u64, retry_after: Option<Millis>) -> Millis {
     let mut delay = retry.initial.0.min(retry.max.0);
     for _ in 1..attempt {
@@ -16,7 +16,7 @@ pub(crate) fn delay(retry: &Retry, attempt: u32, random: u64, retry_after: Optio
         }
     }
     let spread = scale(delay, retry.jitter);
-    // Evenly in [delay - spread, delay + spread].
+    // Uniform in [delay - spread, delay + spread].
     let jittered = delay.saturating_sub(spread).saturating_add(random % (2 * spread + 1));
     Millis(jittered.max(retry_after.map_or(0, |retry_after| retry_after.min(RETRY_AFTER_MAX).0)))
 }
@@ -67,7 +67,7 @@ mod tests {
             max: Millis(u64::MAX),
             jitter: Ratio(1000),
         };
-        // Evenly between nothing and twice as long as the longest.
+        // Uniform between zero and twice the longest delay.
         let longest = u64::MAX / 4;
         let delays = [0, longest, 2 * longest, u64::MAX].map(|random| delay(&retry, 100, random, None).0);
         assert_eq!(delays, [0, longest, 2 * longest, 1]);

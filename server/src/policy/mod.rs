@@ -1,5 +1,5 @@
-//! What becomes of things, by their task's policies: of an occurrence that is due ([`occurrence`]), of an attempt that has
-//! ended ([`attempt`]). Pure: instants and draws are arguments, and nothing is read or written.
+//! Applies a task's policies to due occurrences ([`occurrence`]) and to finished attempts ([`attempt`]). The functions
+//! are pure: time and random numbers are arguments, and nothing is read or written.
 
 pub mod attempt;
 mod backoff;

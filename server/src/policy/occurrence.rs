@@ -1,7 +1,8 @@
-//! What becomes of a task's due occurrences: they fire, or lapse with a reason its policies allow. The conductor asks
-//! this when a timer rings, and preparation asks it before a definition changes, so that both decide alike.
+//! Decides a task's due occurrences: each fires, or is skipped for a reason that the task's policies allow. The
+//! scheduler calls this when a timer expires, and the preparer calls it before a definition changes, so that both
+//! decide alike.
 //!
-//! Pure: the instant is an argument, and nothing is written.
+//! The functions are pure: the time is an argument, and nothing is written.
 
 use campanile_model::{
     CatchUp, CatchUpPolicy, Decision, FireItem, Millis, Next, Reason, TaskSpec, TaskState, TaskStatus, Timestamp,
@@ -14,12 +15,12 @@ use campanile_timer::{Plan, following};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Decisions {
     pub lines: Vec<FireItem>,
-    /// More occurrences are due than one entry decides.
+    /// Whether more occurrences are due than one entry can decide.
     pub more: bool,
 }
 
-/// Decides every occurrence of `task` that is due at `now`, at most [`limits::CATCH_UP_PER_ENTRY`] of them. Those of a
-/// paused task that recurs after always the same time are counted all together.
+/// Decides every occurrence of `task` that is due at `now`, up to [`limits::CATCH_UP_PER_ENTRY`]. For a paused task
+/// with a fixed period, all are counted at once, without that limit.
 pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) -> Decisions {
     let mut occurrences = Vec::new();
     let mut next = task.next;
@@ -27,7 +28,7 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) ->
     if paused && let (Some(first), Some(period)) = (next, task.period) {
         return Decisions { lines: skip_paused(task, first, period, now).into_iter().collect(), more: false };
     }
-    // Those of a paused task are one line, however many.
+    // The occurrences of a paused task become one item, however many there are.
     let limit = if paused { limits::CATCH_UP_PER_ENTRY } else { knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY) };
     while let Some(occurrence) = next.filter(|next| next.due_at <= now) {
         if occurrences.len() == limit {
@@ -46,7 +47,8 @@ pub fn decide(task: &TaskState, spec: &TaskSpec, plan: &Plan, now: Timestamp) ->
     decisions
 }
 
-/// What a paused task was due since it was looked at last, in one line. That may be long ago: nothing is gone through.
+/// Skips all due occurrences of a paused fixed-period task in one item. They may span a long time, so they are counted,
+/// not enumerated.
 fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) -> Option<FireItem> {
     if first.due_at > now {
         return None;
@@ -59,8 +61,8 @@ fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) ->
     Some(FireItem { task: task.id, version: task.version, scheduled_at, decision, next })
 }
 
-/// Until where `lines` decide a task's occurrences. It ends with the last of its remaining fires, and what the lines
-/// after that one say does nothing: unless `apply` lets one of the fires lapse, which no line can foresee.
+/// Returns the last occurrence of `task` that `lines` decide. The task ends with the last of its remaining fires, and
+/// later items do nothing, unless `apply` skips one of the fires, which cannot be foreseen here.
 pub fn decided_until(task: &TaskState, lines: &[FireItem]) -> Timestamp {
     let mut fires = 0;
     let mut until = Timestamp::MIN;
@@ -77,13 +79,13 @@ pub fn decided_until(task: &TaskState, lines: &[FireItem]) -> Timestamp {
     until
 }
 
-/// Whether `lines` use up a task's remaining fires.
+/// Returns whether `lines` use up the task's remaining fires.
 pub fn uses_up_fires(task: &TaskState, lines: &[FireItem]) -> bool {
     let fires = lines.iter().filter(|line| line.task == task.id && line.decision == Decision::Fire).count();
     task.remaining.is_some_and(|remaining| fires >= remaining as usize)
 }
 
-/// Why `occurrence` does not fire at `now`, if it does not. `after` is the occurrence that follows it.
+/// Returns why `occurrence` is skipped at `now`, or `None` if it fires. `after` is the occurrence that follows it.
 fn skip_reason(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: Timestamp) -> Option<Reason> {
     let overdue = now.since(occurrence.due_at);
     let grace = catch_up.grace;
@@ -97,14 +99,14 @@ fn skip_reason(catch_up: &CatchUp, occurrence: &Next, after: Option<Next>, now: 
         CatchUpPolicy::FireAll => None,
         CatchUpPolicy::Skip => Some(Reason::PolicySkip),
         CatchUpPolicy::FireOnce => {
-            // The latest of those the policy is about fires; one that still has grace is not among them.
+            // Of the occurrences past their grace, only the latest fires.
             let next_is_late = after.is_some_and(|after| now.since(after.due_at) > grace);
             next_is_late.then_some(Reason::Coalesced)
         }
     }
 }
 
-/// Adds a decision, as part of the range before it where it is of the same kind.
+/// Appends a decision. A skip extends the previous item if that is a skip with the same reason.
 fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: Option<Reason>, after: Option<Next>) {
     let decision = match reason {
         None => Decision::Fire,
@@ -197,7 +199,7 @@ mod tests {
         CatchUp { grace: Millis::from_secs(10), window: Millis::from_secs(60), policy }
     }
 
-    /// Decisions as text: `F@10` fires, `beyond_window@10..40x4` lapses.
+    /// Formats decisions: `F@10` is a fire, and `BeyondWindow@10..40x4` is a range of skips.
     fn describe(decisions: &Decisions) -> Vec<String> {
         let seconds = |instant: Timestamp| instant.millis_from(CREATED) / 1000;
         decisions
@@ -262,13 +264,13 @@ mod tests {
         let (task, spec, plan) = every("1s", policy(CatchUpPolicy::FireOnce));
         let decisions = decide(&task, &spec, &plan, at(20_000));
         assert!(decisions.more);
-        // All of them are beyond the window, so they are one line.
+        // All are beyond the catch-up window, so they form one item.
         assert_eq!(describe(&decisions), ["BeyondWindow@1..10000x10000"]);
         assert_eq!(decisions.lines[0].next.map(|next| next.scheduled_at), Some(at(10_001)));
     }
 
     proptest! {
-        /// Every occurrence due is decided exactly once, in order, each line naming the one after it.
+        /// Every due occurrence is decided exactly once, in order, and each item names the next occurrence.
         #[test]
         fn lines_chain_over_all_that_is_due(
             period in 1u64..100, now in 0i64..2000, chosen in 0usize..3, paused: bool, grace in 1u64..100, window in 0u64..500,
@@ -307,7 +309,7 @@ mod tests {
         let (mut task, spec, plan) = every("10s", all);
         let lines = decide(&task, &spec, &plan, at(45)).lines;
         assert_eq!(decided_until(&task, &lines), at(40));
-        // What a definition that comes after has to say about 30 and 40 is not taken from it.
+        // The occurrences at 30 and 40 stay undecided, so a later definition can still fire them.
         task.remaining = Some(2);
         assert_eq!(decided_until(&task, &lines), at(20));
         assert_eq!(decided_until(&task, &[]), Timestamp::MIN);

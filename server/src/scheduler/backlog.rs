@@ -1,8 +1,10 @@
-//! What was overdue when this node began to lead, or became so: decided oldest first at a bounded rate, in a lane of
-//! its own, so that it never delays what is on time (P8). Decisions that were not committed in time come here too, and
-//! leases that only a clock that has jumped says are over.
-//! Looks at paused tasks go last: they fire nothing, and there can be a hundred thousand at one instant.
-//! Tasks that are to be removed when too many wait for that already stay on disk until there is room.
+//! Catch-up of overdue timers: those that were overdue when this node became leader, or became so later. The backlog
+//! decides them oldest first, at a bounded rate and in its own lane, so that it never delays timers that are on time
+//! (P8).
+//!
+//! It also takes decisions that were not committed in time, and leases that look expired only because the clock jumped.
+//! Timers of paused tasks go last: they fire nothing, and a hundred thousand can be due at one instant. Task expiries
+//! stay on disk while the expiry queue is full.
 
 use std::collections::VecDeque;
 
@@ -17,28 +19,29 @@ use super::proposals::{Proposals, Redo, Subject};
 use super::window::{WheelTimer, Window, timer_of_row};
 use super::{Context, Proposal, Source};
 
-/// Late timers in memory. Where there are more, all are read again from the time index, which has them until they are
-/// decided: a million that are due in one minute stay on disk.
+/// Maximum overdue timers in memory. Beyond that they are dropped and read again from the time index, which holds every
+/// timer until it is decided. So a million timers due in one minute stay on disk.
 const MAX_LATE_TIMERS: usize = 20_000;
-/// How often in one tick the next rows are read if none of them was wanted.
+/// Maximum pages read in one tick while they yield no relevant timer.
 const MAX_EMPTY_PAGES: usize = 8;
-/// Rows read in one tick for the tasks that are to be removed.
+/// Maximum rows read in one tick in search of task expiries.
 const EXPIRY_ROWS_PER_TICK: usize = 4096;
 
+/// Overdue timers, and the rate limiter that paces their decisions.
 pub(crate) struct Backlog {
     partition: Partition,
     rate_per_second: u32,
-    /// Rows of the time index before this instant are read here, the later ones by the window.
+    /// The backlog reads rows of the time index before this instant. The window reads the later ones.
     until: Timestamp,
     /// The last row read; `None` once all have been.
     after: Option<TimerKey>,
-    /// Timers that became late in the window, and decisions to be made anew: so many at most, see [`MAX_LATE_TIMERS`].
+    /// Timers that became overdue in the window, and decisions to redo. Bounded by [`MAX_LATE_TIMERS`].
     late: VecDeque<(Timestamp, LateItem)>,
-    /// Looks at paused tasks.
+    /// Timers of paused tasks.
     paused: DeferredRange,
-    /// Tasks to be removed, for which there was no room.
+    /// Task expiries that did not fit in the expiry queue.
     expiries: DeferredRange,
-    /// Decisions allowed now, in thousandths; negative after a task with many.
+    /// Decisions allowed now, in thousandths. Negative after a task with many due occurrences.
     allowance_milli: i64,
     refilled_at: Timestamp,
     /// Earliest timers of the proposals in flight.
@@ -46,11 +49,12 @@ pub(crate) struct Backlog {
     proposals_in_flight: u32,
 }
 
-/// The part of the time index that has the timers of one kind that are left for later: after a row, and before an instant.
+/// The range of the time index that holds the deferred timers of one kind: after a key and before an instant.
 #[derive(Default)]
 struct DeferredRange(Option<(TimerKey, Timestamp)>);
 
 impl DeferredRange {
+    /// Extends the range to cover a timer at `wake_at`.
     fn defer(&mut self, partition: Partition, wake_at: Timestamp) {
         let (first, last) = (TimerKey::before(partition, wake_at), just_after(wake_at));
         self.0 = Some(self.0.map_or((first, last), |(after, until)| (after.min(first), until.max(last))));
@@ -60,7 +64,7 @@ impl DeferredRange {
         self.0.map(|(after, _)| after.wake_at)
     }
 
-    /// The next timers of the kind, `count` at most.
+    /// Reads the next timers that match `is_of_kind`, at most `count`.
     fn read(
         &mut self,
         view: &View,
@@ -78,15 +82,15 @@ impl DeferredRange {
     }
 }
 
-/// What is decided here.
+/// An overdue item that needs a decision.
 enum LateItem {
     Timer(WheelTimer),
-    /// A task of which a decision is owed, whatever its next timer is by now.
+    /// A task to decide from its row, whatever its next timer is by now.
     Task(TaskId),
 }
 
 impl LateItem {
-    /// The task to be decided, if it is about one.
+    /// Returns the task to decide, if this item is about a task.
     fn task(&self) -> Option<TaskId> {
         match self {
             Self::Timer(WheelTimer::Task(task, _)) | Self::Task(task) => Some(*task),
@@ -94,8 +98,8 @@ impl LateItem {
         }
     }
 
-    /// A place in the time index that its timer comes after. Of a flood most may have been decided, and their rows are still
-    /// there: they are not read again.
+    /// Returns a key of the time index just before this item's timer. Most of a burst may be decided while its rows are
+    /// still there, so a precise key avoids reading them again.
     fn key_before(&self, partition: Partition, wake_at: Timestamp) -> TimerKey {
         match self.task() {
             Some(task) => TimerKey { wake_at, timer: Timer::Task(TaskId(task.0.saturating_sub(1))) },
@@ -127,6 +131,7 @@ impl Backlog {
         self.until
     }
 
+    /// Adds overdue timers. Task expiries and timers of paused tasks are left on disk.
     pub fn add(&mut self, mut late: Vec<Expired>, now: Timestamp) {
         for (wake_at, _) in late.extract_if(.., |(_, armed)| is_expiry(armed)) {
             self.expiries.defer(self.partition, wake_at);
@@ -136,7 +141,7 @@ impl Backlog {
         self.spill(now);
     }
 
-    /// Leaves looks at paused tasks to the disk, until nothing else is overdue.
+    /// Defers timers of paused tasks until nothing else is overdue, and returns the other timers.
     fn defer_paused(&mut self, timers: impl Iterator<Item = Expired>) -> Vec<(Timestamp, LateItem)> {
         let mut others = Vec::new();
         for (wake_at, armed) in timers {
@@ -149,7 +154,8 @@ impl Backlog {
         others
     }
 
-    /// Leaves late timers to the disk if there are too many. Some may be decided twice then, which does nothing.
+    /// Drops the in-memory timers if there are too many, to read them from disk again. Some may then be decided twice,
+    /// which is a no-op.
     fn spill(&mut self, now: Timestamp) {
         if self.late.len() <= knob!(LateTimers, MAX_LATE_TIMERS) {
             return;
@@ -159,13 +165,14 @@ impl Backlog {
         let last = self.late.iter().map(|(wake_at, _)| *wake_at).max();
         if let (Some(first), Some(last)) = (first, last) {
             self.after = Some(self.after.map_or(first, |after| after.min(first)));
-            // The one that woke at this very instant may be late as well, if it was armed when it was overdue.
+            // Include `now`: a timer armed when it was already overdue can wake at this very instant.
             self.until = self.until.max(just_after(last.max(now)));
         }
         self.late.clear();
     }
 
-    /// Takes what was decided, not committed in time, and is late by now. It is read and decided as it is then.
+    /// Queues decisions that were not committed in time and are overdue by now. Each is redone from the state at its
+    /// turn.
     pub fn decide_again(&mut self, undecided: Vec<Redo>, now: Timestamp) {
         for undecided in undecided {
             let late = match undecided.subject {
@@ -177,13 +184,14 @@ impl Backlog {
         self.spill(now);
     }
 
-    /// The earliest timer still to be decided here.
+    /// Returns the time of the earliest timer that the backlog has not finished deciding.
     pub fn first_due(&self) -> Option<Timestamp> {
         let on_disk = self.after.map(|key| key.wake_at);
         let late = self.late.iter().map(|(wake_at, _)| *wake_at).min();
         [on_disk, late, self.paused.first_due(), self.expiries.first_due(), self.in_flight].into_iter().flatten().min()
     }
 
+    /// Records that one of the backlog's proposals has ended.
     pub fn on_proposal_finished(&mut self) {
         self.proposals_in_flight = self.proposals_in_flight.saturating_sub(1);
         if self.proposals_in_flight == 0 {
@@ -191,7 +199,8 @@ impl Backlog {
         }
     }
 
-    /// Decides as much as the rate allows, once what it decided before is answered: so the rows it reads are current.
+    /// Decides as many timers as the rate allows. Waits until the previous proposals are answered, so that the rows it
+    /// reads are current.
     pub fn tick(
         &mut self,
         context: &Context,
@@ -203,7 +212,7 @@ impl Backlog {
         let elapsed_ms = now.since(self.refilled_at).0.min(1000) as i64;
         self.refilled_at = now;
         let rate = i64::from(self.rate_per_second);
-        // At most a quarter of a second's worth is saved up.
+        // The allowance accumulates for at most a quarter of a second.
         self.allowance_milli = (self.allowance_milli + rate * elapsed_ms).min(rate * 250);
         let idle = self.after.is_none() && self.late.is_empty() && self.paused.first_due().is_none();
         if idle || self.proposals_in_flight > 0 || self.allowance_milli < 1000 {
@@ -215,7 +224,7 @@ impl Backlog {
             self.read(&view, count)?
         } else {
             let mut batch: Vec<_> = self.late.drain(..count.min(self.late.len())).collect();
-            // Leases may stay for long after the clock has jumped, and looks are not to wait for their end.
+            // Lease timers can stay queued for long after a clock jump. Paused tasks must not wait for them.
             if batch.len() < count {
                 let paused = self.paused.read(&view, count - batch.len(), is_paused)?;
                 batch.extend(paused.into_iter().map(|(wake_at, armed)| (wake_at, LateItem::Timer(armed))));
@@ -225,7 +234,7 @@ impl Backlog {
         self.decide(context, &view, batch, now, proposals, window)
     }
 
-    /// The next overdue timers on disk.
+    /// Reads the next overdue timers from disk.
     fn read(&mut self, view: &View, count: usize) -> Result<Vec<(Timestamp, LateItem)>, StoreError> {
         let mut batch = Vec::new();
         for _ in 0..MAX_EMPTY_PAGES {
@@ -237,7 +246,7 @@ impl Backlog {
         Ok(batch)
     }
 
-    /// Has the next tasks removed that were left on disk, as many as there is room for.
+    /// Moves deferred task expiries from disk to the expiry queue, as many as fit.
     fn queue_expiries(&mut self, context: &Context, proposals: &mut Proposals) -> Result<(), StoreError> {
         let capacity = proposals.expiry_capacity().min(EXPIRY_ROWS_PER_TICK);
         if capacity == 0 || self.expiries.first_due().is_none() {
@@ -268,7 +277,7 @@ impl Backlog {
         let tasks: Vec<TaskId> = batch.iter().filter_map(|(_, late)| late.task()).collect();
         let mut states = view.tasks(&tasks)?.into_iter();
         for (wake_at, late) in batch {
-            // Reading a stale row costs too, though much less than deciding one.
+            // Charge a tenth of a decision for the read, so that stale rows count against the rate too.
             self.allowance_milli -= 100;
             let timer = match late {
                 LateItem::Timer(WheelTimer::Task(_, timer)) => Some(timer),
@@ -296,7 +305,7 @@ impl Backlog {
             }
             self.allowance_milli -= 1000 * decisions.lines.len() as i64;
             lines.extend(decisions.lines);
-            // One entry holds a bounded number of decisions, whatever one task contributes.
+            // Bound the decisions per entry, however many one task contributes.
             if lines.len() >= knob!(CatchUpPerEntry, limits::CATCH_UP_PER_ENTRY) {
                 commands.push(Command::Fire { lines: std::mem::take(&mut lines) });
             }
@@ -324,7 +333,7 @@ impl Backlog {
     }
 }
 
-/// Whether a timer asks for no more than what a paused task lets lapse.
+/// Returns whether a timer belongs to a paused task, so that it can only record skipped occurrences.
 fn is_paused(armed: &WheelTimer) -> bool {
     matches!(armed, WheelTimer::Task(_, timer) if timer.paused)
 }
@@ -333,7 +342,7 @@ fn is_expiry(armed: &WheelTimer) -> bool {
     matches!(armed, WheelTimer::Expire(_))
 }
 
-/// Where to stop reading, so that the timer that rang last is read as well.
+/// Returns the exclusive upper bound that includes a timer at `last`.
 fn just_after(last: Timestamp) -> Timestamp {
     last.saturating_add(Millis(1))
 }
@@ -372,7 +381,7 @@ mod tests {
                 backlog.on_proposal_finished();
             }
         }
-        // Four in a second, of which reading them takes a part.
+        // The rate is four a second, and reading rows uses part of it.
         assert_eq!(decided, [(1, tasks[1]), (3, tasks[2]), (5, tasks[0])]);
         assert_eq!(backlog.first_due(), None);
         node.stop().await;
@@ -398,7 +407,7 @@ mod tests {
         let view = node.replica.store().view();
         let paused_rows = view.timers(None, at(30), 9).unwrap();
         let mut backlog = Backlog::new(&view, at(60), 12);
-        // All that was there has been read.
+        // Pretend that the time index has been read.
         backlog.after = None;
         backlog.add(paused_rows.iter().filter_map(timer_of_row).chain([(at(40), stale_retry())]).collect(), at(60));
         backlog.tick(&context, at(61), &mut proposals, &mut window).unwrap();
@@ -423,7 +432,7 @@ mod tests {
         let paused_rows = view.timers(None, at(30), 9).unwrap();
         assert_eq!(paused_rows.len(), 2);
         let mut backlog = Backlog::new(&view, at(60), 4);
-        // They ring here as well, and are on disk in any case.
+        // The same timers are on disk, so adding them must not keep them in memory.
         backlog.add(paused_rows.iter().filter_map(timer_of_row).collect(), at(60));
         assert!(backlog.late.is_empty());
         let mut decided = Vec::new();
@@ -451,7 +460,7 @@ mod tests {
         let view = node.replica.store().view();
         (0..proposals.expiry_capacity()).for_each(|_| proposals.expire(TaskId(0), at(0)));
         let (mut queue, mut backlog) = (DueQueue::new(now), Backlog::new(&view, now, 4));
-        // All that was there has been read.
+        // Pretend that the time index has been read.
         backlog.after = None;
         queue.extend(view.timers(None, just_after(now), 9).unwrap().iter().filter_map(timer_of_row).collect(), now);
         backlog.add(decide_expired(&context, &mut queue, now, &mut proposals).unwrap(), now);
@@ -474,7 +483,7 @@ mod tests {
     fn too_many_late_timers_are_read_from_disk_again() {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
         let mut backlog = Backlog::new(&store.view(), at(60), 4);
-        // All that was there has been read.
+        // Pretend that the time index has been read.
         backlog.after = None;
         let late = |secs| (at(secs), stale_retry());
         backlog.add(vec![late(9); MAX_LATE_TIMERS], at(60));
@@ -498,7 +507,7 @@ mod tests {
         node.stop().await;
     }
 
-    /// Fires whatever it has missed in this time.
+    /// Returns a recurring task that fires every occurrence missed within `window`.
     fn fire_all_task(every: Millis, window: Millis) -> TaskSpec {
         let catch_up = CatchUp { grace: Millis::from_secs(1), window, policy: CatchUpPolicy::FireAll };
         TaskSpec { catch_up, ..webhook(vec![Schedule::Every(every)]) }
@@ -530,14 +539,14 @@ mod tests {
         let node = OneNode::start().await;
         let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
         let mut backlog = Backlog::new(&node.replica.store().view(), at(60), 8);
-        // All that was there has been read.
+        // Pretend that the time index has been read.
         backlog.after = None;
         backlog.add(vec![(at(1), stale_retry()); 30], at(60));
         for _ in 0..20 {
             let now = at(60).saturating_add(Millis(250));
             backlog.tick(&context, now, &mut proposals, &mut window).unwrap();
         }
-        // There was time for two decisions: two go at first, then one at a time while there is time for a decision.
+        // The allowance is two decisions: two timers go first, then one per tick while a whole decision is left.
         assert_eq!(backlog.late.len(), 30 - 11);
         node.stop().await;
     }
@@ -579,7 +588,7 @@ mod tests {
         window.fill(&view, at(60), at(60), 0).unwrap();
         assert_eq!(window.advance(at(80)).len(), 1, "the last one has rung, and then the clock was set back");
         let mut backlog = Backlog::new(&view, at(60), 8);
-        // All that was there has been read.
+        // Pretend that the time index has been read.
         backlog.after = None;
         backlog.decide_again(undecided, at(60));
         let mut tick = |backlog: &mut Backlog, secs| {

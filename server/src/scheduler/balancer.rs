@@ -1,8 +1,8 @@
-//! How many shards each node gets: as many as it offers to take beside the others, and fewer while it does not keep up.
+//! Computes how many shards each node gets: in proportion to its weight, and fewer while it is overloaded.
 //!
-//! Shards move only when it helps. Those of a node that goes, or comes, move at once. A share that changes in any other way
-//! counts only once a node has clearly more than its due, or clearly less; and one that does not keep up is relieved of a quarter at a time,
-//! if it has been so for a while and others have not.
+//! Shards move only when that helps. They move at once when a node joins or leaves. Any other change of weights takes
+//! effect only when a node is clearly above or below its target. A node that stays overloaded while others keep up
+//! sheds a quarter of its weight at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,32 +11,34 @@ use campanile_model::{NodeId, ShardId, ShardTable};
 use campanile_raft::Capacity;
 use campanile_seam::sometimes;
 
-/// A node that has not kept up for so long is relieved of a quarter of its share.
+/// A node that has been overloaded for this long sheds a quarter of its weight.
 const SHED_AFTER: Duration = Duration::from_secs(5);
-/// One that has kept up for so long gets a quarter back.
+/// A node that has kept up for this long gets a quarter back.
 const RESTORE_AFTER: Duration = Duration::from_secs(60);
-/// All of its share.
+/// A node's full weight, in quarters.
 const FULL_QUARTERS: u8 = 4;
 const SHARDS: usize = ShardId::COUNT as usize;
-/// A node has clearly more than its due, or less, if it differs by this part of it.
+/// A node is clearly off its target if it differs by more than the target divided by this.
 const TOLERANCE_DIVISOR: usize = 8;
 
-/// What each node takes beside the others.
+/// The relative weight of each node.
 pub type Weights = BTreeMap<NodeId, u64>;
 
-/// Who is relieved of how much. The leader's own view: under the next one all begin anew.
+/// How much weight each node has shed. Kept in the leader's memory only: a new leader starts from full weights.
 #[derive(Default)]
 pub struct LoadShedding(BTreeMap<NodeId, NodeLoad>);
 
 struct NodeLoad {
+    /// Quarters of its weight that the node still carries.
     quarters: u8,
     overloaded: bool,
-    /// Since when it has been so, or its share was changed last.
+    /// When `overloaded` or `quarters` last changed.
     since: Instant,
 }
 
 impl LoadShedding {
-    /// The shares of these nodes, by what they have offered last. Where all offer nothing, all take the same.
+    /// Returns the effective weights for the capacities that the nodes last reported. If all are zero, the nodes get
+    /// equal weights.
     pub fn weights(&mut self, capacities: &BTreeMap<NodeId, Capacity>, now: Instant) -> Weights {
         self.0.retain(|node, _| capacities.contains_key(node));
         for (node, capacity) in capacities {
@@ -54,7 +56,7 @@ impl LoadShedding {
         if all_zero { weights.keys().map(|node| (*node, 1)).collect() } else { weights }
     }
 
-    /// Changes the share of one node at most.
+    /// Sheds or restores a quarter of the weight of at most one node.
     fn adjust(&mut self, capacities: &BTreeMap<NodeId, Capacity>, now: Instant) {
         let any_keeps_up = capacities.values().any(|capacity| !capacity.overloaded && capacity.weight > 0);
         let to_adjust = self.0.values_mut().find(|load| {
@@ -72,7 +74,7 @@ impl LoadShedding {
     }
 }
 
-/// How many of so many shards each gets: by largest remainder, the first in order where two are the same.
+/// Divides `shards` among the nodes by weight, by largest remainder. Ties go to the lower node id.
 fn target_counts(weights: &Weights, shards: usize) -> BTreeMap<NodeId, usize> {
     let (count, sum) = (shards as u64, weights.values().sum::<u64>().max(1));
     let mut targets: BTreeMap<NodeId, usize> =
@@ -87,7 +89,7 @@ fn target_counts(weights: &Weights, shards: usize) -> BTreeMap<NodeId, usize> {
     targets
 }
 
-/// How many shards each owns.
+/// Counts the shards that each node owns.
 fn owned_counts(table: &ShardTable) -> BTreeMap<NodeId, usize> {
     let mut owned: BTreeMap<NodeId, usize> = BTreeMap::new();
     for shard in &table.shards {
@@ -96,7 +98,7 @@ fn owned_counts(table: &ShardTable) -> BTreeMap<NodeId, usize> {
     owned
 }
 
-/// Whether somebody has clearly more than its due, or clearly less.
+/// Returns whether any node is clearly above or below its target.
 pub fn is_uneven(table: &ShardTable, weights: &Weights) -> bool {
     let owned = owned_counts(table);
     let count_of = |node| owned.get(node).copied().unwrap_or_default();
@@ -105,12 +107,13 @@ pub fn is_uneven(table: &ShardTable, weights: &Weights) -> bool {
         .any(|(node, target)| count_of(node).abs_diff(*target) > target / TOLERANCE_DIVISOR)
 }
 
-/// The fewest moves after which every shard has an owner among these, and none has more than its due.
+/// Returns the fewest moves that give every shard an owner among these nodes, with no node above its target.
 pub fn rebalance(table: &ShardTable, weights: &Weights) -> Vec<(ShardId, NodeId)> {
     assign(table, target_counts(weights, SHARDS))
 }
 
-/// The same while some are `silent`: these get no more than they have, and the others share the rest, even if all of them offer nothing.
+/// Like [`rebalance`], but `silent` nodes get no more shards than they have. The others share the rest, even if all
+/// their weights are zero.
 pub fn rebalance_without(table: &ShardTable, weights: &Weights, silent: &BTreeSet<NodeId>) -> Vec<(ShardId, NodeId)> {
     let mut others = weights.clone();
     others.retain(|node, _| !silent.contains(node));
@@ -131,7 +134,7 @@ pub fn rebalance_without(table: &ShardTable, weights: &Weights, silent: &BTreeSe
     assign(table, quotas)
 }
 
-/// The fewest moves after which every shard has an owner among these, and none has more than there is room for.
+/// Returns the fewest moves that give every shard an owner in `quotas`, with no node above its quota.
 fn assign(table: &ShardTable, mut quotas: BTreeMap<NodeId, usize>) -> Vec<(ShardId, NodeId)> {
     let owner = |shard: u16| table.shards.get(usize::from(shard)).map_or(NodeId(0), |shard| shard.owner);
     let mut unassigned = Vec::new();
@@ -162,7 +165,8 @@ pub(super) mod tests {
         ShardTable { shards }
     }
 
-    /// Who is there from a second on, as `node:weight`, with `!` if it does not keep up; and what that moves.
+    /// Each line has a second, the live nodes as `node:weight` (with `!` if overloaded), and the expected moves and
+    /// shard counts.
     const TIMELINE: &str = "\
 0: 1:100 2:100 3:100 | 256 moves: 86 85 85
 1: 1:100 2:100 3:100 | 0 moves: 86 85 85

@@ -1,24 +1,24 @@
-//! How fast a flood is decided while others come due beside it: a little at a time, and then the log is left alone for as
-//! long as it took. So what comes due finds no queue in front of it: not at the leader, and not at those that apply what is
-//! committed and deliver it, who would else fall behind.
+//! Throttles a burst while other timers come due. The burst is decided in small batches, and after each the log is left
+//! idle for as long as the batch took. So other timers find no queue ahead of them, either at the leader or at the
+//! nodes that apply and deliver, which would otherwise fall behind.
 
 use std::time::{Duration, Instant};
 
-/// Others are reckoned with for so long after the last of them has passed.
+/// The throttle stays on for this long after a timer last overtook the burst.
 const ACTIVE_FOR: Duration = Duration::from_secs(1);
-/// Decisions of the flood that go together.
+/// Decisions of the burst between two pauses.
 const BATCH: u32 = 100;
-/// A log that takes longer to answer has other troubles than the flood.
+/// Cap on the measured commit latency. A slower log has other problems than the burst.
 const MAX_LATENCY: Duration = Duration::from_millis(50);
 
 pub(crate) struct BurstThrottle {
-    /// When somebody passed the flood last.
+    /// When a timer last overtook the burst.
     overtaken_at: Option<Instant>,
-    /// What the flood may still decide before it pauses.
+    /// Decisions that the burst may still make before it pauses.
     batch_left: u32,
-    /// Until then it pauses.
+    /// End of the current pause.
     paused_until: Option<Instant>,
-    /// How long the log took for the decisions that it answered last.
+    /// Commit latency of the last answered proposal.
     latency: Duration,
 }
 
@@ -29,18 +29,18 @@ impl Default for BurstThrottle {
 }
 
 impl BurstThrottle {
-    /// The log has answered decisions that were made so long ago.
+    /// Records the time from a decision to its answer.
     pub fn record_latency(&mut self, latency: Duration) {
         self.latency = latency.min(MAX_LATENCY);
     }
 
-    /// Somebody who passes the flood is decided, and has the log for itself.
+    /// Records that a timer overtook the burst, and pauses the burst so that the timer has the log to itself.
     pub fn record_overtake(&mut self, now: Instant) {
         self.overtaken_at = Some(now);
         self.paused_until = self.paused_until.max(Some(now + self.latency));
     }
 
-    /// One of the flood is decided.
+    /// Records one decision of the burst.
     pub fn record_decision(&mut self, now: Instant) {
         self.batch_left -= 1;
         if self.batch_left == 0 {
@@ -49,7 +49,7 @@ impl BurstThrottle {
         }
     }
 
-    /// How long the flood is still to wait. Not at all where it is alone.
+    /// Returns how long the burst must still wait: zero if no timer has overtaken it recently.
     pub fn remaining_pause(&self, now: Instant) -> Duration {
         let is_alone = self.overtaken_at.is_none_or(|at| now.saturating_duration_since(at) >= ACTIVE_FOR);
         self.paused_until.filter(|_| !is_alone).map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
@@ -62,7 +62,7 @@ mod tests {
 
     const LATENCY: Duration = Duration::from_millis(5);
 
-    /// How many of a flood are decided at an instant.
+    /// Returns how many decisions the burst may make at `now`.
     fn decide_until_paused(throttle: &mut BurstThrottle, now: Instant) -> u32 {
         let mut count = 0;
         while throttle.remaining_pause(now).is_zero() && count < 10 * BATCH {

@@ -1,9 +1,9 @@
-//! Timers that ring become decisions.
+//! Turns expired timers into decisions.
 //!
-//! What is on time, or overdue by no more than its task's grace, takes the short way: a one-shot, and a task that recurs
-//! after always the same time, fire without reading a row; others need only their compiled plan. What is later is
-//! decided from its row by the task's policies; what is later still goes to the backlog, so that it never comes ahead of
-//! what is on time (P8).
+//! A timer that is on time, or overdue by no more than its task's grace, takes the fast path: one-shot and fixed-period
+//! tasks fire without reading a row, and others need only their compiled plan. A later timer is decided from the task's
+//! row, by its catch-up policy. A timer that is later still goes to the backlog, so that it never delays those that are
+//! on time (P8).
 
 use campanile_model::{
     AttemptAction, AttemptItem, CatchUpPolicy, Decision, FireItem, Lease, LogPosition, Millis, Next, Run, RunId,
@@ -22,16 +22,16 @@ use crate::plan_cache::PlanError;
 use crate::policy::attempt::{after_lease, when_due};
 use crate::policy::occurrence::{Decisions, decide};
 
-/// Overdue by more than this: the backlog's.
+/// Returns how overdue a timer may be before it goes to the backlog.
 pub(crate) fn late_after() -> Millis {
     knob!(LateAfter, Millis::from_secs(10))
 }
 
-/// Plans read together. Far fewer than are kept.
+/// Plans loaded in one batch. Far fewer than the plan cache holds.
 const PLAN_BATCH: usize = 512;
 
-/// Decides what has rung, as far as there is room for decisions. Returns what is too late to be decided here, or too early,
-/// and removals that find no room.
+/// Decides expired timers while the proposal queue has capacity. Returns the timers for the backlog: those that are too
+/// late, leases that cannot be ended yet, and task expiries that do not fit in their queue.
 pub(crate) fn decide_expired(
     context: &Context,
     queue: &mut DueQueue,
@@ -64,7 +64,7 @@ pub(crate) fn decide_expired(
         }
         let info = DecisionInfo { wake_at, decided_at, urgent };
         match armed {
-            // Of a paused task more may be due than the one that the timer names.
+            // A paused task may have more occurrences due than the one that the timer names.
             WheelTimer::Task(task, timer) if !timer.paused && now.since(timer.next.due_at) <= timer.grace => {
                 let line = match decide_without_read(context, task, &timer) {
                     Some(line) => Some(line),
@@ -100,7 +100,7 @@ pub(crate) fn decide_expired(
     Ok(late)
 }
 
-/// Whether the next one of a flood is not to wait for others, because it would soon be too late to fire.
+/// Returns whether the burst's next timer must bypass the throttle, because it would soon be too late to fire.
 fn is_about_to_misfire(
     context: &Context,
     view: &mut Option<View>,
@@ -117,8 +117,8 @@ fn is_about_to_misfire(
     Ok(spec.is_some_and(|spec| spec.catch_up.policy == CatchUpPolicy::Skip || spec.catch_up.window.0 < twice_overdue))
 }
 
-/// Decides anew what was decided and not committed in time: all that is due of its tasks by now. Returns what is too
-/// late to be decided here.
+/// Redoes decisions that were not committed in time, covering every occurrence of their tasks that is due by now.
+/// Returns those that are too late, for the backlog.
 pub(crate) fn decide_again(
     context: &Context,
     mut undecided: Vec<Redo>,
@@ -128,7 +128,7 @@ pub(crate) fn decide_again(
     let (now, decided_at) = (context.clock.now(), context.clock.instant());
     let view = context.replica.store().view();
     let (mut late, mut fires, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
-    // The decisions about one task are neighbours, and are made anew together.
+    // Decisions about one task are adjacent, and are redone together.
     undecided.dedup_by_key(|undecided| undecided.subject);
     undecided.retain(|undecided| {
         let is_late = now.since(undecided.wake_at) > late_after();
@@ -157,7 +157,7 @@ pub(crate) fn decide_again(
     Ok(late)
 }
 
-/// The decision about an occurrence that is on time and of a task that is not paused, if it can be made without reading.
+/// Decides an on-time occurrence of an active task, if that needs no read from the store.
 fn decide_without_read(context: &Context, task: TaskId, timer: &TaskTimer) -> Option<FireItem> {
     let next = match timer.period {
         _ if timer.one_shot => None,
@@ -172,7 +172,7 @@ fn fire(task: TaskId, timer: &TaskTimer, next: Option<Next>) -> FireItem {
     FireItem { task, version: timer.version, scheduled_at, decision: Decision::Fire, next }
 }
 
-/// Puts the plans at hand that the next timers need.
+/// Loads the plans that the next timers need into the cache, in one batch.
 fn prefetch_plans(
     context: &Context,
     view: &mut Option<View>,
@@ -208,7 +208,7 @@ fn compile_and_decide(
     }
 }
 
-/// Decides all that is due of a task, from its row in this view. Nothing, if there is a timer and it is stale.
+/// Decides all due occurrences of a task from its row. Decides nothing if `timer` is given and stale.
 pub(crate) fn decide_task(
     context: &Context,
     view: &View,
@@ -226,12 +226,12 @@ pub(crate) fn decide_task(
     }
 }
 
-/// Whether a timer is the task's, and not of an earlier occurrence or definition. No timer stands for whatever it has.
+/// Returns whether `timer` matches the task's current version and next occurrence. `None` always matches.
 fn is_current(state: &TaskState, timer: Option<&TaskTimer>) -> bool {
     timer.is_none_or(|timer| state.version == timer.version && state.next == Some(timer.next))
 }
 
-/// A timer that rang and is not due any more, because the clock has gone back, is to ring again. Others are stale.
+/// Arms a task's timer again if it expired but is no longer due, because the clock went back. Ignores stale timers.
 pub(crate) fn rearm(state: &TaskState, timer: Option<&TaskTimer>, now: Timestamp, window: &mut Window) {
     let next = state.next.filter(|next| next.due_at > now && is_current(state, timer));
     if let Some(next) = next {
@@ -239,14 +239,14 @@ pub(crate) fn rearm(state: &TaskState, timer: Option<&TaskTimer>, now: Timestamp
     }
 }
 
-/// The attempt a retry timer asks for that rang at `wake_at`. None, if the timer is stale.
+/// Decides a run timer that expired at `wake_at`. Returns `None` if the timer is stale.
 pub(crate) fn decide_retry(
     context: &Context,
     view: &View,
     (wake_at, run, token): (Timestamp, RunId, Token),
     now: Timestamp,
 ) -> Result<Option<AttemptItem>, StoreError> {
-    // A lease has no such timer: one that comes here has been decided before, and is to be decided anew.
+    // Leases have no run timer. A leased run gets here only when an earlier decision is redone.
     let expired_at = now.max(wake_at);
     let is_due = |row: &Run| {
         let is_late = row.expires_at().is_some_and(|at| at <= expired_at);
@@ -256,8 +256,8 @@ pub(crate) fn decide_retry(
     row.map_or(Ok(None), |row| next_action(context, view, &row, (now, expired_at)))
 }
 
-/// What becomes of the runs whose leases end with a timer, those that were renewed since aside. `None` while a worker may
-/// still count on one of them: then all of this is to be decided later.
+/// Decides the runs whose leases end with this timer, skipping leases that were renewed since. Returns `None` while a
+/// worker may still rely on one of them: the whole timer must then be decided later.
 pub(crate) fn decide_leases(
     context: &Context,
     view: &View,
@@ -267,7 +267,7 @@ pub(crate) fn decide_leases(
 ) -> Result<Option<Vec<AttemptItem>>, StoreError> {
     let mut lines = Vec::new();
     let runs = view.lease_timer_runs(TimerKey { wake_at, timer: Timer::Leases(position) })?;
-    // The clock may have gone back since it rang: by its own time, the log arms again what is not due.
+    // The clock may have gone back since the timer expired. `apply` arms again what is not due by the log's time.
     let has_ended = |run: &Run| run.lease().is_some_and(|lease| lease.until <= now.max(wake_at));
     for run in view.live_among(&runs)?.iter().filter(|run| has_ended(run)) {
         if run.lease().is_some_and(|lease| worker_may_hold(context, lease)) {
@@ -278,17 +278,17 @@ pub(crate) fn decide_leases(
     Ok(Some(lines))
 }
 
-/// Whether a worker may still count on a lease that is over by the log's time. Workers go by how much time has passed: if the
-/// wall clock has jumped ahead, what they were given before lasts as long as it would have. Beats may have said since that
-/// the attempt has taken too long, so all the time counts that a worker has from one to the next.
+/// Returns whether a worker may still rely on a lease that has ended by the log's time. Workers measure elapsed time,
+/// so a lease granted before the wall clock jumped ahead keeps its full length for them. Heartbeat responses may have
+/// reported a timeout since, so the whole allowed interval between heartbeats counts.
 fn worker_may_hold(context: &Context, lease: &Lease) -> bool {
     let distrusted_until = context.replica.clock_distrusted_until().filter(|_| !planted!(JumpEndsLeases));
     let max_silence = lease.max_silence(knob!(ConfirmWithin, limits::CONFIRM_WITHIN)).to_std();
     distrusted_until.is_some_and(|until| context.clock.instant() < until + max_silence)
 }
 
-/// What follows, now that it is due: the run's next attempt, the end of the one that a worker has, or whatever is to follow
-/// the run.
+/// Decides the next action for a run whose timer is due: start an attempt, end a worker's attempt, create child runs,
+/// or start successors.
 fn next_action(
     context: &Context,
     view: &View,
@@ -308,9 +308,9 @@ fn next_action(
         return Ok(line(if lease.is_some() { AttemptAction::GiveUp } else { AttemptAction::Expire }));
     };
     let action = match lease {
-        // This was decided before the clock jumped, or just then.
+        // This decision was first made before or during the clock jump.
         Some(lease) if worker_may_hold(context, lease) => AttemptAction::Extend,
-        // The leader before may have heard its beats, or nobody.
+        // The worker's heartbeats may have gone to the previous leader, or to no leader.
         Some(lease) if !lease.ends_at_timeout() && lease.renewed_at < context.leader_since => AttemptAction::Extend,
         Some(lease) => after_lease(row, lease, &spec, now, seam::rng().next_u64()),
         None if row.expires_at().is_some_and(|at| at <= expired_at) => AttemptAction::Expire,
@@ -320,7 +320,7 @@ fn next_action(
     Ok(line(action))
 }
 
-/// A definition this build cannot use leaves its task undecided, loudly; only a failing disk stops the node.
+/// Logs an unusable definition and leaves its task undecided. Only a storage error stops the node.
 fn skip_unusable<T: Default>(error: PlanError) -> Result<T, StoreError> {
     match error {
         PlanError::Store(error) => Err(error),
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
     use crate::testing::{OneNode, at, named, queue_task, webhook};
 
-    /// What is to become of attempts, said once of each.
+    /// Returns the attempt actions that are due, without consecutive duplicates.
     fn actions(context: &Context) -> Vec<AttemptAction> {
         let lines = decide_all(context).0.into_iter().flat_map(|command| match command {
             Command::Attempts { lines } => lines,
@@ -353,14 +353,14 @@ mod tests {
         actions
     }
 
-    /// Timers of so many tasks, due at one time. The tasks are not there, and nobody needs them to be.
+    /// Returns timers of `count` tasks, all due at once. The tasks need not exist.
     fn burst(count: u64, due: Timestamp) -> Vec<Expired> {
         let next = Next { scheduled_at: due, due_at: due };
         let timer = TaskTimer { version: 1, next, one_shot: true, period: None, paused: false, grace: Millis(0) };
         (0..count).map(|task| (due, WheelTimer::Task(TaskId(task), timer))).collect()
     }
 
-    /// The tasks that are decided while there is room.
+    /// Returns the tasks decided until the proposal queue is full or the throttle pauses.
     fn decided_tasks(context: &Context, queue: &mut DueQueue, now: Timestamp) -> Vec<TaskId> {
         let mut proposals = Proposals::default();
         assert!(decide_expired(context, queue, now, &mut proposals).unwrap().is_empty());
@@ -408,7 +408,7 @@ mod tests {
             command => panic!("{command:?}"),
         });
         let lines: Vec<FireItem> = lines.collect();
-        // Its timer of before the pause has rung as well, and decides nothing.
+        // The timer armed before the pause has expired too, and decides nothing.
         let decision = Decision::Lapse { last: at(5), count: 50, reason: Reason::Paused };
         let next_at = at(5).saturating_add(Millis(100));
         let next = Some(Next { scheduled_at: next_at, due_at: next_at });
@@ -479,7 +479,7 @@ mod tests {
 
         let (start, mut queue) = (context.clock.instant(), DueQueue::new(at(1)));
         queue.extend(burst(3000, at(1)), at(1));
-        // Others are about for the next hour. A share has been decided beside them, and the log is free again.
+        // Keep the throttle on for an hour. One batch has been decided, and its pause is over.
         queue.throttle.record_overtake(start + Duration::from_secs(3600));
         (0..100).for_each(|_| queue.throttle.record_decision(start));
         queue.throttle.record_latency(latency);

@@ -1,8 +1,8 @@
-//! Timers that have rung and wait for their decision.
+//! Expired timers that wait for a decision.
 //!
-//! Many may ring at one instant and keep the log busy for seconds. What rings meanwhile does not wait behind them: it
-//! passes, as long as it is little beside them, and the flood goes at a [`BurstThrottle`] that leaves the log free for it. So a flood
-//! delays itself, and not the task that is due next (P8); and a stream that never ends cannot hold a flood up for ever.
+//! A burst of timers at one instant can keep the log busy for seconds. Timers that expire meanwhile overtake the burst
+//! as long as they are few in comparison, and a [`BurstThrottle`] leaves the log free for them. So a burst delays only
+//! itself, not the task that is due next (P8), and an endless stream of timers cannot starve a burst.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -14,23 +14,23 @@ use super::burst_throttle::BurstThrottle;
 pub(crate) use super::window::Expired;
 use super::window::{STEP, WheelTimer};
 
-/// One timer may pass for so many of the flood that were decided.
+/// One timer may overtake for this many decided timers of the burst.
 const OVERTAKE_COST: u32 = 4;
-/// So many may pass at once.
+/// Maximum timers that may overtake in a row.
 const MAX_OVERTAKES: u32 = 500;
-/// Fewer are soon decided, whatever comes due meanwhile.
+/// A smaller burst is not throttled: it is decided quickly anyway.
 const MIN_THROTTLED_BURST: usize = 2000;
 
 pub(crate) struct DueQueue {
-    /// What rang first, all at one time.
+    /// The timers that expired first, all together.
     burst: VecDeque<Expired>,
-    /// What has rung since.
+    /// The timers that have expired since.
     later: VecDeque<Expired>,
-    /// How many of those may still pass, times [`OVERTAKE_COST`].
+    /// How many later timers may still overtake, multiplied by [`OVERTAKE_COST`].
     credit: u32,
-    /// How fast the flood goes while a few others pass it.
+    /// Slows the burst while a few timers overtake it.
     pub throttle: BurstThrottle,
-    /// The latest instant the wheel was asked for.
+    /// The instant that the wheel was last advanced to.
     pub advanced_to: Timestamp,
 }
 
@@ -54,7 +54,7 @@ impl DueQueue {
 
     pub fn extend(&mut self, mut due: Vec<Expired>, now: Timestamp) {
         self.advanced_to = now;
-        // All paused tasks are looked at together, and what is due just then is not to wait until they have lapsed.
+        // The timers of all paused tasks expire together. Other timers due at that instant go before them.
         due.sort_by_key(|(_, armed)| matches!(armed, WheelTimer::Task(_, timer) if timer.paused));
         if self.is_empty() {
             self.burst.extend(due);
@@ -63,29 +63,30 @@ impl DueQueue {
         }
     }
 
-    /// Whether more of a flood can be read from disk: less than half of what one step reads is left of it.
+    /// Returns whether to read more of a burst from disk: less than half a page of it is left.
     pub fn wants_more(&self) -> bool {
         self.burst.len() < knob!(WindowStep, STEP) / 2
     }
 
-    /// Takes more of what rang first.
+    /// Appends timers to the burst.
     pub fn extend_burst(&mut self, due: Vec<Expired>) {
         self.burst.extend(due);
     }
 
-    /// Whether the next one passes others.
+    /// Returns whether the next timer overtakes the burst.
     pub fn next_overtakes(&self) -> bool {
         !self.burst.is_empty() && !self.later.is_empty() && self.credit >= OVERTAKE_COST
     }
 
-    /// How long the next one is still to wait, so that others find the log free. Those are few, or there would be no end to it.
+    /// Returns how long the next timer must wait so that others find the log free. The burst is throttled only while
+    /// few timers overtake it, or it would never finish.
     pub fn throttle_delay(&self, now: Instant) -> Duration {
         let few_overtake = self.credit >= Self::full_credit() / 2;
         let is_throttled = few_overtake && self.burst.len() >= MIN_THROTTLED_BURST && !self.next_overtakes();
         if is_throttled { self.throttle.remaining_pause(now) } else { Duration::ZERO }
     }
 
-    /// The next to be decided.
+    /// Removes and returns the next timer to decide.
     pub fn pop(&mut self) -> Option<Expired> {
         if self.next_overtakes() {
             sometimes!(TimerOvertook);
@@ -99,7 +100,7 @@ impl DueQueue {
         self.burst.pop_front()
     }
 
-    /// All of them, about in the order in which they are decided.
+    /// Iterates over all timers, roughly in the order in which they will be decided.
     pub fn iter(&self) -> impl Iterator<Item = &Expired> {
         let (first, then) = if self.next_overtakes() { (&self.later, &self.burst) } else { (&self.burst, &self.later) };
         first.iter().chain(then)

@@ -1,6 +1,6 @@
-//! What retention wants removed: ledger lines beyond a task's keep, rows of the time index that have been decided,
-//! idempotency keys that have run out. All of it is removed by the log, in ranges, in the backlog's lane, by one job at
-//! a time that reads beside the conductor's loop.
+//! Garbage collection: removes ledger entries beyond a task's retention, decided rows of the time index, and expired
+//! idempotency keys. Every removal goes through the log, in ranges, in the backlog lane. One job runs at a time,
+//! outside the scheduler's loop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,32 +15,33 @@ use super::Context;
 use super::window::task_of_row;
 use crate::plan_cache::PlanCache;
 
-/// How often the time index and the idempotency keys are looked at.
+/// Interval between scans of the time index and the idempotency keys.
 const SCAN_INTERVAL: Millis = Millis::from_secs(10);
 /// Rows of the time index checked in one step.
 const SCAN_STEP: usize = 4096;
-/// Tasks read together.
+/// Task rows read in one batch.
 const READ_BATCH: usize = 512;
-/// Lines, or keys, one entry removes.
+/// Maximum ledger entries or idempotency keys that one log entry removes.
 const REMOVED_PER_ENTRY: u32 = 1000;
-/// Tasks remembered to be trimmed; a task that is forgotten says so again as its ledger grows.
+/// Maximum tasks queued for trimming. A task that does not fit is reported again as its ledger grows.
 const TRIM_QUEUE: usize = 10_000;
 /// Tasks trimmed by one job.
 const TRIM_BATCH: usize = 256;
-/// When a definition that cannot be used is looked at again. Another build may lead by then.
+/// How long the timer of an unusable definition is postponed. Another build may lead by then.
 const POSTPONE_BY: Millis = Millis::from_mins(10);
-/// So many of them are found in one look.
+/// Maximum unusable definitions collected in one scan.
 const MAX_UNUSABLE: usize = 1000;
 
 #[derive(Default)]
 pub(crate) struct GarbageCollector {
+    /// Tasks whose ledgers need trimming.
     tasks: BTreeSet<TaskId>,
     scanned_at: Option<Timestamp>,
     busy: Arc<AtomicBool>,
 }
 
 impl GarbageCollector {
-    /// Remembers that a task has more ledger lines than it keeps.
+    /// Queues a task whose ledger exceeds its retention.
     pub fn queue_trim(&mut self, task: TaskId) {
         probe_fill!("tasks to trim", self.tasks.len(), knob!(TrimQueue, TRIM_QUEUE));
         sometimes!(TrimForgotten, self.tasks.len() >= knob!(TrimQueue, TRIM_QUEUE));
@@ -49,12 +50,12 @@ impl GarbageCollector {
         }
     }
 
-    /// Whether tasks wait to be trimmed.
+    /// Returns whether any task is queued for trimming.
     pub fn has_more(&self) -> bool {
         !self.tasks.is_empty()
     }
 
-    /// Starts a job if one is due. `undecided_since` is the earliest instant whose timers may not have rung yet.
+    /// Starts a job if one is due. `undecided_since` is the earliest instant that may still have undecided timers.
     pub fn tick(&mut self, context: &Arc<Context>, undecided_since: Timestamp) {
         let now = context.clock.now();
         let every = knob!(GcInterval, SCAN_INTERVAL);
@@ -79,7 +80,7 @@ impl GarbageCollector {
     }
 }
 
-/// One job. What cannot be committed is left for the next one.
+/// Runs one collection. Removals that cannot be committed are left for the next job.
 async fn collect_garbage(
     context: &Arc<Context>,
     tasks: BTreeSet<TaskId>,
@@ -111,19 +112,19 @@ async fn collect_garbage(
             return Ok(());
         }
     }
-    // By each entry the log's time goes on. One that removes nothing would bring about the next.
+    // Every entry advances the log's time, so a trim that removes nothing would trigger another, forever.
     if trim_before > from && !context.replica.store().view().timers(None, trim_before, 1)?.is_empty() {
         propose_until_done(context, Command::TrimTimers { before: trim_before }).await;
     }
     Ok(())
 }
 
-/// Proposes a command until it finds less to do than it may, or fails.
+/// Proposes a command repeatedly, until it removes less than a full batch or fails.
 async fn propose_until_done(context: &Context, command: Command) {
     while propose(context, command.clone()).await >= knob!(RemovedPerEntry, REMOVED_PER_ENTRY) {}
 }
 
-/// How much the command has removed; nothing if it was not committed.
+/// Proposes a command and returns how many items it removed: zero if it was not committed.
 async fn propose(context: &Context, command: Command) -> u32 {
     match context.replica.propose_as_leader(Lane::Backlog, vec![command]).await.as_deref() {
         Ok([Reply::Lines { done }]) => *done,
@@ -135,8 +136,9 @@ async fn propose(context: &Context, command: Command) -> u32 {
     }
 }
 
-/// What of the task's ledger is beyond what it keeps: the oldest lines, so many, all of them before this instant. Both
-/// are needed: a range of what did not fire may last beyond runs that were triggered meanwhile, which are kept.
+/// Computes which of the task's oldest ledger entries exceed its retention: an instant that they all precede, and their
+/// count. Both are needed: a range of skipped occurrences may extend past runs triggered in the meantime, which are
+/// kept.
 fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Option<(Timestamp, u32)>> {
     let Some(state) = view.task(task)? else { return Ok(None) };
     let retention = state.retention;
@@ -147,12 +149,12 @@ fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Optio
         return Ok(None);
     }
     let too_old = now.saturating_sub(retention.age);
-    // What lies beyond so many is for a later look.
+    // Entries past this limit are left for a later pass.
     let oldest = view.oldest_ledger_rows(task, beyond_retention.min(limits::LEDGER_LINES) as usize)?;
-    // So many of the last runs are kept, however many lines of what did not fire stand between them.
+    // The last `retention.runs` runs are kept, however many entries of skipped occurrences lie between them.
     let fired = state.tally.fired.saturating_sub(state.folded.fired + u64::from(state.one_shot_run.is_some()));
     let mut removable_runs = fired.saturating_sub(u64::from(retention.runs));
-    // Dead letters of a queue that the task was for before may be counted here as if they went. `apply` keeps them.
+    // Dead letters of a queue that the task targeted earlier may be counted as removable here. `apply` keeps them.
     let queue = state.route.as_ref().map_or(HTTP_QUEUE, |route| route.queue.as_str());
     let keeps_dead_letters =
         view.queue(&state.namespace, queue)?.is_some_and(|queue| queue.settings.retention.is_some());
@@ -162,7 +164,7 @@ fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Optio
         let is_kept = entry.run.is_some() && removable_runs == 0;
         removable_runs = removable_runs.saturating_sub(u64::from(entry.run.is_some()));
         if !is_kept && entry.run.is_some_and(|run| state.live.contains(&run)) {
-            // It stays, and those behind it go. If it ends meanwhile it may go in their place.
+            // A live run stays, and later entries are removed. If it ends meanwhile, it may be removed instead of one.
             continue;
         }
         if count >= beyond_limit && (entry.last >= too_old || is_kept) {
@@ -172,7 +174,7 @@ fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Optio
             && view.is_retained_dead_letter(&state, run, now)?
         {
             dead_letters += 1;
-            // It stays likewise. When there are too many, the first of them goes in its place.
+            // A retained dead letter stays too. Beyond the limit it is counted, and the oldest is removed instead.
             if dead_letters <= limits::DEAD_KEPT {
                 continue;
             }
@@ -182,27 +184,27 @@ fn ledger_excess(view: &View, task: TaskId, now: Timestamp) -> StoreResult<Optio
     Ok(excess.map(|(last, count)| (last.saturating_add(Millis(1)), count)))
 }
 
-/// How far the time index may go.
+/// How far the time index can be trimmed.
 struct TrimPoint {
-    /// Before this instant it holds nothing that is still to be decided, but for these.
+    /// Every timer before this instant is decided, except those of the `unusable` tasks.
     until: Timestamp,
-    /// Tasks whose definition this build cannot use, and its version. They are to be looked at again later, and hold up
-    /// nothing meanwhile.
+    /// Tasks, with their versions, whose definitions this build cannot use. Their timers are postponed so that they do
+    /// not block trimming.
     unusable: Vec<(TaskId, u32)>,
 }
 
-/// Looks as far as the log has come, or up to the first row whose task or run still waits for it. The tables are asked row by
-/// row, because a row dropped too early is an occurrence lost at the next change of leader.
+/// Scans the time index up to the log's time, or up to the first row that its task or run still needs. Each row is
+/// checked against the tables, because a row dropped too early loses an occurrence at the next leader change.
 ///
-/// What the conductor has in hand holds up only what the tables cannot tell: one that falls behind again and again begins with
-/// its backlog anew each time, and has ever more to read if nothing goes meanwhile.
+/// `undecided_since` holds back only rows that the tables cannot judge. A scheduler that keeps falling behind restarts
+/// its backlog each time, and would have ever more to read if nothing were trimmed meanwhile.
 fn find_trim_point(
     view: &View,
     plans: &PlanCache,
     from: Timestamp,
     undecided_since: Timestamp,
 ) -> StoreResult<TrimPoint> {
-    // Entries on their way are not in this view. None enters a timer before its own time, which is this at least.
+    // Entries in flight are not in this view. None arms a timer before its own time, which is at least the view's.
     let until = if planted!(GcRemovesPendingTimers) { undecided_since } else { view.time() };
     let mut unusable = Vec::new();
     let (mut after, step) = (TimerKey::before(view.partition(), from), knob!(GcStep, SCAN_STEP));
@@ -214,7 +216,7 @@ fn find_trim_point(
             for row in rows {
                 let state = task_of_row(row).and_then(|_| states.next()).flatten();
                 if matches!(row.key.timer, Timer::Expire(_)) {
-                    // A task that is there although its time is up may wait for its runs, or for this timer to ring.
+                    // An expired task that still exists may be waiting for its runs, or for this timer to be processed.
                     if state.is_some() && row.key.wake_at >= undecided_since {
                         return Ok(TrimPoint { until: row.key.wake_at, unusable });
                     }
@@ -249,7 +251,7 @@ mod tests {
     use super::*;
     use crate::testing::{OneNode, at, named, webhook};
 
-    /// The oldest lines, so many, all before an instant just after this second.
+    /// Returns the expected excess: `lines` entries, all at or before second `secs`.
     fn until(secs: i64, lines: u32) -> Option<(Timestamp, u32)> {
         Some((at(secs).saturating_add(Millis(1)), lines))
     }
@@ -326,7 +328,7 @@ mod tests {
         node.stop().await;
     }
 
-    /// A task that keeps one run, and whose dead letters are kept for 100 seconds.
+    /// Creates a task that retains one run, and whose dead letters are retained for 100 seconds.
     async fn put_task_with_dead_letters(node: &OneNode) -> TaskId {
         let retention = Retention { runs: 1, age: Millis(0) };
         let task = node.put("a", TaskSpec { retention, ..webhook(Vec::new()) }).await;
@@ -410,7 +412,7 @@ mod tests {
         node.stop().await;
     }
 
-    /// How far the time index may go by this view, while the conductor has yet to look at what rang since then.
+    /// Returns the trim point in `view` when timers from second `undecided_since` on may still be undecided.
     fn trim_point(context: &Context, view: &View, undecided_since: i64) -> Timestamp {
         find_trim_point(view, &context.plans, view.timers_trimmed_until(), at(undecided_since)).unwrap().until
     }
@@ -425,7 +427,7 @@ mod tests {
         }
         node.clock.shift(25_000);
         node.put("by-hand", webhook(Vec::new())).await;
-        // The conductor may have begun anew, and is to look at all of them once more.
+        // The scheduler may have restarted its backlog, so it reports every timer as possibly undecided.
         let context = leader_context(&node);
         for (task, scheduled_at) in waiting {
             assert_eq!(trim_point(&context, &node.replica.store().view(), 0), scheduled_at);
@@ -464,7 +466,7 @@ mod tests {
         let node = OneNode::start().await;
         let context = leader_context(&node);
         let view = node.replica.store().view();
-        // Its time was stamped before housekeeping looks, and it is committed after that.
+        // This entry is stamped before the scan and committed after it.
         node.put("a", webhook(vec![Schedule::At(at(-5))])).await;
         let rows = node.replica.store().view().timers(None, Timestamp::LAST, 1).unwrap();
         assert!(trim_point(&context, &view, 30) <= rows[0].key.wake_at);
@@ -504,7 +506,7 @@ mod tests {
         use campanile_store::engine::MemDisk;
 
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
-        // Another build took it.
+        // Another build accepted this definition.
         let (expression, time_zone) = ("from the future".into(), "UTC".into());
         let unusable = Schedule::Cron { expression, time_zone, dst: Default::default() };
         let puts = [("a", unusable, 10), ("b", Schedule::At(at(20)), 20)].map(|(name, schedule, secs)| {
@@ -584,7 +586,7 @@ mod tests {
         node.clock.shift(9000);
         collect_garbage(&context, [task].into(), None).await.unwrap();
         assert_eq!(stored(), (Some(2), 5, trimmed_until));
-        // The keys have run out.
+        // The idempotency keys have expired by then.
         node.clock.shift(3_600_000);
         collect_garbage(&context, BTreeSet::new(), Some(at(3600))).await.unwrap();
         assert_eq!(stored(), (Some(2), 0, trimmed_until), "there are no timers");

@@ -1,11 +1,11 @@
-//! The leader-only part: it keeps the wheel, proposes fires, retries and lapses when they are due, repeats attempts
-//! whose owner was lost, moves shards, and proposes what retention wants removed.
+//! The scheduler, which runs on the leader only. It keeps the timing wheel, proposes fires, retries and skips when they
+//! are due, repeats attempts whose owner was lost, moves shards, and proposes garbage collection.
 //!
-//! 1. On gaining leadership it reads the tables ([`window`]) and follows effects from there. Effects are hints: when
-//!    some are lost it reads again.
-//! 2. When a timer rings, [`ring`] turns it into decisions; [`proposals`] commits them in batches, several in flight.
-//! 3. Nothing it holds is truth. Every line is compared with the state when it is applied, so a stale timer, a doubled
-//!    one, or a conductor that does not yet know it was deposed can only cause no-ops.
+//! 1. On gaining leadership it reads the tables ([`window`]) and follows effects from there. Effects are hints: if it
+//!    misses some, it reads the tables again.
+//! 2. [`decide`] turns expired timers into decisions. [`proposals`] commits them in batches, several in flight.
+//! 3. Its memory is never the truth. `apply` checks every decision against the state, so a stale timer, a duplicate
+//!    timer, or a scheduler that does not yet know that it was deposed can only cause no-ops.
 //!
 //! It never delivers, never answers a client, and never changes state except through the log.
 
@@ -42,7 +42,7 @@ use proposals::{Proposals, Step};
 use recovery::Recovery;
 use window::Window;
 
-/// Batches of effects that may wait; beyond that the tables are read again.
+/// Batches of effects that may be buffered. On overflow the scheduler reads the tables again.
 const EFFECT_BUFFER: usize = 1024;
 
 #[derive(Clone)]
@@ -50,11 +50,11 @@ pub struct SchedulerConfig {
     pub node: NodeId,
     /// Overdue timers handled per second once a leader takes over.
     pub catch_up_rate: u32,
-    /// Between two looks at what no timer announces: members, backlog, housekeeping.
+    /// Interval of the periodic work that no timer triggers: placement, backlog and garbage collection.
     pub tick: Duration,
 }
 
-/// What every part of the conductor works with.
+/// Dependencies shared by all parts of the scheduler.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub config: SchedulerConfig,
@@ -62,11 +62,11 @@ pub(crate) struct Context {
     pub clock: Clock,
     pub plans: Arc<PlanCache>,
     pub metrics: Arc<Metrics>,
-    /// When this node began to lead. Before, nobody may have heard the beats of workers.
+    /// When this node became leader. Worker heartbeats sent earlier may have reached no leader.
     pub leader_since: Timestamp,
 }
 
-/// Runs for as long as the node does; conducts whenever this node leads. Ends only with an error of the disk.
+/// Runs the scheduler whenever this node leads, until the replica stops. Fails only on a storage error.
 pub async fn run(
     config: SchedulerConfig,
     replica: Replica,
@@ -77,7 +77,7 @@ pub async fn run(
     let leader_since = Timestamp::MIN;
     let context = Arc::new(Context { config, replica, clock, plans, metrics, leader_since });
     let mut leadership = context.replica.leadership();
-    // The last other leader that was seen, and its term.
+    // The last other node seen as leader, and its term.
     let mut last_leader: Option<(NodeId, u64)> = None;
     loop {
         let current = *leadership.borrow_and_update();
@@ -100,13 +100,13 @@ pub async fn run(
     }
 }
 
-/// The leader before the one of `term`, if it is the one that was seen last. In a term between the two another may have
-/// led, unseen, and have given that one a lease as a follower.
+/// Returns the leader seen last, if it led the term just before `term`. If a term lies in between, another node may
+/// have led unseen and granted that leader a lease as a follower.
 fn previous_leader(last_leader: Option<(NodeId, u64)>, term: u64) -> Option<NodeId> {
     last_leader.filter(|(_, led_term)| led_term + 1 == term).map(|(leader, _)| leader)
 }
 
-/// Why a reign ended.
+/// Why the scheduler left a term.
 enum TermEnd {
     /// Another node leads, or none.
     Deposed,
@@ -114,7 +114,7 @@ enum TermEnd {
     Stopped,
 }
 
-/// One term of leadership.
+/// The scheduler's state during one term of leadership.
 struct LeaderTerm {
     context: Arc<Context>,
     effects: EffectStream,
@@ -125,15 +125,15 @@ struct LeaderTerm {
     placement: Placement,
     recovery: Recovery,
     gc: GarbageCollector,
-    /// Index up to which the tables have been read: effects up to it are already seen.
+    /// Log index at which the tables were read. Effects up to it are ignored.
     read_index: u64,
-    /// Time of the last entry whose effects are seen. None after it has armed a timer before that.
+    /// Time of the last entry whose effects were seen. No later entry arms a timer before this time.
     seen_until: Timestamp,
 }
 
 impl LeaderTerm {
     fn begin(context: &Arc<Context>, previous_leader: Option<NodeId>) -> Result<Self, StoreError> {
-        // Subscribed before the view is taken, so that no effect falls between the two.
+        // Subscribe before taking the view, so that no effect falls between the two.
         let effects = context.replica.subscribe("conductor", knob!(SchedulerEffects, EFFECT_BUFFER), |_| true);
         let view = context.replica.store().view();
         let now = context.clock.now();
@@ -177,7 +177,7 @@ impl LeaderTerm {
                         return Ok(TermEnd::Deposed);
                     }
                 }
-                // Never behind a flood: it keeps the wheel filled.
+                // The tick comes before timers so that a burst cannot starve it: it keeps the wheel filled.
                 () = ticker.due() => {
                     self.tick()?;
                     ticker.ticked(self.is_idle());
@@ -194,15 +194,15 @@ impl LeaderTerm {
         }
     }
 
-    /// Whether nothing is under way, and no other node is there that could be lost.
+    /// Returns whether no work is pending and there is no other node that could be lost.
     fn is_idle(&self) -> bool {
         let has_work = self.proposals.is_busy() || self.recovery.needs_scan || self.gc.has_more();
         let has_timers = !self.due_queue.is_empty() || self.backlog.first_due().is_some();
         !has_work && !has_timers && self.may_decide() && self.context.replica.peer_statuses().is_empty()
     }
 
-    /// How long until there is something to decide. What has rung waits for room, or for others that come due, or if the
-    /// clock has gone back since.
+    /// Returns how long to sleep until there is something to decide. Timers that have already expired wait for proposal
+    /// capacity, for the burst throttle, or for a clock that went back to catch up.
     fn until_due(&self, now: Timestamp) -> Duration {
         if self.due_queue.is_empty() {
             return self.window.until_due(now, true);
@@ -217,22 +217,23 @@ impl LeaderTerm {
         })
     }
 
-    /// A fire names its run's owner, so the first ones wait until every shard has one.
+    /// Returns whether decisions are allowed and the proposal queue can take more.
     fn may_fire(&self) -> bool {
         self.proposals.has_capacity(true) && self.may_decide()
     }
 
-    /// What is decided by a clock that jumped may be committed when it is right again: an occurrence that was not late
-    /// would have lapsed, or a timer be taken for one that is not due. So nothing is decided by a clock in doubt.
+    /// Returns whether decisions are allowed. A fire names its run's owner, so every shard must have one. The clock
+    /// must be trusted too: a decision made by a clock that jumped may be committed after it is corrected, and would
+    /// skip an occurrence that was not late, or fire one that is not due.
     fn may_decide(&self) -> bool {
         self.placement.every_shard_has_an_owner() && self.context.replica.is_clock_trusted()
     }
 
-    /// Decides timers that are due, as many as there is room for. The others wait for their decision, so that it is
+    /// Decides due timers while the proposal queue has capacity. The rest stay undecided, so that each decision is
     /// fresh when it is proposed.
     fn decide_due(&mut self) -> Result<(), StoreError> {
         if !self.may_decide() {
-            // The clock has jumped since this was waited for. The next tick looks again.
+            // The clock jumped during the sleep. The next tick checks again.
             return Ok(());
         }
         let now = self.context.clock.now();
@@ -268,10 +269,11 @@ impl LeaderTerm {
             self.due_queue.throttle.record_latency(latency);
         }
         self.proposals.handle_result(result, now, clock.now(), &self.context.metrics);
-        // A sleep of no time at all takes up to a millisecond.
+        // Decide now instead of through the loop: even a zero-length sleep takes up to a millisecond.
         if !self.due_queue.is_empty() && self.may_fire() { self.decide_due() } else { self.submit() }
     }
 
+    /// Notifies a proposal's source that the proposal has ended.
     fn notify_source(&mut self, source: Source) {
         match source {
             Source::Backlog => self.backlog.on_proposal_finished(),
@@ -280,7 +282,7 @@ impl LeaderTerm {
         }
     }
 
-    /// Puts decisions into flight. Those that waited too long are made anew.
+    /// Submits queued decisions. Those that have waited too long are redone.
     fn submit(&mut self) -> Result<(), StoreError> {
         let context = self.context.clone();
         while let Some(step) = self.proposals.next(context.clock.instant(), self.may_decide()) {
@@ -316,7 +318,7 @@ impl LeaderTerm {
         Ok(())
     }
 
-    /// Begins anew with timers, from disk, which has them all.
+    /// Discards the timers in memory and starts again from disk, which has them all.
     fn reload(&mut self) {
         let view = self.context.replica.store().view();
         let now = self.context.clock.now();
@@ -337,7 +339,7 @@ impl LeaderTerm {
                 Effect::TrimDue { task } => self.gc.queue_trim(*task),
                 Effect::NodeFenced { .. } => {
                     self.recovery.request_scan();
-                    // What that node had has waited for the end of its lease: not for the next tick as well.
+                    // The lost node's attempts have already waited for its lease to end. Do not wait for a tick too.
                     if self.may_decide() {
                         self.recovery.tick(&self.context);
                     }
@@ -356,10 +358,10 @@ impl LeaderTerm {
         }
     }
 
-    /// Whether what has begun to wait there is for one node alone, which was lost before.
+    /// Returns whether `queue` is the private queue of a node that is already lost.
     fn targets_lost_node(&self, queue: &str) -> bool {
         let nodes = || self.context.replica.store().view().nodes();
-        // If they cannot be read, somebody else says so.
+        // A read error is ignored here: another reader reports it.
         parse_private_queue(queue).is_some() && nodes().is_ok_and(|nodes| recovery::targets_lost_node(queue, &nodes))
     }
 
@@ -378,8 +380,8 @@ impl LeaderTerm {
         self.submit()
     }
 
-    /// The earliest instant at which a timer may still be waiting to be decided, be it one of an entry that this
-    /// conductor has yet to hear of.
+    /// Returns the earliest instant that may still have an undecided timer, including timers armed by entries whose
+    /// effects the scheduler has not seen yet.
     fn undecided_since(&self, now: Timestamp) -> Timestamp {
         let now = if planted!(GcRemovesPendingTimers) { now } else { now.min(self.seen_until) };
         let queued = self.due_queue.iter().map(|(wake_at, _)| *wake_at).min();
@@ -388,19 +390,20 @@ impl LeaderTerm {
     }
 }
 
-/// Commands on their way, and who wants to hear of its end.
+/// Commands to propose together, and the source to notify when the proposal ends.
 pub(crate) struct Proposal {
     pub lane: Lane,
     pub commands: Vec<Command>,
     pub source: Source,
     /// The earliest timer it decides, if it decides any.
     pub first_due: Option<Timestamp>,
-    /// The timers of all lines of a fire that is on time.
+    /// The timer of each item, for on-time decisions. Feeds the commit lateness metric.
     pub due_times: Vec<Timestamp>,
-    /// When the oldest of its decisions was made. `None` for what does not age.
+    /// When its oldest decision was made. `None` if the proposal cannot go stale.
     pub decided_at: Option<Instant>,
 }
 
+/// The part of the scheduler that made a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Wheel,

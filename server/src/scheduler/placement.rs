@@ -1,15 +1,13 @@
-//! Who delivers what: nodes that are heard from get shards, the shards of a lost node move to the others. Every change
-//! is an entry of the log with a new epoch, and fences the attempts of the node it takes shards from.
+//! Shard placement: live nodes get shards, and the shards of a lost node move to the others. Every change is a log
+//! entry with a new epoch. Losing a node fences its attempts.
 //!
-//! A node is lost when its lease has certainly ended: it has not been heard for longer than the lease it was granted.
-//! From the moment this is decided it is granted nothing until the log has fenced it, even if it is heard again meanwhile.
-//! The leader before this one is lost sooner, because its lease was its leadership, and that has ended; but once it has
-//! been heard it is a node like others. A node that was removed from the cluster gets no lease from then on, and is lost
-//! like one that has fallen silent at that moment.
+//! A node is lost when its lease has certainly ended: it has been silent for longer than the lease it was granted. From
+//! that decision until the log has fenced it, it gets no lease, even if its heartbeats resume. The previous leader is
+//! lost sooner, because its lease was its leadership, which has ended; after its first heartbeat it is treated like any
+//! node. A node removed from the cluster gets no further lease, and is lost as if it had fallen silent at that moment.
 //!
-//! A node that is about to stop gives up its shards and is not fenced: it delivers what it has been given. One that was
-//! lost and is far behind is up again when it has caught up. How many each gets is the business of
-//! [`shares`](super::shares).
+//! A draining node gives up its shards but is not fenced: it delivers what it already has. A lost node that is far
+//! behind comes up again when it has caught up. [`balancer`](super::balancer) computes how many shards each node gets.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,28 +20,28 @@ use campanile_store::StoreError;
 use super::balancer::{LoadShedding, Weights, is_uneven, rebalance_without};
 use super::{Context, Proposal, Source, proposals::Proposals};
 
-/// A node heard within this time is there.
+/// A node can be marked up only if its last heartbeat is more recent than this.
 const JOIN_MAX_SILENCE: Duration = Duration::from_secs(1);
-/// One that has been silent for so long may be gone: it gets no more than it has.
+/// A node that has been silent for this long may be gone, and gets no additional shards.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
-/// How long a new leader waits for the one before it to be heard.
+/// How long a new leader waits for a heartbeat from the previous leader.
 const PREVIOUS_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Placement {
     node: NodeId,
     previous_leader: Option<NodeId>,
-    /// When this reign began.
+    /// When this node became leader.
     leader_since: Instant,
-    /// One change at a time, so that each is made from the tables the last one left.
+    /// Only one change is in flight at a time, so that each is computed from the tables that the last one left.
     in_flight: bool,
-    /// The tables have to be read again before the next change.
+    /// Whether the tables must be read again before the next change.
     stale: bool,
     nodes: Vec<NodeState>,
     shards: ShardTable,
-    /// Index of these tables.
+    /// Log index at which `nodes` and `shards` were read.
     tables_index: u64,
     load_shedding: LoadShedding,
-    /// The node whose loss has been proposed, and its fence before: lost it is until the fence has moved.
+    /// The node whose loss was proposed, with its fence at that time. It counts as lost until the fence has moved.
     pending_loss: Option<(NodeId, Token)>,
 }
 
@@ -76,6 +74,7 @@ impl Placement {
         self.stale = true;
     }
 
+    /// Updates which nodes get leases, and proposes at most one change: of placement, or else of the feature level.
     pub fn tick(&mut self, context: &Context, proposals: &mut Proposals) -> Result<(), StoreError> {
         if self.stale {
             let view = context.replica.store().view();
@@ -88,10 +87,10 @@ impl Placement {
         let replica = &context.replica;
         let now = context.clock.instant();
         let lost = self.find_lost(&self.peer_statuses(replica, now), replica.lost_after(), now);
-        // Leases go to the nodes that are up in the tables, and from here on not to the one that is lost.
+        // Grant leases to the nodes that are up in the tables, except the lost one.
         let holders = self.nodes.iter().filter(|node| node.up && Some(node.id) != lost);
         replica.grant_leases(holders.map(|node| (node.id, node.incarnation)).collect(), self.tables_index);
-        // Asked again: until it was off the list a beat may have been answered, and then it is not lost.
+        // Check again: a heartbeat may have renewed the node's lease before it left the list, and then it is not lost.
         let peers = self.peer_statuses(replica, now);
         if self.in_flight || lost != self.find_lost(&peers, replica.lost_after(), now) {
             return Ok(());
@@ -115,7 +114,7 @@ impl Placement {
         Ok(())
     }
 
-    /// Who was heard when; the leader hears itself.
+    /// Returns the status of every node. The leader counts itself as seen at `now`.
     fn peer_statuses(&self, replica: &Replica, now: Instant) -> BTreeMap<NodeId, PeerStatus> {
         let mut peers = replica.peer_statuses();
         let (incarnation, drains) = (replica.incarnation(), replica.is_draining());
@@ -135,8 +134,9 @@ impl Placement {
         peers
     }
 
-    /// A node that has started again before it was lost is up again at once, with what it had, whatever it says: that
-    /// fences what it was sending before. From then on it counts that it is far behind, or about to stop.
+    /// Clears the drain flag of nodes that restarted before they were lost. Such a node is marked up again at once,
+    /// with its shards, which fences what its previous incarnation was sending. Only then does it matter that it is far
+    /// behind or about to stop.
     fn ignore_drain_of_restarted(&self, peers: &mut BTreeMap<NodeId, PeerStatus>) {
         for node in self.nodes.iter().filter(|node| node.up) {
             if let Some(peers) = peers.get_mut(&node.id) {
@@ -145,8 +145,8 @@ impl Placement {
         }
     }
 
-    /// What is to change next. While no other node is up there is nobody to give a lost one's shards to: fires would go on
-    /// naming it as the owner, after its fence. So another one comes first.
+    /// Returns the next placement change. A loss waits until another node is up to take the shards: otherwise fires
+    /// would go on naming the lost node as owner after its fence.
     fn next_change(
         &mut self,
         lost: Option<NodeId>,
@@ -162,8 +162,8 @@ impl Placement {
         }
     }
 
-    /// Requests may come before the first node is up. In simulation, where a leader looks in no time, they can only
-    /// while a bound has it wait.
+    /// Returns whether the simulator is delaying the first placement. In production, requests can arrive before the
+    /// first node is up. A simulated leader places shards in zero time, so it needs this delay to reach that state.
     fn delays_first_placement(&self, now: Instant) -> bool {
         let delay = knob!(FirstOwners, Duration::ZERO);
         now.saturating_duration_since(self.leader_since) < delay && self.nodes.iter().all(|node| !node.up)
@@ -182,14 +182,14 @@ impl Placement {
         self.nodes.iter().any(|row| row.id == node && row.up && row.fence == fence)
     }
 
-    /// How long the node has not been heard. One that is not in the table has been removed: since when is not known if
-    /// another leader saw it, so it is counted from the beginning of this reign.
+    /// Returns how long the node has been silent. A node missing from `peers` was removed, possibly under another
+    /// leader at an unknown time, so its silence counts from the start of this leadership.
     fn silence(&self, peers: &BTreeMap<NodeId, PeerStatus>, node: NodeId, now: Instant) -> Duration {
         now.saturating_duration_since(peers.get(&node).map_or(self.leader_since, |peers| peers.last_seen))
     }
 
-    /// A node that is heard from, and to stay, but is not up, or is up under another incarnation. One that is
-    /// far behind does not say that it stays before it has caught up.
+    /// Returns `NodeUp` for a live member that is not draining and is either not up, or up under another incarnation. A
+    /// node that is far behind reports that it drains until it has caught up.
     fn node_up_command(&mut self, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Option<Command> {
         let is_up = |id: NodeId, incarnation: u64| {
             self.nodes.iter().any(|node| node.id == id && node.up && node.incarnation == incarnation)
@@ -206,7 +206,7 @@ impl Placement {
         Some(Command::NodeUp { node, incarnation, shards })
     }
 
-    /// What each node is to take beside the others: those that stay, or all if none does.
+    /// Returns the weights of the nodes that are not draining, or of all nodes if all are draining.
     fn weights(&mut self, up: Vec<NodeId>, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Weights {
         let capacity = |node: &NodeId| peers.get(node).map_or_else(Capacity::default, |peers| peers.capacity);
         let capacities = non_draining(up, peers).into_iter().map(|node| (node, capacity(&node))).collect();
@@ -217,27 +217,27 @@ impl Placement {
         peers.get(&node).is_some_and(|peer| peer.incarnation != 0) && self.silence(peers, node, now) < SUSPECT_AFTER
     }
 
-    /// The fewest moves after which nobody has more than its due. A node that is not heard gets none: it may have stopped under
-    /// the leader before this one, and is up in the tables until its lease has ended.
+    /// Returns the fewest moves that leave no node above its target. A silent node gets no new shards: it may have
+    /// stopped under the previous leader, and stays up in the tables until its lease ends.
     fn moves(&self, weights: &Weights, peers: &BTreeMap<NodeId, PeerStatus>, now: Instant) -> Vec<(ShardId, NodeId)> {
         let silent = weights.keys().copied().filter(|node| !self.is_responsive(peers, *node, now)).collect();
         rebalance_without(&self.shards, weights, &silent)
     }
 
-    /// Shards of nodes that are about to stop go to those that stay, if any does; and some of one that has clearly too many.
+    /// Moves shards off draining nodes, if any node stays, and off nodes that have clearly too many.
     fn balance(&mut self, peers: &BTreeMap<NodeId, PeerStatus>, lost: Option<NodeId>, now: Instant) -> Option<Command> {
         let up: Vec<NodeId> =
             self.nodes.iter().filter(|node| node.up && Some(node.id) != lost).map(|node| node.id).collect();
         if up.is_empty() {
             return None;
         }
-        // A new leader does not know yet what those offer that it has not heard.
+        // A new leader does not know the capacity of a node until it has received a heartbeat from it.
         let all_responsive = up.iter().all(|node| self.is_responsive(peers, *node, now));
         let weights = self.weights(up, peers, now);
         let is_on_draining_node =
             |shard: &ShardOwner| !weights.contains_key(&shard.owner) && is_draining(peers, shard.owner);
         let is_uneven = all_responsive && is_uneven(&self.shards, &weights);
-        // The leader before this one may have been the first of all that stop: it seems to stay until it is lost.
+        // The previous leader may be the first of all nodes to stop. It would seem to stay until it is lost.
         let any_stays = weights.keys().any(|node| self.is_responsive(peers, *node, now));
         if !(is_uneven || any_stays && self.shards.shards.iter().any(is_on_draining_node)) {
             return None;
@@ -247,7 +247,7 @@ impl Placement {
         Some(Command::MoveShards { shards })
     }
 
-    /// A node that is up in the tables, but whose lease has ended.
+    /// Returns a node that is up in the tables but whose lease has ended.
     fn find_lost(&self, peers: &BTreeMap<NodeId, PeerStatus>, lost_after: Duration, now: Instant) -> Option<NodeId> {
         if let Some((pending, _)) = self.pending_loss {
             return Some(pending);
@@ -269,8 +269,8 @@ impl Placement {
     }
 }
 
-/// The cluster goes on to the highest feature level that every member, learners too, has said that it knows. All steps are in one
-/// entry: a request that waits for one of them would else be served as a build of long ago served it.
+/// Returns the commands that raise the feature level to the highest that every member, including learners, supports.
+/// All steps go in one entry: otherwise a request that waits for one step would be served at an outdated level.
 fn raise_level(current: Level, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<Command> {
     let all_support = |to: &Level| {
         let supports =
@@ -288,7 +288,7 @@ fn is_draining(peers: &BTreeMap<NodeId, PeerStatus>, node: NodeId) -> bool {
     peers.get(&node).is_some_and(|peers| peers.draining)
 }
 
-/// Those of these nodes that are not about to stop; all of them if all are.
+/// Returns the nodes that are not draining, or all of them if all are draining.
 fn non_draining(nodes: Vec<NodeId>, peers: &BTreeMap<NodeId, PeerStatus>) -> Vec<NodeId> {
     let stay: Vec<NodeId> = nodes.iter().copied().filter(|node| !is_draining(peers, *node)).collect();
     if stay.is_empty() { nodes } else { stay }
@@ -336,13 +336,13 @@ mod tests {
             placement.find_lost(&heard, lost_after, now)
         };
         let removed = |at| PeerStatus { is_member: false, ..seen_at(at, 7) };
-        // Removed while this node led, and by the leader before it.
+        // Two cases: removed under this leader, and removed under the previous one.
         let seen = BTreeMap::from([(NodeId(2), removed(at(5000)))]);
         for (heard, removed_at) in [(seen, 5000), (BTreeMap::new(), 0)] {
             assert_eq!(lost(&heard, at(removed_at + 1000)), None);
             assert_eq!(lost(&heard, at(removed_at + 1001)), Some(NodeId(2)));
         }
-        // It does not come back, whatever it says of itself.
+        // A removed node does not come back, whatever it reports.
         let again = BTreeMap::from([(NodeId(2), PeerStatus { incarnation: 8, ..removed(at(5000)) })]);
         assert!(placement.node_up_command(&again, at(5000)).is_none());
     }
@@ -358,7 +358,7 @@ mod tests {
         let grace = PREVIOUS_LEADER_GRACE.as_millis() as u64;
         assert_eq!(placement.find_lost(&heard(0, 0), lost_after, at(grace)), None);
         assert_eq!(placement.find_lost(&heard(0, 0), lost_after, at(grace + 1)), Some(NodeId(2)));
-        // Heard now and then, it would be lost and come back again and again.
+        // With the short grace, a node with sparse heartbeats would be lost and come back again and again.
         assert_eq!(placement.find_lost(&heard(50, 7), lost_after, at(1050)), None);
         assert_eq!(placement.find_lost(&heard(50, 7), lost_after, at(1051)), Some(NodeId(2)));
     }
@@ -374,7 +374,7 @@ mod tests {
         );
         placement.nodes = vec![row(1, true), row(2, false)];
         let heard = BTreeMap::from([(NodeId(2), seen_at(now, 8))]);
-        // The leader before was the only one up, and is lost.
+        // The previous leader was the only node up, and is lost.
         let first = placement.next_change(Some(NodeId(1)), &heard, now);
         let Some(Command::NodeUp { node: NodeId(2), shards, .. }) = first else { panic!("{first:?}") };
         assert_eq!(shards.len(), 128, "it takes its part at once");
@@ -423,14 +423,14 @@ mod tests {
         placement.shards = moved(&placement.shards, &shards);
         assert_eq!([1, 2, 3].map(|node| owned(&placement.shards, node)), [128, 0, 128]);
         assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "once");
-        // It does not get any back, no matter who else goes or comes.
+        // A draining node gets no shards back, whichever other node leaves or joins.
         let Some(Command::NodeLost { shards, .. }) = placement.next_change(Some(NodeId(3)), &heard(&[2]), now) else {
             panic!("node 3 is lost");
         };
         assert_eq!(owned(&moved(&placement.shards, &shards), 1), 256);
         placement.nodes[1].up = false;
         assert_eq!(placement.next_change(None, &heard(&[2]), now), None, "lost, it does not come back");
-        // Where nobody stays nothing moves.
+        // If all nodes drain, nothing moves.
         assert_eq!(placement.next_change(None, &heard(&[1, 2, 3]), now), None);
     }
 
@@ -478,7 +478,7 @@ mod tests {
         let mut placement = Placement::new(NodeId(2), Some(NodeId(1)), now);
         placement.nodes = vec![row(1), row(2), row(3), row(4)];
         placement.shards = moved(&none, &rebalance(&none, &equal_weights(&[1, 2, 3])));
-        // The leader before this one is about to stop. Node 4 has stopped under it, and this one has never heard it.
+        // The previous leader is draining. Node 4 stopped under it, and has never sent this leader a heartbeat.
         let heard: BTreeMap<NodeId, PeerStatus> = [(1, 7), (2, 7), (3, 7), (4, 0)]
             .map(|(id, incarnation)| (NodeId(id), PeerStatus { draining: id == 1, ..seen_at(now, incarnation) }))
             .into();
@@ -488,7 +488,7 @@ mod tests {
         placement.shards = moved(&placement.shards, &shards);
         assert_eq!([1, 2, 3, 4].map(|node| owned(&placement.shards, node)), [0, 128, 128, 0]);
         assert_eq!(placement.next_change(None, &heard, now), None, "once");
-        // Those that are heard are all about to stop: they keep what they have.
+        // All responsive nodes are draining, so they keep their shards.
         let heard =
             heard.into_iter().map(|(id, peer)| (id, PeerStatus { draining: peer.incarnation != 0, ..peer })).collect();
         assert_eq!(placement.next_change(None, &heard, now), None);
@@ -501,7 +501,7 @@ mod tests {
         let none = ShardTable { shards: Vec::new() };
         let mut placement = Placement::new(NodeId(3), None, now);
         placement.nodes = vec![row(1), row(2), row(3)];
-        // Node 2 offers little, which this leader has yet to hear.
+        // Node 2 has a low weight, which this leader does not know yet.
         let offered = Weights::from([(NodeId(1), 100), (NodeId(2), 7), (NodeId(3), 100)]);
         placement.shards = moved(&none, &rebalance(&none, &offered));
         assert_eq!([1, 2, 3].map(|node| owned(&placement.shards, node)), [124, 8, 124]);
@@ -562,7 +562,7 @@ mod tests {
         let now = campanile_seam::Clock::system().instant();
         let supporting = |knows| PeerStatus { max_level: knows, ..seen_at(now, 7) };
         let (newest, first) = (Level::NEWEST, Level::FIRST);
-        // From where, what the other has said, and how far.
+        // The current level, the other node's status, and the expected level.
         let cases = [
             (first, supporting(newest), newest),
             (first, supporting(Level(4)), Level(4)),
@@ -600,7 +600,7 @@ mod tests {
             placement.tick(&context, &mut proposals).unwrap();
             drain_commands(&context, &mut proposals)
         };
-        // The tables know it by another incarnation.
+        // The tables have the node under another incarnation.
         let arrival = tick(&mut placement);
         assert!(matches!(arrival[..], [Command::NodeUp { node: NodeId(1), .. }]), "{arrival:?}");
         assert_eq!(tick(&mut placement), [], "it is on its way");
@@ -620,7 +620,7 @@ mod tests {
         let (context, mut proposals) = (leader_context(&node), Proposals::default());
         let up = |id, incarnation| Command::NodeUp { node: NodeId(id), incarnation, shards: Vec::new() };
         node.write(up(1, node.replica.incarnation())).await;
-        // It has led for an hour, and has never heard node 2.
+        // This node has led for an hour without a heartbeat from node 2.
         let since = context.clock.instant() - Duration::from_secs(3600);
         let mut placement = Placement::new(NodeId(1), None, since);
         let mut tick = |placement: &mut Placement| {

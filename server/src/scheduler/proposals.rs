@@ -1,7 +1,7 @@
-//! Decisions on their way into the log: gathered into batches, several in flight, tried again until they are answered.
-//! Trying again is safe whatever became of the first try, because every line is compared with the state it was made
-//! from. A decision that has waited too long is not tried again but given back, to be made anew: what was right to fire
-//! when it was made may be beyond its catch-up window by now.
+//! The queue of decisions on their way into the log: batched, several proposals in flight, and retried until answered.
+//! A retry is safe whatever became of the first try, because `apply` checks every item against the state it was decided
+//! from. A decision that has waited too long is redone instead of retried: an occurrence that was right to fire may be
+//! outside its catch-up window by now.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,20 +18,20 @@ use crate::metrics::Metrics;
 
 /// Proposals in flight at once: enough to keep the log busy while one is being synced.
 const MAX_IN_FLIGHT: usize = 4;
-/// Pause before a proposal is tried again.
+/// Delay before a proposal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A decision older than this is made anew instead of being proposed (again). Not longer than the shortest grace.
+/// A decision older than this is redone instead of proposed or retried. Must not exceed the shortest grace.
 const MAX_DECISION_AGE: Duration = campanile_model::limits::GRACE_MIN.to_std();
-/// Lines of one command.
+/// Maximum items in one command.
 const ITEMS_PER_COMMAND: usize = 250;
-/// Lines that may wait for a place in flight; beyond that timers wait undecided. No more than are in flight: what waited
-/// longer would have to be decided anew.
+/// Maximum items that wait to be proposed. Beyond that, timers stay undecided. It equals the number in flight, because
+/// items that waited longer would have to be redone.
 const MAX_QUEUED_ITEMS: usize = MAX_IN_FLIGHT * ITEMS_PER_COMMAND;
-/// Tasks that may wait to be removed; beyond that they are left on disk, and no fire waits for them.
+/// Maximum queued task expiries. Beyond that they stay on disk, and no fire waits for them.
 const MAX_QUEUED_EXPIRIES: usize = 100_000;
 /// Tasks removed by one entry.
 const EXPIRIES_PER_ENTRY: usize = 128;
-/// Ledger lines that one entry removes of one of them; the rest follows.
+/// Ledger entries that one expiry command removes. A task with more is queued again.
 const LEDGER_ENTRIES_PER_EXPIRY: u32 = 100;
 
 #[derive(Default)]
@@ -43,47 +43,48 @@ pub(crate) struct Proposals {
     in_flight: FuturesUnordered<BoxFuture<'static, ProposalResult>>,
     /// Earliest timer of each proposal in flight.
     in_flight_due: Vec<Timestamp>,
-    /// What failed and is too old to be tried again.
+    /// Decisions that must be redone: their proposal failed or went stale.
     to_redo: VecDeque<Redo>,
 }
 
-/// How a decision was made.
+/// When a decision was made, for which timer, and with what priority.
 #[derive(Clone, Copy)]
 pub(crate) struct DecisionInfo {
-    /// The timer that asked for it.
+    /// The time of the timer that caused the decision.
     pub wake_at: Timestamp,
     pub decided_at: Instant,
-    /// It goes before those that wait: it was made anew and has waited longest, or it passes a flood.
+    /// Whether it goes to the front of the queue: it was redone and so has waited longest, or it overtakes a burst.
     pub urgent: bool,
 }
 
-/// A line that will share a command with others.
+/// A decision that waits to be batched into a command.
 struct QueuedItem<T> {
     item: T,
     due: Timestamp,
     decided_at: Instant,
 }
 
-/// Whether a decision may still be proposed as it was made.
+/// Returns whether a decision is recent enough to propose unchanged.
 fn is_fresh(decided_at: Instant, now: Instant) -> bool {
     planted!(DecisionRepeated) || now.duration_since(decided_at) < MAX_DECISION_AGE
 }
 
 impl Proposal {
-    /// Whether it may still be proposed as it is.
+    /// Returns whether the proposal is recent enough to submit unchanged.
     fn is_fresh(&self, now: Instant) -> bool {
         self.decided_at.is_none_or(|decided_at| is_fresh(decided_at, now))
     }
 }
 
-/// What a decision was about that has to be made anew.
+/// A decision that must be redone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Redo {
-    /// The timer that rang, or an earlier one.
+    /// The time of the timer that caused the decision, or an earlier time.
     pub wake_at: Timestamp,
     pub subject: Subject,
 }
 
+/// What a decision is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Task(TaskId),
@@ -99,7 +100,7 @@ impl Subject {
     }
 }
 
-/// A proposal that has been answered, or not.
+/// A proposal that has ended, and its result.
 pub(crate) struct ProposalResult {
     pub source: Source,
     proposal: Proposal,
@@ -107,26 +108,26 @@ pub(crate) struct ProposalResult {
 }
 
 impl ProposalResult {
-    /// How long ago it was decided, if it was on time.
+    /// Returns the time since the decision, for proposals of on-time timers only.
     pub fn latency(&self, now: Instant) -> Option<Duration> {
         let decided_at = self.proposal.decided_at.filter(|_| self.source == Source::Wheel)?;
         Some(now.saturating_duration_since(decided_at))
     }
 }
 
-/// What is to be done next.
+/// The scheduler's next action on the queue.
 pub(crate) enum Step {
     Propose(Proposal),
-    /// These have waited too long, or failed: they are to be decided anew, and go in front then.
+    /// These decisions waited too long or failed. Redo them; they then go to the front of the queue.
     DecideAgain(Vec<Redo>),
-    /// This has waited too long for its place: it has ended, and is to be given back.
+    /// This proposal went stale in the queue. Notify its source, and queue its decisions to be redone.
     Abandon(Proposal),
 }
 
-/// The sabotage `DecisionOutlivesTerm`: what goes on when the reign has ended, and its futures with it.
+/// Implements the planted bug `DecisionOutlivesTerm`: proposes from a detached task, which outlives the term.
 async fn propose_detached(replica: Replica, lane: Lane, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
     let (sender, receiver) = oneshot::channel();
-    // At the end of the reign nobody waits for the answer.
+    // The receiver is gone once the term has ended.
     seam::spawn(async move { drop(sender.send(replica.propose(lane, commands).await)) });
     receiver.await.unwrap_or(Err(ProposeError::NoLeader))
 }
@@ -144,7 +145,7 @@ fn enqueue<T>(
     }
 }
 
-/// One command's lines, the oldest first; or those of them that have waited too long.
+/// Takes one command's worth of items from the front of the queue: either all fresh or all stale.
 fn take_batch<T>(
     items_queued: &mut VecDeque<QueuedItem<T>>,
     now: Instant,
@@ -163,7 +164,7 @@ fn take_batch<T>(
             .map(|queued_item| Redo { wake_at: queued_item.due, subject: subject_of(&queued_item.item) });
         return Some(Batch::Stale(undecided.collect()));
     }
-    // Those that were made anew are in front of others that have waited longer: these are not to go with them.
+    // Redone decisions are queued ahead of older ones, so stop at the first stale item.
     let is_usable = |queued_item: &&QueuedItem<T>| is_fresh(queued_item.decided_at, now);
     let fresh = items_queued.iter().take(knob!(FireItems, ITEMS_PER_COMMAND)).take_while(is_usable);
     let (count, decided_at) =
@@ -190,7 +191,7 @@ impl<T> Batch<T> {
 struct FreshBatch<T> {
     items: Vec<T>,
     due_times: Vec<Timestamp>,
-    /// When the oldest of them was decided.
+    /// When the oldest item was decided.
     decided_at: Instant,
 }
 
@@ -232,12 +233,12 @@ impl Proposals {
         enqueue(&mut self.attempts, lines.into_iter(), info);
     }
 
-    /// A task's time to be removed has come.
+    /// Queues the removal of an expired task.
     pub fn expire(&mut self, task: TaskId, due: Timestamp) {
         self.expiries.push_back((task, due));
     }
 
-    /// Members come first: without them nothing fires, or nothing is delivered.
+    /// Queues a proposal. Placement changes go first: without them nothing fires or is delivered.
     pub fn push(&mut self, proposal: Proposal) {
         match proposal.source {
             Source::Placement => self.queue.push_front(proposal),
@@ -245,24 +246,24 @@ impl Proposals {
         }
     }
 
-    /// Whether more may be gathered. For what goes `first` there is room when there is none for others.
+    /// Returns whether more items may be queued. Urgent items have twice the limit.
     pub fn has_capacity(&self, urgent: bool) -> bool {
         probe_fill!("conductor lines", self.fires.len() + self.attempts.len(), 3 * MAX_QUEUED_ITEMS);
         let limit = knob!(WaitingDecisions, MAX_QUEUED_ITEMS) * if urgent { 2 } else { 1 };
         self.fires.len() + self.attempts.len() < limit
     }
 
-    /// How many more tasks may wait to be removed.
+    /// Returns how many more task expiries may be queued.
     pub fn expiry_capacity(&self) -> usize {
         knob!(WaitingExpiries, MAX_QUEUED_EXPIRIES).saturating_sub(self.expiries.len())
     }
 
-    /// Whether anything is on its way.
+    /// Returns whether any proposal is in flight.
     pub fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// The earliest timer that is being decided.
+    /// Returns the time of the earliest timer whose decision is queued or in flight.
     pub fn first_due(&self) -> Option<Timestamp> {
         let queued = self.queue.iter().filter_map(|proposal| proposal.first_due);
         let lines = self
@@ -275,7 +276,7 @@ impl Proposals {
         queued.chain(items_queued).chain(to_redo).chain(self.in_flight_due.iter().copied()).min()
     }
 
-    /// Puts a proposal into flight.
+    /// Submits a proposal to the log.
     pub fn submit(&mut self, proposal: Proposal, replica: &Replica, clock: &Clock) {
         self.in_flight_due.extend(proposal.first_due);
         let (replica, clock) = (replica.clone(), clock.clone());
@@ -286,7 +287,7 @@ impl Proposals {
                 replica.propose_as_leader(proposal.lane, proposal.commands.clone()).await
             };
             if result.is_err() {
-                // It keeps its place in flight for a moment, so that a refusal is not answered by a storm.
+                // Hold the in-flight slot for a moment, so that a rejection does not cause a retry storm.
                 clock.sleep(RETRY_DELAY).await;
             }
             ProposalResult { source: proposal.source, proposal, result }
@@ -294,8 +295,8 @@ impl Proposals {
         probe_fill!("proposals in flight", self.in_flight.len(), MAX_IN_FLIGHT);
     }
 
-    /// What is next, if there is a place in flight: members, then fires, and what can wait last. What may have to be
-    /// decided anew waits until it `may_decide`.
+    /// Returns the next step, if an in-flight slot is free: placement first, then fires and attempts, then other
+    /// proposals, and expiries last. Fires and attempts may have to be redone, so they wait until `may_decide` is true.
     pub fn next(&mut self, now: Instant, may_decide: bool) -> Option<Step> {
         if self.in_flight.len() >= MAX_IN_FLIGHT {
             return None;
@@ -332,7 +333,7 @@ impl Proposals {
         Some(Proposal { lane: Lane::Backlog, commands, source: Source::Wheel, first_due, due_times, decided_at: None })
     }
 
-    /// The next proposal that is answered; pending for ever while none is in flight.
+    /// Waits for the next proposal to end. Stays pending while none is in flight.
     pub async fn next_result(&mut self) -> Option<ProposalResult> {
         match self.in_flight.next().await {
             Some(finished) => Some(finished),
@@ -340,7 +341,7 @@ impl Proposals {
         }
     }
 
-    /// Counts what was done. What was not answered is queued again, or given back.
+    /// Records the metrics of a committed proposal. A failed one is retried or redone.
     pub fn handle_result(&mut self, finished: ProposalResult, now: Instant, time: Timestamp, metrics: &Metrics) {
         let ProposalResult { proposal, result, source } = finished;
         if let Some(due) = proposal.first_due
@@ -360,7 +361,7 @@ impl Proposals {
                             metrics.decisions.inc_by(u64::from(done));
                             metrics.stale_decisions.inc_by((lines.len() as u64).saturating_sub(u64::from(done)));
                         }
-                        // There is more of the task to remove.
+                        // The task has more ledger entries to remove.
                         Command::ExpireTask { task, max_lines } if done >= *max_lines => {
                             self.expire(*task, proposal.first_due.unwrap_or(Timestamp::MIN));
                         }
@@ -374,14 +375,14 @@ impl Proposals {
                 match source {
                     Source::Wheel if proposal.is_fresh(now) => self.queue.push_back(proposal),
                     Source::Wheel | Source::Backlog => self.redo(&proposal),
-                    // Membership looks again by itself.
+                    // Placement recomputes its change on the next tick.
                     Source::Placement => {}
                 }
             }
         }
     }
 
-    /// What a proposal was about is to be decided anew.
+    /// Queues the decisions of a proposal to be redone.
     pub fn redo(&mut self, proposal: &Proposal) {
         let wake_at = proposal.first_due.unwrap_or(Timestamp::MIN);
         for command in &proposal.commands {
@@ -450,7 +451,7 @@ mod tests {
         assert_eq!(tasks(proposals.next(start, true)), [7]);
         let removals = proposed(proposals.next(start, true)).expect("a batch");
         assert_eq!(removals.commands.len(), EXPIRIES_PER_ENTRY);
-        // One of them has more to remove, and is asked for again.
+        // One task has more to remove, and is queued again.
         let replies = (0..EXPIRIES_PER_ENTRY as u32)
             .map(|index| Reply::Lines { done: if index == 3 { LEDGER_ENTRIES_PER_EXPIRY } else { 1 } });
         let finished = ProposalResult { source: Source::Wheel, proposal: removals, result: Ok(replies.collect()) };
@@ -476,7 +477,7 @@ mod tests {
         let now = start + MAX_DECISION_AGE;
         assert!(proposals.next(now, false).is_none(), "the clock is in doubt");
         assert_eq!(redone_subjects(proposals.next(now, true)), [Subject::Task(TaskId(1))]);
-        // Decided anew it goes in front, or under load it would never come to be proposed.
+        // A redone decision goes to the front, or under load it would never be proposed.
         proposals.fire([line(1)], DecisionInfo { wake_at: due, decided_at: now, urgent: true });
         assert_eq!(tasks(proposals.next(now, true)), [1, 2]);
     }
@@ -491,7 +492,7 @@ mod tests {
         proposals.fire([line(1)], DecisionInfo { wake_at: due, decided_at: now, urgent: true });
         assert_eq!(tasks(proposals.next(now, true)), [1]);
         assert_eq!(redone_subjects(proposals.next(now, true)), [2, 3].map(|task| Subject::Task(TaskId(task))));
-        // As old as the oldest of them.
+        // A proposal is as old as its oldest decision.
         proposals.fire([line(2)], non_urgent(due, start + MAX_DECISION_AGE / 2));
         proposals.fire([line(1)], DecisionInfo { wake_at: due, decided_at: now, urgent: true });
         let both = proposed(proposals.next(now, true)).expect("both are fresh");
@@ -649,7 +650,7 @@ mod tests {
     async fn rejected_proposal_waits_before_the_retry() {
         let node = OneNode::start().await;
         let (start, mut proposals) = (node.clock.instant(), Proposals::default());
-        // Longer than an entry may be.
+        // Larger than the size limit of an entry.
         let oversized = Command::CreateNamespace { namespace: "x".repeat(9 << 20) };
         proposals.submit(proposal_from(Source::Wheel, vec![oversized], start), &node.replica, &node.clock);
         let finished = proposals.next_result().await.expect("it is in flight");

@@ -1,14 +1,13 @@
-//! Runs that nobody goes on with, and of which no timer tells.
+//! Recovery of stuck runs that no timer covers.
 //!
-//! 1. **Attempts whose owner was lost.** Once a node is fenced its attempts are void; each is repeated with a higher token, or
-//!    given up where the task's policy allows no further attempt. The fence stands in the log, so a report that the lost node
-//!    sends later is refused, and a repeat proposed twice is a no-op the second time. What waits for a lost node alone
-//!    (`broadcast`) has lost an attempt as well. An attempt that nobody owned does not count: it begins anew.
-//! 2. **Runs that stand in line for a `concurrency` or a `rate_limit` that was raised or taken away.** The change
-//!    itself lets in only those who wait by the task's own key, and not without end.
-//! 3. **Commands that wait for a node that was removed,** because all others have refused them. The node that removes
-//!    another one tells the log not to count on it any more. One that removes itself can write nothing, so the next
-//!    leader does.
+//! 1. **Attempts whose owner was lost.** Fencing a node voids its attempts. Each is repeated with a higher token, or
+//!    given up if the task's policy allows no further attempt. The fence is in the log, so a later report from the lost
+//!    node is rejected, and a repeat proposed twice is a no-op the second time. A run that waits for one specific lost
+//!    node (`broadcast`) loses an attempt too. An attempt that never had an owner does not count, and starts again.
+//! 2. **Runs queued on a `concurrency` or `rate_limit` that was raised or removed.** The update itself admits only a
+//!    bounded number of runs, and only those that wait on the task's own key.
+//! 3. **Commands that wait for a removed node** because all other nodes have declined them. A node that removes another
+//!    withdraws it as a worker in the log. A node that removes itself cannot write, so the next leader does it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,20 +27,20 @@ use super::Context;
 use crate::policy::attempt::{after_loss, after_pinned_node_lost, after_unowned};
 use crate::service::deregistration_commands;
 
-/// Live runs looked at in one step.
+/// Live runs scanned in one step.
 const PAGE: usize = 2048;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Within this a new cluster's feature level has risen, unless some of its members are of an earlier build.
+/// A new cluster raises its feature level within this time, unless some member runs an older build.
 const LEVEL_RAISE_GRACE: Millis = Millis::from_secs(5);
 
 pub(crate) struct Recovery {
-    /// Whether the live runs are to be gone through.
+    /// Whether a scan of the live runs is needed.
     pub needs_scan: bool,
     scanning: Arc<AtomicBool>,
 }
 
 impl Default for Recovery {
-    /// A new leader does not know what the one before it had finished, so it looks once.
+    /// Starts with a scan pending, because a new leader does not know what its predecessor finished.
     fn default() -> Self {
         Self { needs_scan: true, scanning: Arc::default() }
     }
@@ -71,32 +70,33 @@ impl Recovery {
     }
 }
 
-/// Whether what waits there is for one node alone, which is lost.
+/// Returns whether `queue` is the private queue of a node that is lost.
 pub(super) fn targets_lost_node(queue: &str, nodes: &[NodeState]) -> bool {
     let private = parse_private_queue(queue).filter(|(base, _)| base.starts_with('@'));
     let node = private.and_then(|(_, worker)| parse_node_worker(worker));
     node.is_some_and(|id| !nodes.iter().any(|node| node.id == id && node.up))
 }
 
-/// What was found among some of the live runs.
+/// The result of scanning one page of live runs.
 #[derive(Default)]
 struct PageScan {
-    /// What becomes of attempts of lost nodes.
+    /// Actions for the attempts of lost nodes.
     lost: Vec<AttemptItem>,
-    /// Runs that need not stand in line.
+    /// Runs that their limit no longer blocks.
     unblocked: Vec<AttemptItem>,
-    /// There are attempts that nobody had, and builds before this level count them: it may rise in a moment.
+    /// Some attempts never had an owner, and the current feature level would count them. The level may rise soon, so
+    /// the scan must be repeated.
     awaits_level: bool,
-    /// There may be more runs behind this one.
+    /// The last run of the page, if more may follow.
     last: Option<RunId>,
 }
 
-/// Goes through the live runs once and proposes what becomes of these, for as long as this node leads.
+/// Scans all live runs and proposes actions for the stuck ones. Gives up if this node stops leading.
 async fn recover_runs(context: &Context) -> StoreResult<()> {
     let (mut after, mut rescan) = (None::<RunId>, false);
     loop {
         let (view, now) = (context.replica.store().view(), context.clock.now());
-        // There may be a million of them, and the leader has more urgent things to do on its threads.
+        // There may be a million live runs, so keep the scan off the leader's async threads.
         let PageScan { lost, unblocked, awaits_level, last } =
             seam::run_blocking(move || scan_page(&view, after, now)).await??;
         rescan |= awaits_level;
@@ -110,12 +110,12 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
         let commands: Vec<Command> = lines.map(|lines| Command::Attempts { lines }).collect();
         if !commands.is_empty() {
             match context.replica.propose_as_leader(Lane::Fire, commands).await {
-                // One entry lets in so many: others of these may go as well.
+                // One entry admits a bounded number of runs, so scan this page again.
                 Ok(replies) if has_unblocked && matches!(replies.last(), Some(Reply::Lines { done: 1.. })) => continue,
                 Ok(_) => {}
                 Err(error) => {
                     if !context.replica.leadership().borrow().is_leader {
-                        // The next leader looks for itself.
+                        // The next leader runs its own scan.
                         return Ok(());
                     }
                     tracing::warn!(%error, "what becomes of these runs was not committed; looking at them again");
@@ -135,9 +135,9 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
     }
 }
 
-/// Tells the log not to count on nodes that were removed and are lost by now.
+/// Withdraws nodes that were removed and are lost by now as workers, so that no run waits for them.
 async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
-    // The members are read after the tables: a node is one before it has a row.
+    // Read the members after the tables: a node is a member before it has a row.
     let (view, status) = (context.replica.store().view(), context.replica.status());
     let commands = seam::run_blocking(move || -> StoreResult<Vec<Command>> {
         let is_removed = |node: &NodeState| !node.up && status.nodes.iter().all(|member| member.id != node.id);
@@ -149,26 +149,26 @@ async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
     });
     for command in commands.await?? {
         if let Err(error) = context.replica.propose_as_leader(Lane::Backlog, vec![command]).await {
-            // The next leader looks for itself; and nobody counts for long on who is silent.
+            // The next leader runs its own scan, and a silent worker is soon ignored anyway.
             tracing::debug!(%error, "that a node was removed is not written down for those who count on it");
         }
     }
     Ok(())
 }
 
-/// Looks at some of the live runs, behind this one.
+/// Scans one page of live runs, starting after `after`.
 fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<PageScan> {
     let nodes = view.nodes()?;
     let fences: BTreeMap<NodeId, Token> = nodes.iter().map(|node| (node.id, node.fence)).collect();
-    // To builds before this level nodes are workers like others.
+    // Below this level, nodes are treated like any other worker.
     let tracks_nodes = view.level() >= Level::ROOM;
     let unowned_is_free = view.level() >= Level::PACE;
     let page = view.live_runs(after, knob!(RecoveryPage, PAGE))?;
     let mut scan = PageScan::default();
     for run in &page {
         let line = |action| AttemptItem { run: run.id, expected: run.token, action };
-        // As a cluster is formed, an attempt may be handed out before the shards have owners. What is done in parts
-        // has none.
+        // While a cluster forms, an attempt can start before the shards have owners. The parent of a fan-out never has
+        // an owner.
         let unowned = run.owner == NodeId(0) && run.work.is_none() && run.shards().is_none();
         let fenced = unowned || fences.get(&run.owner).is_some_and(|fence| run.token < *fence);
         let queue = run.work.as_ref().filter(|_| tracks_nodes && run.is_in_queue()).map(|work| work.route.queue_name());
@@ -192,7 +192,7 @@ fn scan_page(view: &View, after: Option<RunId>, now: Timestamp) -> StoreResult<P
     Ok(scan)
 }
 
-/// Whether a run stands in line that need not: since it fired, its task's limit was taken away, or raised.
+/// Returns whether a queued run can proceed because its task's limit was raised or removed after it fired.
 fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
     if run.waits_for_rate() {
         return wakes_too_late(view, run);
@@ -214,7 +214,7 @@ fn is_unblocked(view: &View, run: &Run) -> StoreResult<bool> {
         && view.concurrency_wait_queue(&flow.namespace, &run_limit.key)?.under_way < u64::from(limit))
 }
 
-/// Whether the line of those who wait for their times has yet to hear of a run's rate as it is now.
+/// Returns whether a rate-limited run would wake too late because its task's rate was raised or removed.
 fn wakes_too_late(view: &View, run: &Run) -> StoreResult<bool> {
     let Some((flow, run_limit)) = run.flow.as_deref().and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
         return Ok(false);
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::testing::{OneNode, named, queue_task, webhook};
 
-    /// Its runs share a limit if their payloads are the same.
+    /// Returns a task whose runs share a concurrency limit when their payloads are equal.
     fn limited(limit: u32) -> TaskSpec {
         let key = "customer-{{ payload }}".to_owned();
         TaskSpec { concurrency: Some(Concurrency { key, limit }), ..queue_task() }
@@ -254,7 +254,7 @@ mod tests {
         Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None }))
     }
 
-    /// Gives the task `a` another definition, and looks for those who may go.
+    /// Updates the task `a`, then runs recovery.
     async fn update_and_recover(node: &OneNode, spec: TaskSpec) {
         let (task, mode, begins) = (named("a"), PutMode::Upsert, TaskStatus::Active);
         let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None };

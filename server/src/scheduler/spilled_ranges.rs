@@ -1,12 +1,12 @@
-//! Parts of the near future that are left on disk, because more is due in them than the wheel has room for. What is due
-//! after them is in the wheel all the same: it does not wait until they are decided.
+//! Ranges of the near future that stay on disk because they hold more timers than fit in the wheel. Timers due after
+//! such a range are still loaded into the wheel, so they do not wait for the range to be decided.
 
 use std::collections::VecDeque;
 
 use campanile_model::{Millis, Timestamp};
 use campanile_store::TimerKey;
 
-/// How much is left at one time. Short, for what it holds waits until it is read.
+/// Length of one range. It is short because its timers wait until the range is read.
 const RANGE_LENGTH: Millis = Millis(100);
 
 /// Rows of the time index after a key and before an instant.
@@ -16,12 +16,13 @@ pub(crate) struct SpilledRange {
     pub until: Timestamp,
 }
 
-/// All of them, the earliest first.
+/// The spilled ranges, earliest first.
 #[derive(Default)]
 pub(crate) struct SpilledRanges(VecDeque<SpilledRange>);
 
 impl SpilledRanges {
-    /// Leaves what follows a row, if so many rows before it were due within a short time. Returns where to read on.
+    /// Spills the range after row `last` if the page from `first` to `last` is dense, that is, spans less than one
+    /// range. Returns the instant at which to resume reading.
     pub fn spill_if_dense(&mut self, first: Timestamp, last: TimerKey) -> Option<Timestamp> {
         if last.wake_at.since(first) >= RANGE_LENGTH {
             return None;
@@ -36,17 +37,17 @@ impl SpilledRanges {
         self.0.get(ended).is_some_and(|range| key > range.after)
     }
 
-    /// When the first begins.
+    /// Returns the start of the first range.
     pub fn first_due(&self) -> Option<Timestamp> {
         self.0.front().map(|range| range.after.wake_at)
     }
 
-    /// The first, if it has begun.
+    /// Returns the first range, if it has started.
     pub fn due(&self, now: Timestamp) -> Option<SpilledRange> {
         self.0.front().copied().filter(|range| range.after.wake_at <= now)
     }
 
-    /// What is due from an instant on is to be read anew, with what lies there.
+    /// Cuts the ranges off at `until`, because the window will read everything from there on again.
     pub fn truncate(&mut self, until: Timestamp) {
         self.0.truncate(self.0.partition_point(|range| range.after.wake_at < until));
         if let Some(last) = self.0.back_mut() {
@@ -54,7 +55,7 @@ impl SpilledRanges {
         }
     }
 
-    /// The first has been read up to a row, or all of it.
+    /// Advances the first range past the row `last_read`, or removes the range if that is `None`.
     pub fn advance(&mut self, last_read: Option<TimerKey>) {
         match (last_read, self.0.front_mut()) {
             (Some(after), Some(range)) => range.after = after,

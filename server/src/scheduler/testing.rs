@@ -1,4 +1,4 @@
-//! What a part of the conductor works with, and what it would have the log do.
+//! Test helpers: a scheduler context, and the commands that the scheduler would propose.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::window::timer_of_row;
 use super::{Context, SchedulerConfig};
 use crate::testing::OneNode;
 
-/// As if the node had always led.
+/// Returns a context in which the node has always been the leader.
 pub fn leader_context(node: &OneNode) -> Context {
     let config = SchedulerConfig { node: NodeId(1), catch_up_rate: 2000, tick: Duration::from_millis(100) };
     let (replica, clock, plans) = (node.replica.clone(), node.clock.clone(), node.plans.clone());
     Context { config, replica, clock, plans, metrics: Arc::default(), leader_since: Timestamp::MIN }
 }
 
-/// The commands that are ready to be proposed.
+/// Drains and returns the commands that are ready to be proposed.
 pub fn drain_commands(context: &Context, proposals: &mut Proposals) -> Vec<Command> {
     let next = || match proposals.next(context.clock.instant(), true)? {
         Step::Propose(proposal) => Some(proposal.commands),
@@ -28,7 +28,7 @@ pub fn drain_commands(context: &Context, proposals: &mut Proposals) -> Vec<Comma
     std::iter::from_fn(next).flatten().collect()
 }
 
-/// What is decided when every timer rings that there has been until now, and how many are left to the backlog.
+/// Decides every timer up to now. Returns the commands, and how many timers are left to the backlog.
 pub fn decide_all(context: &Context) -> (Vec<Command>, usize) {
     let now = context.clock.now();
     let view = context.replica.store().view();

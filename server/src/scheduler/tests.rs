@@ -1,13 +1,13 @@
-//! What a reign does at each tick, and with what waited too long.
+//! Tests of the scheduler's loop within one term: ticks, effects, and stale decisions.
 
 use campanile_model::Millis;
 
 use super::*;
 
-/// What is awaited comes within this time.
+/// Timeout for everything that these tests wait for.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Until no timer is being decided.
+/// Handles proposal results until no timer is being decided.
 async fn finish_proposals(term: &mut LeaderTerm) {
     while term.proposals.first_due().is_some() {
         let finished = campanile_seam::timeout(TIMEOUT, term.proposals.next_result()).await;
@@ -32,7 +32,7 @@ async fn effects_arm_timers_unless_already_read_from_the_tables() {
     use crate::testing::{OneNode, at};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     term.fill(at(0)).unwrap();
@@ -50,7 +50,7 @@ async fn effects_arm_timers_unless_already_read_from_the_tables() {
         term.handle_event(EffectEvent::Effects(Arc::new(effects))).unwrap();
         assert_eq!(term.window.len(), timers);
     }
-    // Further ahead the wheel says no more than when to look again.
+    // For timers further ahead, the wheel only tells when to poll it again.
     let just_before = at(1).saturating_sub(Millis(5));
     assert!(term.window.advance(just_before).is_empty());
     assert_eq!(term.until_due(just_before), Duration::from_millis(5));
@@ -73,7 +73,7 @@ async fn expired_timers_wait_for_the_clock_and_for_capacity() {
     use crate::testing::{OneNode, at};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     assert_eq!(term.undecided_since(at(9)), Timestamp::MIN, "the tables have yet to be read");
@@ -107,7 +107,7 @@ async fn undecided_since_covers_entries_with_unseen_effects() {
     use crate::testing::{OneNode, at, webhook};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     term.fill(at(0)).unwrap();
@@ -133,7 +133,7 @@ async fn scheduler_is_idle_when_no_work_is_pending() {
     use crate::testing::{OneNode, at};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     term.recovery.needs_scan = false;
@@ -157,7 +157,7 @@ async fn late_timers_go_to_the_backlog_and_none_is_decided_early() {
     use crate::testing::{OneNode, at};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
@@ -219,7 +219,7 @@ async fn a_timer_becomes_a_run_once_every_shard_has_an_owner() {
     assert!(!term.may_fire() && term.window.len() == 0, "the tables have yet to be read");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
     assert!(term.may_fire());
-    // It is read, and then it rings.
+    // The first call loads the timer, and the second decides it.
     for timers in [1, 0] {
         term.decide_due().unwrap();
         assert_eq!(term.window.len(), timers);
@@ -249,7 +249,7 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
         node.write(Command::Claim(Box::new(Claim { worker, id: None, queues, max: 1, lease, about }))).await;
         run
     };
-    // Whoever has never beaten was told of a few seconds only.
+    // Until its first heartbeat, a lease lasts only a few seconds.
     let (brief, long) = (claim_run().await, claim_run().await);
     let lines = vec![HeartbeatItem { run: long, token: node.run(long).token, progress: None, checkpoint: None }];
     node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
@@ -331,7 +331,7 @@ async fn spilled_timers_of_a_burst_become_runs() {
     use crate::testing::{OneNode, at, webhook};
 
     let node = OneNode::start().await;
-    // A wheel that is full takes so many of them in one step.
+    // A full wheel loads this many timers in one step.
     let (loaded, spilled) = (CAPACITY / 400, 50);
     let puts = (0..loaded + spilled).map(|number| {
         let (node, name, spec) = (&node, format!("t-{number}"), webhook(vec![Schedule::At(at(10))]));
@@ -360,7 +360,7 @@ async fn stale_decisions_are_redone_or_sent_to_the_backlog() {
     use crate::testing::{OneNode, at, webhook};
 
     let node = OneNode::start().await;
-    // There is nothing from before for the backlog.
+    // Leave no earlier timers for the backlog.
     node.write(Command::TrimTimers { before: at(0) }).await;
     let task = node.put("a", webhook(vec![Schedule::At(at(15))])).await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();

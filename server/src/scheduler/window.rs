@@ -1,7 +1,8 @@
-//! The near future in memory: a timing wheel fed from the time index on disk as its far edge moves, and from the
-//! effects of what is applied meanwhile. What lies beyond the edge waits on disk, and so does most of a flood inside it
-//! ([`SpilledRanges`]), so memory follows the window and not the number of tasks. If more is armed inside than there is room for, the
-//! edge goes back.
+//! The timers of the near future, in memory. The timing wheel is fed from the time index on disk as its far edge
+//! advances, and from the effects of entries applied meanwhile.
+//!
+//! Timers beyond the edge stay on disk, and so does most of a burst inside it ([`SpilledRanges`]). So memory follows
+//! the window, not the number of tasks. If more timers are armed inside the window than fit, the edge moves back.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use super::spilled_ranges::SpilledRanges;
 
 /// How far ahead the wheel is filled.
 const HORIZON: Millis = Millis::from_secs(30);
-/// With so many timers in the wheel, most of what is dense is left on disk.
+/// With this many timers in the wheel, dense ranges mostly stay on disk.
 pub(super) const CAPACITY: usize = 200_000;
 /// Rows read from the time index in one step.
 pub(super) const STEP: usize = 8192;
-/// Rows read in one go, so that a long read does not hold up what is due.
+/// Maximum rows read in one fill, so that a long read does not delay due timers.
 const ROWS_PER_FILL: usize = 4 * STEP;
-/// What a step costs at least, in rows.
+/// Minimum cost of one step, in rows.
 const SEEK_COST: usize = 128;
-/// Longest sleep when nothing is due: new timers wake the loop by their effects anyway.
+/// Longest sleep when nothing is due. The effects of new timers wake the loop anyway.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// A timer of the wheel.
@@ -34,23 +35,23 @@ pub(crate) enum WheelTimer {
     Leases(LogPosition),
 }
 
-/// A timer, and when it was due to ring.
+/// An expired timer, with the time at which it was due.
 pub(crate) type Expired = (Timestamp, WheelTimer);
 
 pub(crate) struct Window {
     wheel: Wheel<WheelTimer>,
     /// Rows up to here, inclusive, are in the wheel (or were); later ones are on disk only.
     edge: Option<TimerKey>,
-    /// The whole of the index before this instant has been read.
+    /// The index has been read up to this instant, except for `spilled`.
     filled_until: Timestamp,
-    /// But for these.
+    /// Ranges inside the window that stay on disk.
     spilled: SpilledRanges,
-    /// Up to here timers have rung before, here or where another node led: most of their rows are decided.
+    /// Timers up to this instant have expired before, here or under another leader, so most of their rows are decided.
     expired_until: Timestamp,
 }
 
 impl Window {
-    /// An empty window that starts at `now`.
+    /// Creates an empty window that starts at `now`.
     pub fn new(now: Timestamp) -> Self {
         let spilled = SpilledRanges::default();
         Self { wheel: Wheel::new(now), edge: None, filled_until: Timestamp::MIN, spilled, expired_until: now }
@@ -60,18 +61,18 @@ impl Window {
         self.wheel.len()
     }
 
-    /// How long until a timer is due, or the edge is reached; of what was left on disk too, if that is wanted.
+    /// Returns how long until a timer is due or the edge is reached. Spilled ranges count only with `include_spilled`.
     pub fn until_due(&self, now: Timestamp, include_spilled: bool) -> Duration {
         let due = if include_spilled { self.first_due() } else { self.first_in_memory() };
         due.since(now).to_std().min(MAX_SLEEP)
     }
 
-    /// No timer before this instant has yet to ring, but for those of the backlog.
+    /// Returns the instant before which every timer has expired, except those of the backlog.
     pub fn first_due(&self) -> Timestamp {
         self.spilled.first_due().into_iter().fold(self.first_in_memory(), Timestamp::min)
     }
 
-    /// The same, but for what was left on disk inside the window.
+    /// Like [`Self::first_due`], but ignores spilled ranges.
     fn first_in_memory(&self) -> Timestamp {
         self.wheel.next_deadline().into_iter().fold(self.filled_until, Timestamp::min)
     }
@@ -83,12 +84,12 @@ impl Window {
         due
     }
 
-    /// Whether something is due that was left on disk.
+    /// Returns whether a spilled range is due.
     pub fn has_due_spill(&self, now: Timestamp) -> bool {
         self.spilled.due(now).is_some()
     }
 
-    /// Reads some of what was left on disk and is due. Returns what rings.
+    /// Reads one page of the due spilled range. Returns its expired timers, and puts the others in the wheel.
     pub fn read_spilled(&mut self, view: &View, now: Timestamp) -> Result<Vec<Expired>, StoreError> {
         let Some(range) = self.spilled.due(now) else { return Ok(Vec::new()) };
         let step = knob!(WindowStep, STEP);
@@ -121,7 +122,7 @@ impl Window {
         self.arm(TimerKey { wake_at, timer: Timer::Leases(position) }, WheelTimer::Leases(position));
     }
 
-    /// Takes a timer that lies inside the window; one beyond the edge will be read from disk.
+    /// Adds a timer that lies inside the window. A timer beyond the edge or in a spilled range is read from disk later.
     fn arm(&mut self, key: TimerKey, armed: WheelTimer) {
         let inside = key.wake_at < self.filled_until || self.edge.is_some_and(|edge| key <= edge);
         if !inside || self.spilled.contains(key) {
@@ -136,7 +137,7 @@ impl Window {
         probe_fill!("conductor window", self.wheel.len(), 2 * knob!(WindowTimers, CAPACITY));
     }
 
-    /// Keeps what is due first. The edge goes back to the rest, which is on disk and is read from there in its time.
+    /// Keeps only the earliest timers, and moves the edge back so that the rest are read from disk later.
     fn shrink(&mut self, partition: Partition) {
         let now = self.wheel.now();
         let mut timers = Vec::with_capacity(self.wheel.len());
@@ -149,24 +150,24 @@ impl Window {
         self.spilled.truncate(until);
         self.filled_until = until;
         self.edge = Some(TimerKey::before(partition, until));
-        // It may have gone back behind what has rung.
+        // The edge may now be before timers that have already expired.
         self.expired_until = self.expired_until.max(now);
     }
 
-    /// Whether the edge has come too near, and there is room.
+    /// Returns whether the edge is too near and the wheel has capacity.
     pub fn needs_fill(&self, now: Timestamp) -> bool {
         let far_enough = now.saturating_add(Millis(knob!(WindowHorizon, HORIZON).0 / 4 * 3));
-        // Filling ends here, and is not to go beyond twice the capacity.
+        // Stop at 1.5 times the capacity, so that the last step stays within twice the capacity.
         self.filled_until < far_enough && self.wheel.len() < knob!(WindowTimers, CAPACITY) / 2 * 3
     }
 
-    /// Whether what is due by now has yet to be read.
+    /// Returns whether timers that are due by now are still unread.
     pub fn is_at_edge(&self, now: Timestamp) -> bool {
         self.filled_until <= now
     }
 
-    /// Moves the edge towards `now` plus the horizon. Rows before `from` are the backlog's.
-    /// `waiting` have rung and are in memory still: with them the wheel may be full.
+    /// Moves the edge towards `now` plus the horizon. Rows before `from` belong to the backlog. `waiting` is the number
+    /// of expired timers still in memory, which count against the capacity.
     pub fn fill(&mut self, view: &View, from: Timestamp, now: Timestamp, waiting: usize) -> Result<(), StoreError> {
         let until = now.saturating_add(knob!(WindowHorizon, HORIZON));
         let mut read = 0;
@@ -176,7 +177,7 @@ impl Window {
         Ok(())
     }
 
-    /// Reads the next rows, fewer once the wheel is full. Returns how many.
+    /// Reads the next page of rows, a smaller one if the wheel is full. Returns the number of rows.
     fn step(&mut self, view: &View, from: Timestamp, until: Timestamp, waiting: usize) -> Result<usize, StoreError> {
         let after = self.edge.or(Some(TimerKey::before(view.partition(), from)));
         let capacity = knob!(WindowTimers, CAPACITY);
@@ -204,8 +205,8 @@ impl Window {
         Ok(rows.len())
     }
 
-    /// What of these rows is to ring. Those that were decided before they were read stay out of the log: there can be more of
-    /// them than it takes in seconds, and what is due now would wait behind them.
+    /// Returns the timers of these rows, without those that were already decided. Proposing decided timers could occupy
+    /// the log for seconds, and timers that are due now would wait behind them.
     fn undecided_timers(&self, view: &View, rows: &[TimerRow]) -> Result<Vec<Expired>, StoreError> {
         let (old, new) = rows.split_at(rows.partition_point(|row| row.key.wake_at <= self.expired_until));
         let tasks: Vec<TaskId> = old.iter().filter_map(task_of_row).collect();
@@ -216,7 +217,7 @@ impl Window {
             let is_undecided = match row.key.timer {
                 Timer::Task(_) => view.is_pending(row, state.as_ref())?,
                 Timer::Expire(_) => state.is_some(),
-                // They are compared with their runs when they ring.
+                // These are checked against their runs when they expire.
                 Timer::Retry(_) | Timer::Leases(_) => true,
             };
             if is_undecided {
@@ -228,7 +229,7 @@ impl Window {
     }
 }
 
-/// The task whose row says whether the timer has been decided.
+/// Returns the task whose row tells whether the timer has been decided.
 pub(super) fn task_of_row(row: &TimerRow) -> Option<TaskId> {
     match row.key.timer {
         Timer::Task(task) | Timer::Expire(task) => Some(task),
@@ -236,7 +237,7 @@ pub(super) fn task_of_row(row: &TimerRow) -> Option<TaskId> {
     }
 }
 
-/// The timer of a row of the time index, and when it rings.
+/// Converts a row of the time index to its wake time and timer.
 pub(crate) fn timer_of_row(row: &TimerRow) -> Option<Expired> {
     let armed = match row.key.timer {
         Timer::Task(task) => WheelTimer::Task(task, row.task?),
@@ -284,7 +285,7 @@ mod tests {
         node.stop().await;
     }
 
-    /// At second 0, from an index in which nothing is.
+    /// Returns a window filled at second 0 from an empty index.
     fn empty_window() -> Window {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
         let mut window = Window::new(at(0));
@@ -346,7 +347,7 @@ mod tests {
         node.clock.shift(5000);
         let line = FireItem { task, version: 1, scheduled_at: at(1), decision: Decision::Fire, next: None };
         assert_eq!(node.write(Command::Fire { lines: vec![line] }).await, Reply::Lines { done: 1 });
-        // Up to then timers have rung where another node led.
+        // Timers up to `until` have expired under another leader.
         for until in [at(1), at(5)] {
             let mut window = Window::new(until);
             window.fill(&node.replica.store().view(), at(0), at(5), 0).unwrap();
@@ -376,7 +377,7 @@ mod tests {
             if read == few {
                 let last = few - 1;
                 assert_eq!((window.filled_until, window.len()), (due(last), armed + few));
-                // The last one that was read is armed anew, and the one after it will be read.
+                // The last timer read is armed again. The next one is ignored, because it will be read from disk.
                 for index in [last, few] {
                     let next = Next { scheduled_at: due(index), due_at: due(index) };
                     let (version, one_shot, grace) = (1, true, Millis(0));
@@ -392,7 +393,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn spilled_range_is_read_when_due() {
         let node = OneNode::start().await;
-        // A wheel that is full takes so many of them in one step.
+        // A full wheel loads this many timers in one step.
         let (loaded, shortly_after) = (CAPACITY / 400, at(10).saturating_add(Millis(50)));
         let dense = loaded + 50;
         let dues = std::iter::repeat_n(at(10), dense).chain([shortly_after, at(20)]);

@@ -1,7 +1,8 @@
-//! What the answer to a change of a task says about its consequences: cancelled runs, runs that keep the old version,
-//! successors that will not behave as expected.
+//! Reports the consequences of a change to a task: cancelled runs, runs that keep the old version, and successors that
+//! will not behave as expected.
 //!
-//! The change is committed by then. Nothing here fails it: what cannot be read in time is left out.
+//! The change is already committed, so nothing here may fail the request. Advice that cannot be read in time is
+//! omitted.
 
 use std::time::Duration;
 
@@ -14,12 +15,12 @@ use campanile_store::{TaskQuery, View};
 
 use super::{Consistency, Service, ServiceResult};
 
-/// The longest that advice delays an answer.
+/// The longest that advice may delay a response.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Predecessors that a warning names.
+/// Predecessors listed in a warning.
 const MAX_LISTED: usize = 3;
 
-/// What is added to the answer to a change of a task.
+/// Extra information for the response to a change of a task.
 #[derive(Default)]
 pub struct Advice {
     pub warnings: Vec<Warning>,
@@ -30,7 +31,7 @@ pub struct Advice {
 }
 
 impl Service {
-    /// The consequences of a committed change. `spec` is the definition, if the change wrote one.
+    /// Describes the consequences of a committed change. `spec` is the definition, if the change wrote one.
     pub async fn advise(&self, namespace: &str, reply: &TaskReply, spec: Option<&TaskSpec>) -> Advice {
         let successors = spec.into_iter().flat_map(TaskSpec::successors);
         let successors: Vec<_> = successors.map(|(field, name)| (field, name.clone())).collect();

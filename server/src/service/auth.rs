@@ -1,4 +1,4 @@
-//! Tokens and roles, the audit, and callers who ask who they are.
+//! Operations on tokens, roles and the audit log.
 
 use campanile_model::api::{AuditView, CreateToken, RoleBody, RoleView, TokenCreated, TokenView, Whoami};
 use campanile_model::{
@@ -14,7 +14,8 @@ use crate::auth::{FileToken, check_no_escalation, new_token, read_token};
 use crate::definition::check_queue_name;
 
 impl Service {
-    /// Makes a token, whose secret is in the answer and nowhere else. Nobody gives what he may not do himself.
+    /// Creates a token. Its secret appears only in the response. The token cannot have permissions that the caller
+    /// lacks.
     pub async fn create_token(&self, by: &Principal, create: CreateToken) -> ServiceResult<TokenCreated> {
         let CreateToken { name, grants, expires_in } = create;
         check_access_name("name", &name)?;
@@ -26,7 +27,7 @@ impl Service {
                 "such a token would have expired already",
             ));
         }
-        // A role may have been made a moment ago.
+        // A role may have been created a moment ago.
         self.barrier(Consistency::Linearizable).await?;
         let view = self.view();
         let given = Rights::of(&grants, |role| view.role(role))?;
@@ -35,7 +36,7 @@ impl Service {
         let (secret, hash) = new_token(&name);
         let maker = &by.actor().name;
         let token = maker.strip_prefix("token:").map(|name| view.token(name)).transpose()?.flatten();
-        // A chain of tokens goes back to one who answers for all of them.
+        // Attribute a chain of tokens to the caller at its root.
         let created_by = token.as_ref().and_then(AccessToken::maker).unwrap_or(maker).to_owned();
         let created_at = self.clock.now();
         let expires_at = expires_in.map(|span| created_at.saturating_add(span).min(Timestamp::LAST));
@@ -64,8 +65,8 @@ impl Service {
         }
     }
 
-    /// From the answer on, no node lets anything into the log that comes with it. Who has found a token somewhere may give that instead of
-    /// its name.
+    /// Revokes a token. Once this returns, no write with that token can be committed. `name` may also be the token's
+    /// full text, for someone who has found a leaked token.
     pub async fn revoke_token(&self, by: &Principal, name: String) -> ServiceResult<()> {
         let name = match read_token(&name) {
             None => name,
@@ -93,7 +94,7 @@ impl Service {
         let mut revoked: Vec<TokenView> = Vec::new();
         loop {
             self.barrier(Consistency::Linearizable).await?;
-            // A token of an older level names only one maker.
+            // A token created at an older feature level records only one creator.
             let has_revoked_maker = |token: &AccessToken| {
                 let name = token.created_by.strip_prefix("token:");
                 revoked.iter().any(|parent| name == Some(&parent.name) && parent.created_at <= token.created_at)
@@ -119,7 +120,7 @@ impl Service {
         }
     }
 
-    /// Gives a token of the nodes' files a new secret. The log retires the old secret, so no file has to change.
+    /// Gives a token from the `--tokens` file a new secret. The log retires the old secret, so no file has to change.
     pub async fn replace_file_token(&self, by: &Principal, name: String) -> ServiceResult<TokenCreated> {
         let Some(FileToken { hash: Some(retired), grants, .. }) = self.auth.file_token(&name) else {
             return Err(ServiceError::new(
@@ -141,7 +142,7 @@ impl Service {
         })
     }
 
-    /// Refuses a caller whose tokens must expire with it: changing a role or a token of the files would lift that limit.
+    /// Rejects a caller whose tokens must expire with it: changing a role or a file token would lift that limit.
     async fn check_not_limited(&self, by: &Principal) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         match limiting_role(&self.view(), by.grants())? {
@@ -153,7 +154,7 @@ impl Service {
         }
     }
 
-    /// Those that there always are, and then those that somebody has made.
+    /// Lists the built-in roles, followed by the custom ones.
     pub async fn list_roles(&self, consistency: Consistency) -> ServiceResult<Vec<RoleView>> {
         self.barrier(consistency).await?;
         let built_in =
@@ -167,7 +168,7 @@ impl Service {
         let mut rights = put.rights;
         rights.sort_unstable();
         rights.dedup();
-        // With all that there is to them: to work, for one, is for all queues.
+        // The caller needs each permission without restriction: `work`, for example, on all queues.
         let missing = rights.iter().find(|right| !by.rights().cover(&Rights::everywhere(vec![**right])));
         if let Some(right) = missing {
             let message = format!("a role may have no rights that its maker does not have, such as {right}");
@@ -186,7 +187,7 @@ impl Service {
         self.write(by, Command::DeleteRole { name }).await.map(drop)
     }
 
-    /// Who has done what, the newest first.
+    /// Lists the audit log, newest first.
     pub async fn list_audit(&self, query: AuditQuery, consistency: Consistency) -> ServiceResult<Listed<AuditView>> {
         self.barrier(consistency).await?;
         let page = self.read("", move |view| Ok(view.list_audit(&query)?)).await?;
@@ -197,7 +198,8 @@ impl Service {
         Whoami { name: by.actor().name.clone(), grants: by.grants().to_vec(), expires_at: by.expires_at() }
     }
 
-    /// Refuses what somebody may not do, by all that was written before: for what the cluster does for him in steps of its own.
+    /// Authorizes `command` against the latest state without proposing it. For operations that the cluster carries out
+    /// in several steps on the caller's behalf.
     pub(super) async fn reauthorize(&self, by: &Principal, command: &Command) -> ServiceResult<()> {
         if !self.auth.is_enabled() {
             return Ok(());
@@ -207,8 +209,8 @@ impl Service {
         Ok(self.auth.authorize(&self.view(), self.clock.now(), &authenticated)?)
     }
 
-    /// What such steps are written down by, beside the first of them. Nothing, where nobody is asked who he is, or the cluster goes on by
-    /// itself.
+    /// Builds the audit row for such a multi-step operation, to be proposed with its first step. Returns `None` if
+    /// authentication is off, the caller is the cluster, or the feature level has no audit log.
     pub(super) fn audit_command(&self, by: &Principal, action: &str, task: &TaskName) -> Option<Command> {
         if !self.auth.is_enabled() || by.is_cluster() || self.view().level() < Level::ACCESS {
             return None;
@@ -220,10 +222,10 @@ impl Service {
         })
     }
 
-    /// Writes down what was done beside the log, or was not.
+    /// Audits an action, successful or not, that has no log command of its own.
     pub(super) async fn audit(&self, by: &Principal, action: &str, resource: String, result: &ServiceResult<()>) {
         let refused = result.as_ref().err().map(|error| error.0.code);
-        // Without a leader nothing is done, and nothing written.
+        // Without a leader the action did not happen, and the row could not be written.
         if !self.auth.is_enabled() || self.replica.levels().current() < Level::ACCESS || refused == Some(Code::NoLeader)
         {
             return;
@@ -238,7 +240,7 @@ impl Service {
     }
 }
 
-/// The first of these roles that has `tokens_expire_with_maker`.
+/// Returns the first granted role that has `tokens_expire_with_maker`.
 fn limiting_role<'g>(view: &View, grants: &'g [Grant]) -> ServiceResult<Option<&'g str>> {
     for grant in grants {
         if view.role(&grant.role)?.is_some_and(|role| role.tokens_expire_with_maker) {
@@ -248,7 +250,8 @@ fn limiting_role<'g>(view: &View, grants: &'g [Grant]) -> ServiceResult<Option<&
     Ok(None)
 }
 
-/// Refuses a token that would outlive its maker, or could make such a token, if a role of the maker forbids that.
+/// Rejects a token that would outlive its creator, or could create such a token, if one of the creator's roles forbids
+/// that.
 fn check_lifetime(
     view: &View,
     by: &Principal,
@@ -269,7 +272,7 @@ fn check_lifetime(
     Ok(())
 }
 
-/// A name that fits a path, a header, and a token's text.
+/// Validates the name of a token, role or secret. It must be safe in a path, a header and a token's text.
 pub(super) fn check_access_name(field: &str, name: &str) -> ServiceResult<()> {
     if name.len() > limits::ACCESS_NAME_BYTES {
         let message = format!("the name has {} bytes, the limit is {}", name.len(), limits::ACCESS_NAME_BYTES);
@@ -283,7 +286,8 @@ pub(super) fn check_access_name(field: &str, name: &str) -> ServiceResult<()> {
     Ok(())
 }
 
-/// Refuses queues where nobody claims runs: a reader of one queue reads them all. A role that is not there is refused as such.
+/// Rejects grants that list queues although no role may claim runs: queues restrict only claims, never reads. An
+/// unknown role passes, and is rejected later.
 fn check_queues(given: &Rights) -> ServiceResult<()> {
     let Rights::Granted(all) = given else { return Ok(()) };
     let may_claim = all.iter().any(|grant| grant.rights.contains(&Right::Work) || grant.rights.is_empty());

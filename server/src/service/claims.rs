@@ -1,4 +1,4 @@
-//! Claims: a worker is given runs, as soon as there are any.
+//! Handles workers' claim requests, long-polling until runs are available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,29 +17,28 @@ use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_
 use crate::definition::{check_labels, check_queue_name};
 use crate::waiters::WaitHandle;
 
-/// How long to wait after a claim that got nothing although there had seemed to be something, or that was not made because
-/// others were to get it.
+/// Delay before checking again after a claim came back empty, or was skipped because other claims were in flight.
 const RECHECK_DELAY: Duration = Duration::from_millis(25);
-/// So often it is looked up which claims were answered before, and what has come, for all that have come since: it takes a round of
-/// the cluster.
+/// Claims that need a read barrier take it together, at multiples of this interval, because each barrier costs a round
+/// trip through the cluster.
 const BARRIER_INTERVAL: Millis = Millis(250);
-/// Claims that get nothing end together, a moment early: at multiples of this. To wake for each of thousands costs a
-/// node more than to answer it.
+/// Empty claims end slightly early, at multiples of this interval. Waking separately for each of thousands of claims
+/// costs more than responding to them.
 const DEADLINE_GRANULARITY: Millis = Millis(250);
-/// Those that wait for less end when they say: the moment would be too much of it.
+/// Shorter waits keep their exact deadline, because rounding would remove too much of them.
 const MIN_ROUNDED_WAIT: Millis = Millis::from_secs(10);
-/// How long this node may be behind what it has claimed for a worker.
+/// How long to wait for this node to apply a committed claim.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// So much later than others comes a worker that was not heard of what it was given last: those who wait are called before.
+/// Delay for a worker on probation, so that other waiters get runs first.
 const PROBATION_DELAY: Duration = Duration::from_millis(200);
-/// Claimed runs that are read in one go: few enough for their payloads to be in memory beside the answer.
+/// Claimed runs read at a time: few enough for their payloads to fit in memory beside the response.
 const READ_BATCH: usize = 32;
 
-/// By task and version: the task's name, and what it gives to its runs.
+/// The name and payload of each task version.
 type Definitions = BTreeMap<(TaskId, u32), (String, Option<Json>)>;
 
 impl Service {
-    /// Gives a worker runs, as soon as there are any, and within the time that it waits.
+    /// Claims runs for a worker, waiting up to `request.wait` for some to become available.
     pub async fn claim(&self, by: &Principal, namespace: String, mut request: ClaimRequest) -> ServiceResult<Claimed> {
         check_claim(&request)?;
         let started = self.clock.instant();
@@ -68,15 +67,16 @@ impl Service {
         }
         let info = self.worker_info(&request);
         let handle = self.waiters.add(&worker, &request.queues, info.clone());
-        // After it has come in: it is called if that changes.
+        // Read the worker's mode after adding the waiter, so that a later change wakes it.
         let mut initial_mode = Some(self.register_worker(&worker, info)?);
-        // The claim may have been answered before, on whichever node, and the answer been lost. And who hardly waits is not to hear
-        // that there is nothing only because this node has yet to hear of it.
+        // Two kinds of claim need a read barrier before they can return empty. One with an id may have been granted
+        // before, on any node, and its response lost. One with a short wait must not miss runs only because this node
+        // lags.
         let needs_barrier = request.claim_id.is_some() || request.wait <= BARRIER_INTERVAL;
         let pause = self.until_next_barrier().min(request.wait.to_std());
         let mut barrier_at = needs_barrier.then(|| self.clock.instant() + pause);
         loop {
-            // Who does not wait is told what there is now.
+            // A claim that does not wait competes for every claimable run.
             let is_woken = handle.begin_check() || request.wait == Millis(0);
             let (mut mode, mut queues, mut has_claimable) =
                 self.check_queues(&worker, &request, initial_mode.take(), is_woken)?;
@@ -93,14 +93,14 @@ impl Service {
                     stored.is_some_and(|stored| stored.claims.iter().any(|id| Some(id) == request.claim_id.as_ref()));
             }
             if !has_claimable {
-                // What it was called for may be another's.
+                // The run that woke this waiter may match another worker's labels.
                 for queue in request.queues.iter().filter(|_| is_woken) {
                     if self.claimable(&worker.namespace, queue, None)? > 0 {
                         handle.pass_on(queue);
                     }
                 }
             } else {
-                // No lease begins before this, however long the answer takes.
+                // Measure before proposing: no lease starts earlier, however long the reply takes.
                 let waited = self.clock.instant().saturating_duration_since(started);
                 let max = if self.is_on_probation(&worker)? { 1 } else { request.max };
                 handle.begin_claim(max);
@@ -108,11 +108,11 @@ impl Service {
                 if let Some(first) = reply.runs.first().map(|first| (first.run, first.token)) {
                     let (runs, beat_within) =
                         self.load_claimed_runs(by, (&worker, &handle), reply, &request, waited).await?;
-                    // This node knows of it by now.
+                    // This node has applied the claim by now.
                     self.probation.record_claim(&worker, first, self.clock.instant());
                     return Ok(Claimed { beat_within, ..response(runs, &handle) });
                 }
-                // What this node sees is old, or its clock is ahead of the leader's.
+                // This node's state is stale, or its clock is ahead of the leader's.
                 let again_in = reply.again_in.map_or(RECHECK_DELAY, Millis::to_std);
                 let at = self.clock.instant() + again_in;
                 queues.iter().for_each(|queue| self.waiters.wake_at(&worker.namespace, queue, at));
@@ -127,13 +127,13 @@ impl Service {
                 return self.empty_response(&handle, cancelled, mode);
             }
             if seam::timeout(left, handle.woken()).await.is_none() {
-                // It would have been called for a run, and for an order: there is no need to look again.
+                // A run or a mode change would have woken the waiter, so there is no need to check again.
                 return self.empty_response(&handle, handle.take_cancelled(), mode);
             }
         }
     }
 
-    /// What is wanted of a worker, the queues that it looks into, and whether there is anything for it, as far as this node knows.
+    /// Returns, from local state, the worker's mode, the queues to claim from, and whether it can claim anything.
     fn check_queues(
         &self,
         worker: &WorkerName,
@@ -151,12 +151,13 @@ impl Service {
         Ok((mode, queues, has_claimable))
     }
 
-    /// Whether a worker was not heard of what it was given last.
+    /// Returns whether the worker failed to acknowledge its last claim.
     fn is_on_probation(&self, worker: &WorkerName) -> ServiceResult<bool> {
         Ok(self.probation.applies_to(worker, &self.view(), self.clock.instant())?)
     }
 
-    /// Has a worker written down whom the log does not know, or not as he is now. Answers what an operator wants of him.
+    /// Queues a registration if the log does not know the worker or its current metadata. Returns the mode that an
+    /// operator has set.
     fn register_worker(&self, worker: &WorkerName, info: AboutWorker) -> ServiceResult<WorkerOrder> {
         let stored = self.view().worker(worker)?;
         let mode = stored.as_ref().map(|stored| stored.order).unwrap_or_default();
@@ -166,7 +167,7 @@ impl Service {
         Ok(mode)
     }
 
-    /// The answer to a worker for whom there is no run.
+    /// Builds the response to a claim that got no runs. Fails if there is no leader.
     fn empty_response(&self, handle: &WaitHandle, cancelled: Vec<Held>, mode: WorkerOrder) -> ServiceResult<Claimed> {
         if self.replica.leadership().borrow().leader.is_none() {
             return Err(ServiceError::new(Code::NoLeader, "nobody leads the cluster, as far as this node knows"));
@@ -180,13 +181,13 @@ impl Service {
         Duration::from_millis(every - passed)
     }
 
-    /// What the log is told of a worker.
+    /// Returns the worker's metadata as the current feature level can store it.
     fn worker_info(&self, request: &ClaimRequest) -> AboutWorker {
         let info = request.worker_info();
         if self.view().level() >= Level::BROADCAST { info } else { AboutWorker { queues: Vec::new(), ..info } }
     }
 
-    /// Takes out queues that are not there, or not for this caller. Refuses the claim if none is left.
+    /// Removes and returns the queues that do not exist or that the caller may not use. Fails if none remains.
     async fn filter_queues(
         &self,
         by: &Principal,
@@ -207,14 +208,14 @@ impl Service {
             code: why.code.as_str().to_owned(),
             detail: why.message,
         };
-        // From the last one on, so that the places of the others stay.
+        // Remove from the back, so that the other indexes stay valid.
         let mut refused: Vec<RefusedQueue> = refused.into_iter().rev().map(remove_queue).collect();
         refused.reverse();
         Ok(refused)
     }
 
-    /// Whether there is anything to claim for a worker with these labels, as far as this node knows. Who was not called leaves
-    /// others what they are just claiming.
+    /// Returns whether local state has a run for a worker with these labels. A waiter that was not woken ignores runs
+    /// that others are claiming.
     fn has_claimable(
         &self,
         namespace: &str,
@@ -235,8 +236,8 @@ impl Service {
         Ok(false)
     }
 
-    /// The same as [`Self::claimable`], without those that others here are just claiming. They may not get them: then somebody looks
-    /// again.
+    /// Like [`Self::claimable`], minus this node's claims in flight. Those may fail, so this also schedules another
+    /// check.
     fn unclaimed(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
         let claimable = self.claimable(namespace, queue, labels)?;
         let left = claimable.saturating_sub(self.waiters.in_flight(namespace, queue));
@@ -246,8 +247,8 @@ impl Service {
         Ok(left)
     }
 
-    /// How many runs of a queue a worker with these labels may claim, or anybody, as far as this node knows. Where only a rate
-    /// holds them back, somebody is called when it allows more.
+    /// Counts, from local state, the runs of a queue that a worker with these labels (or any worker) may claim. If only
+    /// the rate limit holds them back, schedules a wake-up for when it allows more.
     fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
         let now = self.clock.now();
         let Some(row) = self.view().queue_for_claim(namespace, queue)? else { return Ok(0) };
@@ -280,14 +281,14 @@ impl Service {
         match self.write(by, Command::Claim(Box::new(claim))).await {
             Ok(Reply::Claimed(reply)) => Ok(reply),
             Ok(other) => Err(unexpected_reply(&other, "a claim")),
-            // The leader has found nothing, and written nothing.
+            // The leader found nothing to claim, and appended nothing.
             Err(ServiceError(rejection)) if rejection.code == Code::Conflict => Ok(ClaimReply::default()),
             Err(error) => Err(error),
         }
     }
 
-    /// Puts together what a worker needs to know of its runs, and within what time it has to beat for them. What would make the answer
-    /// too large goes back.
+    /// Builds the claimed runs for the response, and the deadline for their first heartbeat. Releases the runs that
+    /// would make the response too large.
     async fn load_claimed_runs(
         &self,
         by: &Principal,
@@ -303,11 +304,11 @@ impl Service {
         }
         handle.claim_succeeded();
         for queue in &request.queues {
-            // There may be more, for others who wait. Each calls two, so that many are soon at work.
+            // Runs may remain. Each successful claim wakes two more waiters, so that wake-ups spread quickly.
             let left = self.unclaimed(&worker.namespace, queue, None)?;
             (0..left.min(2)).for_each(|_| self.waiters.wake(&worker.namespace, queue));
         }
-        // The worker counts from when it asked, and has waited here before it was given them: whole seconds of that are its own.
+        // The worker counts the lease from when it sent the request, so add the whole seconds that it waited here.
         let waited = Millis::from_secs(waited.as_secs());
         let (view, mut definitions) = (self.view(), Definitions::new());
         let (mut runs, mut surplus, mut bytes) = (Vec::with_capacity(reply.runs.len()), Vec::new(), 0);
@@ -322,7 +323,7 @@ impl Service {
                 read_definitions(&view, &held, &mut definitions)?;
             }
             for run in held {
-                // A caller that asks for another's claim again, by its id, is told nothing of queues that are not its own.
+                // A caller may repeat another caller's claim id. Omit the runs of queues that it may not use.
                 if run.work.as_ref().is_some_and(|work| !by.rights().may_work(&worker.namespace, &work.route.queue)) {
                     continue;
                 }
@@ -331,7 +332,7 @@ impl Service {
                     continue;
                 }
                 let definition = &definitions[&(run.task, run.version)];
-                // A lease may be shorter than that, as its queue may want it.
+                // The queue's settings may make the lease shorter than the default deadline.
                 beat_within = run.lease().map_or(beat_within, |lease| beat_within.min(lease.period));
                 let run = claimed_run(&view, run, definition, self.clock.now(), waited)?;
                 let length = |json: &Option<Json>| json.as_ref().map_or(0, |json| json.len());
@@ -341,7 +342,7 @@ impl Service {
         }
         if !surplus.is_empty() {
             let release = Complete { worker: worker.clone(), lines: surplus };
-            // If this fails they go back by themselves, a little later.
+            // If this fails, the runs return to their queue when no heartbeat arrives.
             if let Err(ServiceError(rejection)) = self.report(by, Command::Complete(Box::new(release))).await {
                 tracing::debug!(%rejection, "runs that an answer had no room for were not given back at once");
             }
@@ -350,7 +351,7 @@ impl Service {
     }
 }
 
-/// Those that are not there or not for this caller, as far as this view goes, by their places.
+/// Returns the index and error of each queue that does not exist in this view, or that the caller may not use.
 fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String]) -> Vec<(usize, ServiceError)> {
     let check = |index: usize, queue: &str| -> ServiceResult<()> {
         let with_field = |refused: Rejection| ServiceError(refused.with_field(format!("queues[{index}]")));
@@ -366,13 +367,13 @@ fn refused_queues(view: &View, by: &Principal, namespace: &str, queues: &[String
     queues.filter_map(|(index, queue)| Some((index, check(index, queue).err()?))).collect()
 }
 
-/// How long a claim waits that comes now.
+/// Returns how long a claim that arrives at `now` waits. Long waits are rounded down to [`DEADLINE_GRANULARITY`].
 fn wait_timeout(wait: Millis, now: Timestamp) -> Duration {
     let early = (now.as_millis().unsigned_abs() + wait.0) % DEADLINE_GRANULARITY.0;
     Millis(if wait >= MIN_ROUNDED_WAIT { wait.0 - early } else { wait.0 }).to_std()
 }
 
-/// These queues, and before each what waits there for this worker alone.
+/// Returns `queues`, each preceded by the worker's private queue for it, if that exists.
 pub(super) fn with_private_queues(view: &View, worker: &WorkerName, queues: &[String]) -> ServiceResult<Vec<String>> {
     let mut all = Vec::with_capacity(queues.len());
     for queue in queues {
@@ -390,7 +391,7 @@ fn response(runs: Vec<ClaimedRun>, handle: &WaitHandle) -> Claimed {
     Claimed { runs, beat_within, cancelled: handle.take_cancelled(), order: WorkerOrder::Work, refused: Vec::new() }
 }
 
-/// Reads the definitions of these runs that are not known yet.
+/// Adds the definitions of these runs to `definitions`, unless they are already there.
 fn read_definitions(view: &View, runs: &[Run], definitions: &mut Definitions) -> ServiceResult<()> {
     let versions = runs.iter().map(|run| (run.task, run.version)).filter(|version| !definitions.contains_key(version));
     let versions: Vec<(TaskId, u32)> = versions.collect::<BTreeSet<_>>().into_iter().collect();
@@ -412,8 +413,8 @@ fn claimed_run(
     now: Timestamp,
     waited: Millis,
 ) -> ServiceResult<ClaimedRun> {
-    // Once it has beaten: until then `beat_within` counts. Of a claim that was asked for again, this node may not have seen yet
-    // that it was renewed.
+    // The lease applies after the first heartbeat; until then `beat_within` does. For a repeated claim, this node may
+    // not have applied the latest renewal yet.
     let remaining = run.lease().map_or(Millis(0), |lease| {
         let since = if lease.confirmed { lease.renewed_at.max(now) } else { lease.renewed_at };
         lease.period.min(lease.times_out.since(since))
@@ -473,7 +474,7 @@ fn check_claim(request: &ClaimRequest) -> ServiceResult<()> {
             "a worker without capacity has nothing to claim",
         ));
     }
-    // No task could want others.
+    // Apply the same rules as for a task's labels: no task could select any others.
     check_labels("labels", &request.labels)?;
     for (field, text) in [("zone", &request.zone), ("version", &request.version)] {
         check_bytes(field, text.as_deref().unwrap_or_default(), limits::LABEL_BYTES)?;

@@ -1,4 +1,4 @@
-//! The cluster itself: status, members, leadership, digest.
+//! Operations on the cluster itself: status, membership, leadership and the state digest.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use campanile_seam as seam;
 
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
 
-/// The log's time may be ahead by as much as clocks differ anyway.
+/// How far log time may be ahead before it is reported. This much is normal clock skew.
 pub(crate) const TIME_AHEAD_TOLERANCE: Millis = Millis::from_secs(1);
-/// How far the log's time is ahead of the leader's clock, as this node measures it: nothing fires for as long.
+/// Estimates how far log time is ahead of the leader's clock. Nothing fires until the clock catches up.
 pub(crate) fn time_ahead(status: &Status, time: Timestamp, now: Timestamp) -> Millis {
-    // This node's own clock may be behind without holding anything up.
+    // Correct for this node's own skew, which delays nothing.
     let own = status.nodes.iter().find(|node| node.id == status.node);
     let skew_ms = own.and_then(|node| node.clock_skew_ms).unwrap_or_default() as i64;
     Millis(time.millis_from(now).saturating_add(skew_ms).max(0) as u64)
 }
 
-/// Whether the log has ever said that this node is up. A new one has the log a moment sooner, and meanwhile nobody counts on
-/// it: a command that only it can run would fail, and a broadcast would leave it out.
+/// Returns whether the log has ever recorded this node as up. A new node receives the log slightly earlier. Until then,
+/// a command that only it can run would fail, and a broadcast would omit it.
 pub(crate) fn is_registered(replica: &Replica) -> bool {
     replica.store().view().nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.id == replica.node_id()))
 }
 
-/// How long a change of members or leader may take before the answer says that it is still under way.
+/// How long to wait for a change of membership or leader before reporting its outcome as unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Service {
-    /// The cluster as this node sees it; answered without a leader too.
+    /// Returns the cluster as this node sees it. Works without a leader.
     pub fn cluster(&self) -> ServiceResult<ClusterView> {
         let status = self.replica.status();
         let state = self.view();
@@ -81,8 +81,8 @@ impl Service {
         })
     }
 
-    /// No command of the log says who changes the members, so that the leader does not ask again whether he may: this node does, once it
-    /// has heard all that was written.
+    /// Authorizes a change of membership or leader against the latest state. These changes carry no actor, so the
+    /// leader cannot check them again.
     async fn authorize_cluster_change(&self, by: &Principal) -> ServiceResult<()> {
         if self.auth.is_enabled() {
             self.barrier(Consistency::Linearizable).await?;
@@ -91,7 +91,7 @@ impl Service {
         Ok(())
     }
 
-    /// Takes a node in: it receives the log as a learner, and then votes, unless it is not to.
+    /// Adds a node as a learner, and then promotes it to a voter if `add.votes` is set.
     pub async fn add_node(&self, by: &Principal, add: AddNode) -> ServiceResult<ClusterView> {
         if add.id == NodeId(0) {
             return Err(ServiceError::field(Code::InvalidField, "id", "node ids start at 1"));
@@ -111,7 +111,8 @@ impl Service {
     pub async fn remove_node(&self, by: &Principal, node: NodeId) -> ServiceResult<ClusterView> {
         self.authorize_cluster_change(by).await?;
         tracing::info!(%by, %node, "a node is to be removed");
-        // A node that has removed itself can write no more: it says so before, and the next leader dismisses it once it is lost.
+        // A node cannot write after removing itself, so it audits first. The next leader deregisters it once it is
+        // lost.
         let is_self = node == self.node;
         if is_self {
             self.audit(by, "remove_node", node.to_string(), &Ok(())).await;
@@ -135,9 +136,9 @@ impl Service {
         result.and_then(|()| self.cluster())
     }
 
-    /// Digest of this node's replicated state at an applied index: equal on every node at an equal index.
+    /// Computes the digest of this node's replicated state. All nodes have the same digest at the same applied index.
     pub async fn digest(&self) -> ServiceResult<DigestView> {
-        // It takes long, and leaves the lists their turns.
+        // A digest is slow. Run one at a time, so that list requests still get scan permits.
         let _exclusive = self.digest_lock.lock().await;
         self.read("", |view| Ok(DigestView { index: view.index(), digest: view.digest()?.to_string() })).await
     }

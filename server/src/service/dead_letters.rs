@@ -1,4 +1,4 @@
-//! What failed for good, and what is started again.
+//! Retries finished runs, and lists, replays and purges dead letters: runs that have failed permanently.
 
 use campanile_model::api::{DeadAnswer, DeadRequest, DeadRun, RunView, Triggered};
 use campanile_model::{
@@ -12,13 +12,13 @@ use super::tasks::{Listed, check_payload, triggered, unexpected_reply};
 use super::workers::check_count;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
 
-/// Payloads that come into the log together: each run gets its own copy of the one that they are given.
+/// Maximum total payload bytes in one log entry. Each replayed run gets its own copy of the request's payload.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Pages of dead letters that one request goes through.
+/// Maximum pages of dead letters that one request scans.
 const MAX_PAGES: usize = 1000;
 
 impl Service {
-    /// Starts a finished run again, as a new one.
+    /// Starts a finished run again, as a new run.
     pub async fn retry_run(&self, by: &Principal, retry: RetryRun) -> ServiceResult<Triggered> {
         check_payload(retry.payload.as_ref())?;
         let (namespace, run) = (retry.namespace.clone(), retry.run);
@@ -32,13 +32,14 @@ impl Service {
         if retry.payload.is_none() || self.replica.levels().current() < Level::FLOW {
             return Command::RetryRun(Box::new(retry));
         }
-        // Another payload may make other keys.
+        // A new payload may produce different keys, which the leader must resolve.
         let RetryRun { namespace, run, payload, idempotency } = retry;
         let (source, context) = (RunSource::Again(run), RunContext::default());
         Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
     }
 
-    /// The same of a dead letter. Another request may replay or purge it meanwhile: then nothing is started.
+    /// Builds the command that replays a dead letter. It starts nothing if another request replays or purges the letter
+    /// first.
     fn replay_command(&self, retry: RetryRun) -> Command {
         if self.replica.levels().current() < Level::ACCOUNTS {
             return self.retry_command(retry);
@@ -48,7 +49,7 @@ impl Service {
         Command::StartRun(Box::new(StartRun { namespace, what: source, payload, carried: context, idempotency }))
     }
 
-    /// Runs of a queue that failed for good, the oldest first.
+    /// Lists the dead letters of a queue, oldest first.
     pub async fn list_dead_letters(
         &self,
         (namespace, queue): (String, String),
@@ -60,8 +61,8 @@ impl Service {
         self.read(&namespace.clone(), move |view| dead_letters(view, namespace, queue, task, page)).await
     }
 
-    /// Starts dead letters again, or forgets them: those that are named, or at most so many, the oldest first. What is started
-    /// with a key is started once, however often it is asked for.
+    /// Replays or purges dead letters: those named in the request, or else up to `max`, oldest first. With an
+    /// idempotency key, a repeated request starts each run only once.
     pub async fn replay_or_purge(
         &self,
         by: &Principal,
@@ -103,7 +104,7 @@ impl Service {
                 self.replay_or_purge_page(by, namespace.clone(), runs.await?, (request, idempotency), replay).await?;
             return Ok(DeadAnswer { runs, more: false });
         }
-        // Refused letters stay the oldest, so the request goes on past them: otherwise a repeated request would meet only
+        // Rejected letters remain the oldest, so scan past them. Otherwise a repeated request would only ever find
         // those.
         let (max, mut after) = (max.min(request.max as usize), None);
         let (mut response, mut processed, mut rejected) = (DeadAnswer { runs: Vec::new(), more: false }, 0, 0);
@@ -115,7 +116,7 @@ impl Service {
             let runs = found.into_iter().map(|run| DeadRun { run: run.id, replayed_as: None, code: None }).collect();
             let runs =
                 match self.replay_or_purge_page(by, namespace.clone(), runs, (request.clone(), None), replay).await {
-                    // The earlier pages were settled, and the caller has to know.
+                    // Earlier pages have been committed, and the caller must be told.
                     Err(_) if processed > 0 => return Ok(DeadAnswer { more: true, ..response }),
                     runs => runs?,
                 };
@@ -139,7 +140,7 @@ impl Service {
         Ok(response)
     }
 
-    /// Replays or purges some dead letters, and notes in each what became of it.
+    /// Replays or purges one page of dead letters, and records the outcome in each item.
     async fn replay_or_purge_page(
         &self,
         by: &Principal,
@@ -160,7 +161,7 @@ impl Service {
             return Ok(letters);
         }
         let retry = |run: RunId| {
-            // No header has a line's end in it, so that no other request has such a key.
+            // A header cannot contain a newline, so no client's key can collide with this one.
             let key_for_run = |Idempotency { key, fingerprint }: &Idempotency| Idempotency {
                 key: format!("{key}\n{run}"),
                 fingerprint: *fingerprint,
@@ -170,7 +171,8 @@ impl Service {
         };
         let commands = runs.into_iter().map(|run| self.replay_command(retry(run))).collect();
         let replies = match self.write_all(by, commands).await {
-            // Of several each is refused by itself. Of one alone it is the request, if its payload makes no keys.
+            // A batch returns a rejection for each item, but a single command fails the whole proposal. Report an
+            // invalid payload the same way in both cases.
             Err(ServiceError(rejection)) if rejection.code == Code::InvalidField => vec![Reply::Rejected(rejection)],
             replies => replies?,
         };
@@ -183,7 +185,7 @@ impl Service {
             }
         }
         if letters.iter().any(is_unresolved) {
-            // Another request was quicker. Who asks later than that is told the same.
+            // Another request was faster. Respond as if this one had arrived after it.
             self.barrier(Consistency::Linearizable).await?;
             return self
                 .read(&namespace, move |view| resolve_duplicates(view, letters, request.payload.as_ref()))
@@ -206,24 +208,24 @@ fn dead_letters(
     to_run_views(view, page)
 }
 
-/// Runs of whatever tasks, with the names of these.
+/// Converts a page of runs to views, with the names of their tasks.
 pub fn to_run_views(view: &View, page: Page<Run>) -> ServiceResult<Listed<RunView>> {
     let tasks: Vec<_> = page.items.iter().map(|run| run.task).collect();
     let names = view.tasks(&tasks)?.into_iter().map(|task| task.map(|task| task.display_name()));
     Ok((page.items.into_iter().zip(names).map(|(run, name)| RunView::new(run, name)).collect(), page.next))
 }
 
-/// Whether there is something to do with a dead letter, as far as is known.
+/// Returns whether the item has no outcome yet.
 fn is_pending(run: &DeadRun) -> bool {
     run.code.is_none() && run.replayed_as.is_none()
 }
 
-/// Whether it is no dead letter any more, and not known yet what came in its place.
+/// Returns whether the run is no longer a dead letter, and its replay has not been looked up yet.
 fn is_unresolved(run: &DeadRun) -> bool {
     run.replayed_as.is_none() && run.code.as_deref() == Some(Code::NoDeadLetter.as_str())
 }
 
-/// These runs, the oldest first, and what became of those that are no dead letters of the queue.
+/// Returns an item for each run, oldest first. A run that is not a dead letter of the queue gets an error code.
 fn look_up_letters(
     view: &View,
     (namespace, queue): (String, String),
@@ -249,7 +251,8 @@ fn look_up_letters(
     Ok(items)
 }
 
-/// Who wants a run again that was started again already may not have heard the answer: it is the same, unless another payload is given.
+/// Reports a run that was already replayed as a success, because the caller may have lost the first response. Keeps the
+/// error if the request has a different payload.
 fn resolve_duplicates(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json>) -> ServiceResult<Vec<DeadRun>> {
     for item in &mut runs {
         if is_unresolved(item) {
@@ -263,7 +266,7 @@ fn resolve_duplicates(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json
     Ok(runs)
 }
 
-/// What a replay that is only shown would be refused for: payloads of which the tasks, as they are by now, make no keys.
+/// Predicts a replay's rejections for a dry run: payloads from which the task's current version cannot build its keys.
 fn dry_run_replay(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json>) -> ServiceResult<Vec<DeadRun>> {
     for item in runs.iter_mut().filter(|item| is_pending(item)) {
         let Some(run) = view.run(item.run)? else { continue };
@@ -277,7 +280,7 @@ fn dry_run_replay(view: &View, mut runs: Vec<DeadRun>, payload: Option<&Json>) -
     Ok(runs)
 }
 
-/// Webhooks wait in no queue, and may be dead letters all the same.
+/// Checks that a queue can have dead letters. Webhooks have them too, although their queue has no row.
 fn check_dead_letter_queue(view: &View, namespace: &str, queue: &str) -> ServiceResult<()> {
     if queue == HTTP_QUEUE { check_namespace(view, namespace) } else { check_queue(view, namespace, queue) }
 }

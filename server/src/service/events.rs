@@ -1,4 +1,4 @@
-//! Following runs: what has happened to them since, and what happens next.
+//! Serves run events to subscribers: recent changes of state, then new ones as they happen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,27 +11,28 @@ use campanile_store::RunChange;
 use super::{Consistency, Service, ServiceError, ServiceResult, check_namespace, find_task};
 use crate::events::EventsGone;
 
-/// How long it may take until what was applied here is among the events.
+/// How long to wait for an applied entry to reach the event buffer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two looks: many may follow, and every entry of the log may be news.
+/// Minimum time between polls. There may be many subscribers, and every log entry may add events.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Which events somebody wants.
+/// A subscriber's filter and position.
 #[derive(Clone, Debug, Default)]
 pub struct EventQuery {
     pub namespace: String,
-    /// Of this task.
+    /// Only events of this task.
     pub task: Option<String>,
-    /// By which the run has come to this state.
+    /// Only events in which a run entered this state.
     pub state: Option<RunState>,
-    /// After this one; without it, from now on.
+    /// Start after this event. The default is to start now.
     pub after: Option<EventId>,
 }
 
 impl Service {
-    /// The next events; after `wait` there may be none.
+    /// Returns the next matching events, or an empty page after `wait`.
     pub async fn run_events(&self, query: &EventQuery, wait: Millis) -> ServiceResult<RunEventPage> {
-        // A node that is cut off would say for ever that nothing happens, and one that is behind, that there is no such task.
+        // Without a barrier, a partitioned node would report no events forever, and a lagging node would not find the
+        // task.
         self.barrier(Consistency::Linearizable).await?;
         let (task, index) = {
             let view = self.view();
@@ -44,7 +45,7 @@ impl Service {
             return Err(position_ahead(after, index));
         }
         if let Some(before) = index.checked_sub(1) {
-            // What is in the state is told to those who follow it just afterwards.
+            // Events reach the buffer shortly after their entry is applied.
             self.replica.wait_applied(index, CATCH_UP_TIMEOUT).await;
             let _ = seam::timeout(CATCH_UP_TIMEOUT, self.events.changed(before)).await;
         }
@@ -54,7 +55,7 @@ impl Service {
             let newest = self.events.last();
             let found = self.events.after(after, limits::PAGE_ITEMS).map_err(events_gone)?;
             let is_caught_up = found.len() < limits::PAGE_ITEMS;
-            // Some may have come since it was asked how far they reach.
+            // More events may have arrived since `newest` was read.
             let last = found.last().map_or(after, |(id, _)| *id);
             after = if is_caught_up { last.max(newest) } else { last };
             let items = self.filter_events(query, task, found)?;
@@ -69,7 +70,8 @@ impl Service {
         }
     }
 
-    /// Those of them that are meant, with the names of their tasks. Of a task that has gone nobody knows whose it was.
+    /// Filters events by the query, and adds task names. Drops the events of a task that is gone, because its namespace
+    /// is unknown.
     fn filter_events(
         &self,
         query: &EventQuery,
@@ -85,7 +87,7 @@ impl Service {
         tasks.dedup();
         let view = self.view();
         let states = view.tasks(&tasks)?.into_iter().flatten();
-        // What is left of tasks may be older than a namespace that was deleted and made again.
+        // A leftover task may belong to an earlier namespace of the same name.
         let namespace = view.namespace(&query.namespace)?;
         let names: BTreeMap<TaskId, String> = states
             .filter(|state| state.namespace == query.namespace)
@@ -110,7 +112,7 @@ fn events_gone(EventsGone { complete_after }: EventsGone) -> ServiceError {
     ServiceError::field(Code::EventsGone, "after", message)
 }
 
-/// Nobody was ever told of an event that is yet to come: whoever goes on from there would miss all until then.
+/// Builds the error for a position beyond the end of the log. Resuming from there would skip every event up to it.
 fn position_ahead(after: EventId, index: u64) -> ServiceError {
     let message = format!(
         "the log ends at {index}, before {after}: that is from another cluster, or from before this one was restored; \

@@ -1,4 +1,4 @@
-//! Why a run is where it is.
+//! Explains a run's state: what it is waiting for, or how it ended.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
@@ -15,19 +15,20 @@ use campanile_store::{RunBlob, View, WorkerQuery};
 use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
 
-/// Of the live runs, so many are looked at for those that another one waits for, the oldest first. No index has them.
+/// Live runs scanned, oldest first, to find those that block a run. They have no index.
 const MAX_SCANNED: usize = 10_000;
-/// Of those, so many are named.
+/// Runs or workers listed in an explanation.
 const MAX_LISTED: usize = 3;
-/// And so many are read together.
+/// Live runs read at a time.
 const READ_BATCH: usize = 1000;
-/// Why a task has not followed a run though it is there, and the run's outcome makes its keys.
+/// The possible reasons why a successor did not start, although it exists and its keys could be built from the run's
+/// outcome.
 const SUCCESSOR_REJECTED: &str = "there was no room for one more run of it, or its `dedup` key was taken";
 
 impl Service {
-    /// What a run is waiting for.
+    /// Explains what a run is waiting for, or how it ended.
     pub async fn explain_run(&self, namespace: &str, run: RunId, consistency: Consistency) -> ServiceResult<WhyView> {
-        // Whether it is there, and of this namespace.
+        // Check that the run exists in this namespace.
         self.get_run(namespace, run, consistency).await?;
         let now = self.clock.now();
         let reason = self.read(namespace, move |view| {
@@ -68,7 +69,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
         Ok(why)
     }
 
-    /// Adds to a refusal with `run_live` what the run is waiting for, if it is still in a state that is refused.
+    /// Extends a `run_live` error with what the run is waiting for, if `is_blocking` still holds for its state.
     pub async fn add_explanation(
         &self,
         by: &Principal,
@@ -119,7 +120,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
                 let Some(next) = next_admitted(&first).filter(|next| next.blocked_on() != Some(BlockedOn::Turn)) else {
                     return Ok((Why::InLine, "others with the same keys go first".into(), None));
                 };
-                // That waits for what they all lack.
+                // The first run waits for the limit that blocks them all.
                 let (why, detail, _) = Self::reason(view, next, now)?;
                 (why, format!("run {} has the same keys and goes first: {detail}", next.id), None)
             }
@@ -129,7 +130,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
             RunState::Pending => {
                 let work = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
                 let Some(work) = work else {
-                    // A task whose runs wait for each other has a list of them.
+                    // A task whose runs wait for each other keeps a list of its live runs.
                     let live = view.task(run.task)?.map(|task| task.live).unwrap_or_default();
                     let before = list_runs(live.into_iter().filter(|other| *other < run.id));
                     return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
@@ -174,7 +175,7 @@ let _ = write!(detail, "; it was returned to its queue {times}, because the work
     }
 }
 
-/// The run may have gone on since it was refused. What it waits for by now would then contradict the refusal.
+/// Appends the explanation to the error, unless the run has moved on since: the two would then contradict each other.
 fn append_detail(mut error: ServiceError, why: &WhyView, is_blocking: fn(RunState) -> bool) -> ServiceError {
     if is_blocking(why.state) {
         error.0.message = format!("{}: {}", error.0.message, why.detail);
@@ -182,7 +183,7 @@ fn append_detail(mut error: ServiceError, why: &WhyView, is_blocking: fn(RunStat
     error
 }
 
-/// What is known of why the last attempt failed, if it has.
+/// Returns why the last attempt failed, as a suffix for the explanation.
 fn last_error(run: &Run) -> String {
     match run.attempts.last() {
         Some(last) if !last.error.is_empty() => format!(": {}", last.error),
@@ -193,7 +194,7 @@ fn last_error(run: &Run) -> String {
     }
 }
 
-/// Which tasks were to follow a run and have not, with the reasons that there still are; and whether nobody was called back.
+/// Describes the successors and callback of a run that did not start, with the reasons that can still be determined.
 fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
     let followed = run.flow.as_deref().map(|flow| &flow.followed);
     let (Some(OnEndState::Done { runs, callback }), Some(task), Some(spec)) =
@@ -216,7 +217,7 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
         return Ok(text);
     }
     let mut started: Vec<Run> = runs.iter().filter_map(|run| view.run(*run).transpose()).collect::<Result<_, _>>()?;
-    // Of a run that is gone by now, nobody knows whose it was.
+    // The task of a run that has been deleted is unknown.
     let found_all = started.len() == runs.len();
     let output = view.run_blob(run.id, RunBlob::Output)?;
     let payload = view.original_payload(run, &spec)?;
@@ -247,7 +248,7 @@ fn skipped_successors(view: &View, run: &Run) -> ServiceResult<String> {
     Ok(text)
 }
 
-/// Who goes before a run that waits for others of its key.
+/// Describes what blocks a run that waits for a concurrency permit.
 fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
     let flow = run.flow.as_deref();
     let Some((flow, concurrency)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
@@ -275,7 +276,7 @@ fn describe_concurrency_wait(view: &View, run: &Run) -> ServiceResult<String> {
     ))
 }
 
-/// The run whose turn it is, if there is room for this one and not for that.
+/// Returns the run at the head of the wait queue, if it is another run and its own limit is reached.
 fn blocking_head(view: &View, run: &Run, (namespace, key): (&str, &str), active: u64) -> ServiceResult<Option<RunId>> {
     let first = view.wait_queue_heads(namespace, key)?;
     let Some(next) = next_admitted(&first).filter(|next| next.id != run.id) else { return Ok(None) };
@@ -283,12 +284,12 @@ fn blocking_head(view: &View, run: &Run, (namespace, key): (&str, &str), active:
     Ok((u64::from(concurrency_limit(view, next, own)?) <= active).then_some(next.id))
 }
 
-/// Whose turn it is of the first of each priority.
+/// Picks the next run to be admitted from the first run of each priority.
 fn next_admitted(first: &[Run]) -> Option<&Run> {
     first.iter().reduce(|next, other| if is_ahead_of(other, next) { other } else { next })
 }
 
-/// Whether a run in line has its turn before another one there.
+/// Returns whether `run` is ahead of `other` in their wait queue.
 fn is_ahead_of(run: &Run, other: &Run) -> bool {
     let position = |run: &Run| match run.flow.as_deref() {
         Some(RunPolicyState { flow, gate: Admission::InLine { since } | Admission::Both { since, .. }, .. }) => {
@@ -305,7 +306,7 @@ fn is_ahead_of(run: &Run, other: &Run) -> bool {
     effective_wait_start(priority, since) < effective_wait_start(other_priority, other_since)
 }
 
-/// Names the nodes that cannot do a run, if there are any, and says what the others are waited for.
+/// Lists the nodes that cannot execute a run, if there are any, and says why no other node has claimed it.
 fn describe_unrunnable(
     view: &View,
     queue: (&str, &str),
@@ -324,7 +325,8 @@ fn describe_unrunnable(
     Ok(Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", "))))
 }
 
-/// Who waits for a time under the same rate, and when the next one comes. Whose it is shows only then.
+/// Describes a run that waits for a rate limit. Gives a time only if it waits alone, because slots are not assigned
+/// ahead.
 fn describe_rate_wait(view: &View, run: &Run) -> ServiceResult<(Why, String, Option<Timestamp>)> {
     let flow = run.flow.as_deref();
     let Some((flow, rate_limit)) = flow.and_then(|flow| Some((flow, flow.flow.rate.as_ref()?))) else {
@@ -347,7 +349,8 @@ fn concurrency_limit(view: &View, run: &Run, own: &Concurrency) -> ServiceResult
     current_limit(view, run, own.limit, |spec| spec.concurrency.map(|limit| (limit.key, limit.limit)))
 }
 
-/// A limit as the run's task says it by now, unless that speaks of other keys.
+/// Returns the limit from the task's current version. Returns the run's `own` limit if the task is unchanged or now
+/// uses a different key.
 fn current_limit<T>(view: &View, run: &Run, own: T, extract: fn(TaskSpec) -> Option<(String, T)>) -> ServiceResult<T> {
     let Some((task, fired_under)) = view.updated_task_of(run)? else { return Ok(own) };
     let limit_at =
@@ -357,7 +360,8 @@ fn current_limit<T>(view: &View, run: &Run, own: T, extract: fn(TaskSpec) -> Opt
     Ok(now.map_or(own, |(_, limit)| limit))
 }
 
-/// Names some of the live runs that are so, of which there are no more than `most`.
+/// Lists a few live runs that match `predicate`. `max` is an upper bound on the matches, which lets the scan stop
+/// early.
 fn list_matching_runs(view: &View, max: u64, predicate: impl Fn(&Run) -> bool) -> ServiceResult<String> {
     let (mut found, mut after, mut scanned) = (Vec::new(), None, 0);
     while scanned < MAX_SCANNED {
@@ -372,13 +376,13 @@ fn list_matching_runs(view: &View, max: u64, predicate: impl Fn(&Run) -> bool) -
     Ok(if found.is_empty() { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
 }
 
-/// Names some of these runs, in brackets.
+/// Formats up to [`MAX_LISTED`] run ids in parentheses.
 fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
     let ids: Vec<String> = runs.into_iter().take(MAX_LISTED).map(|run| run.to_string()).collect();
     if ids.is_empty() { String::new() } else { format!(" ({})", ids.join(", ")) }
 }
 
-/// Why no worker of the queue with these labels takes a run. Nothing, if one may.
+/// Explains why no worker with these labels claims from the queue. Returns `None` if one can.
 fn describe_no_workers(
     view: &View,
     (namespace, queue): (&str, &str),

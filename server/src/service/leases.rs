@@ -1,4 +1,4 @@
-//! Beats and completions: what workers say of the runs that they have.
+//! Handles workers' heartbeats and completions. Answers from local state where possible, to keep them out of the log.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -19,19 +19,19 @@ use super::workers::{check_count, check_worker};
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 use crate::auth::check_runs;
 
-/// The longest time that a worker may ask for until the next attempt: that of a task's own policy.
+/// The longest retry delay that a worker may request. A task's retry policy has the same limit.
 const MAX_RETRY_DELAY: Millis = Millis::from_days(7);
-/// What a worker says of its progress is written if it has come so far since, in thousandths: a run costs no more than a
-/// hundred entries for that, however often it beats.
+/// The smallest change of progress, in thousandths, that is written to the log. Steady progress thus costs a run at
+/// most a hundred entries, however often it sends heartbeats.
 const PROGRESS_STEP: u32 = 10;
-/// Leases remembered, so that not every beat is written.
+/// Maximum renewals cached.
 const MAX_RENEWALS: usize = 100_000;
-/// When the leases of workers that beat here were last renewed.
+/// The latest lease renewals made through this node, cached so that not every heartbeat is written to the log.
 pub struct Renewals(Mutex<LruCache<RunId, Renewal>>);
 
 impl Default for Renewals {
     fn default() -> Self {
-        // It grows as it is filled.
+        // Unbounded so that it allocates on demand. `record` enforces the limit.
         Self(Mutex::new(LruCache::unbounded()))
     }
 }
@@ -39,13 +39,13 @@ impl Default for Renewals {
 #[derive(Clone, Copy)]
 struct Renewal {
     token: Token,
-    /// Before it was asked for.
+    /// Taken before the renewal was proposed.
     at: Instant,
     duration: Millis,
 }
 
 impl Renewals {
-    /// How long a lease lasts that was renewed not long ago.
+    /// Returns the time left on a lease, if less than a third of it has passed since its renewal.
     fn remaining(&self, run: &BeatRun, now: Instant) -> Option<Millis> {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let renewal = cache.get(&run.run).filter(|renewal| renewal.token == run.token)?;
@@ -63,9 +63,9 @@ impl Renewals {
 }
 
 impl Service {
-    /// Renews a worker's leases, and tells it which of its runs it has no longer.
+    /// Renews a worker's leases, and reports which of its runs it no longer holds.
     pub async fn heartbeat(&self, by: &Principal, namespace: String, request: BeatRequest) -> ServiceResult<Beaten> {
-        // Nodes beat for what they do themselves.
+        // Nodes send heartbeats under reserved worker names.
         if !by.is_cluster() || parse_node_worker(&request.worker).is_none() {
             check_worker(&request.worker)?;
         }
@@ -77,7 +77,7 @@ impl Service {
                 responses.push(Some(BeatenRun::refused(run.run, error.0.code, error.detail())));
                 continue;
             }
-            // What is too large does not cost the worker its run, nor others.
+            // An oversized value is dropped. It must not cost the worker this lease, or any other.
             if run.progress.take_if(|progress| *progress > Ratio::ONE).is_some() {
                 let error = ServiceError::field(Code::LimitExceeded, "progress", "it is more than 1");
                 invalid.push((index, error));
@@ -93,9 +93,9 @@ impl Service {
             let BeatRun { run, token, .. } = &request.runs[*index];
             self.attempt_status((&namespace, &request.worker), *run, *token)
         };
-        // Where no run is named, none is there to say that the namespace is not.
+        // With no runs in the request, nothing else would reveal a missing namespace.
         let lacks_namespace = request.runs.is_empty() && check_namespace(&self.view(), &namespace).is_err();
-        // Of what is not the worker's nothing is written: anybody can name thousands of runs.
+        // Write nothing for runs that the worker does not hold: a request can name thousands.
         if lacks_namespace
             || unanswered
                 .iter()
@@ -104,7 +104,7 @@ impl Service {
                 .iter()
                 .any(|status| *status != AttemptStatus::MaybeHeld)
         {
-            // This node may have yet to hear of it.
+            // This node may be behind.
             self.barrier(Consistency::Linearizable).await?;
             check_namespace(&self.view(), &namespace)?;
             for index in &unanswered {
@@ -145,7 +145,7 @@ impl Service {
         Ok(Beaten { runs: responses.into_iter().flatten().collect() })
     }
 
-    /// Why a caller has nothing to say of a run, if it is so.
+    /// Returns the error for a run whose queue the caller may not work on.
     fn forbidden(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<Option<ServiceError>> {
         match check_runs(&self.view(), by.rights(), namespace, std::iter::once(run)) {
             Ok(()) => Ok(None),
@@ -154,7 +154,8 @@ impl Service {
         }
     }
 
-    /// The answer to a beat that need not be written: the lease has been renewed not long ago, and has not ended since.
+    /// Answers a heartbeat without a write, if the lease was renewed recently, is still held, and has no new checkpoint
+    /// or progress.
     fn cached_heartbeat(
         &self,
         (namespace, worker): (&str, &str),
@@ -165,7 +166,7 @@ impl Service {
             return Ok(None);
         };
         let is_cancelled = |row: &Run| row.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
-        // What others have is the log's to tell: anyone who knows a token may only have guessed it.
+        // Knowing the token does not prove that this worker holds the lease: tokens can be guessed.
         let is_own = |row: &Run| row.lease().is_some_and(|lease| lease.worker == worker);
         let row = self.view().run(run.run)?.filter(|row| row.token == run.token && is_own(row));
         let in_namespace = |row: &Run| row.work.as_ref().is_some_and(|work| work.route.namespace == namespace);
@@ -173,7 +174,7 @@ impl Service {
         Ok(row.map(|_| heartbeat_item(run.run, HeartbeatReply::Leased(duration))))
     }
 
-    /// What this node knows of an attempt that a worker speaks of.
+    /// Classifies, from local state, the attempt that a heartbeat names.
     fn attempt_status(
         &self,
         (namespace, worker): (&str, &str),
@@ -192,7 +193,8 @@ impl Service {
         })
     }
 
-    /// Takes in how runs ended. Each is answered for itself, and those that could not be read have their answer.
+    /// Records the outcomes of runs, with a response for each. An item that failed to parse arrives as `Err`, holding
+    /// its response.
     pub async fn complete(
         &self,
         by: &Principal,
@@ -243,8 +245,8 @@ impl Service {
         })
     }
 
-    /// The answers to completions that need not be written, as with beats: of attempts that are over, or never were the worker's. It may
-    /// say again what it has said before.
+    /// Answers the completions that need no write: those of attempts that have ended, or that the worker never held. A
+    /// worker may repeat a completion.
     async fn local_completion_replies(
         &self,
         holder: (&str, &str),
@@ -259,14 +261,15 @@ impl Service {
         if !lacks_namespace && replies.iter().all(Option::is_none) {
             return Ok(replies);
         }
-        // This node may have yet to hear of the attempt.
+        // This node may not have applied the attempt yet.
         self.barrier(Consistency::Linearizable).await?;
         check_namespace(&self.view(), holder.0)?;
         look_up()
     }
 }
 
-/// The answer to a completion. Nothing, where the log has to say it: the worker may have the run, or a node has it.
+/// Answers a completion from local state. Returns `None` if the log must decide: the worker may hold the run, or a node
+/// executes it.
 fn local_completion_reply(
     view: &View,
     (namespace, worker): (&str, &str),
@@ -281,24 +284,25 @@ fn local_completion_reply(
     }
 }
 
-/// Whether another worker has the attempt. Everybody can read its token. Where callers are known, the log looks at this again.
+/// Returns whether another worker holds the attempt, whose token anyone can read. With authentication on, the log
+/// checks this again.
 fn is_held_by_other(run: &Run, token: Token, worker: &str) -> bool {
     let current_lease = run.lease().filter(|_| run.token == token);
     current_lease.is_some_and(|lease| lease.worker != worker)
 }
 
-/// See [`Service::known`].
+/// What local state says about the attempt that a heartbeat names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AttemptStatus {
-    /// It was never a worker's here, as far as anybody remembers.
+    /// The attempt is unknown in this namespace, or another worker holds it.
     NotHeld,
-    /// The last one of a run that has ended so.
+    /// It was the last attempt of a run that ended in this state.
     Ended(RunState),
-    /// The log has to say whose it is.
+    /// The log must decide who holds the attempt.
     MaybeHeld,
 }
 
-/// Whether the log has yet to hear how far a run is.
+/// Returns whether the reported progress differs enough from the stored one to be written.
 fn has_new_progress(run: &BeatRun, row: &Run) -> bool {
     let stored = row.lease().and_then(|lease| lease.progress).map(u32::from);
     let is_significant = |reported: u32| stored.is_none_or(|known| reported.abs_diff(known) >= PROGRESS_STEP);
@@ -324,7 +328,7 @@ fn heartbeat_item(run: RunId, reply: HeartbeatReply) -> BeatenRun {
     }
 }
 
-/// The answer to a completion that is refused for what it says, or for who says it.
+/// Builds the response to a completion that is invalid or forbidden.
 pub fn rejected_completion(run: RunId, error: ServiceError) -> CompletedRun {
     CompletedRun::refused(run, error.status().as_u16(), error.0.code, error.detail())
 }
@@ -350,7 +354,7 @@ fn completion_item(run: CompleteRun, level: Level) -> CompleteItem {
             prepared: None,
         },
         WorkResult::Decline if level >= Level::ACCOUNTS => Completion::Declined,
-        // To builds before that level they are the same.
+        // Below that feature level, a decline is written as a release.
         WorkResult::Release | WorkResult::Decline => Completion::Released,
     };
     CompleteItem { run: run.run, token: run.token, result }

@@ -1,4 +1,5 @@
-//! What nodes ask for as workers: runs of commands and handlers, by the same log and the same leases as everybody's.
+//! Claims and completions for the node's own executor, which runs commands and handlers through the same log and leases
+//! as any worker.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,28 +15,28 @@ use super::claims::with_private_queues;
 use super::tasks::unexpected_reply;
 use super::{Principal, Service, ServiceError, ServiceResult};
 
-/// How long this node may be behind what it has claimed.
+/// How long to wait for this node to apply a committed claim.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A run that this node has now, with what it needs to do it.
+/// A run that this node has claimed, with everything needed to execute it.
 pub struct LocalRun {
     pub run: Run,
     pub spec: Arc<TaskSpec>,
     pub task: String,
     pub payload: Option<Json>,
-    /// How long it has it, counted from when it asked. It is longer once a beat has been answered.
+    /// The length of the lease, counted from when the claim was sent. Heartbeats extend it.
     pub lease_duration: Millis,
 }
 
 impl Service {
-    /// Takes runs for this node: the same ones again, if it asks for the same claim. With none there may be a time after which there
-    /// are some.
+    /// Claims runs for this node. Repeating a claim id returns the same runs. If there are none, may also return when
+    /// to try again.
     pub async fn claim_local(&self, mut claim: Claim) -> ServiceResult<(Vec<LocalRun>, Option<Millis>)> {
         claim.queues = with_private_queues(&self.view(), &claim.worker, &claim.queues)?;
         let reply = match self.write(&Principal::cluster(), Command::Claim(Box::new(claim))).await {
             Ok(Reply::Claimed(reply)) => reply,
             Ok(other) => return Err(unexpected_reply(&other, "a claim")),
-            // The leader has found nothing, and written nothing.
+            // The leader found nothing to claim, and appended nothing.
             Err(ServiceError(rejection)) if rejection.code == Code::Conflict => return Ok((Vec::new(), None)),
             Err(error) => return Err(error),
         };
@@ -67,7 +68,7 @@ impl Service {
         Ok((runs, reply.again_in))
     }
 
-    /// Says how runs of this node ended.
+    /// Reports the outcomes of this node's runs.
     pub async fn complete_local(
         &self,
         worker: WorkerName,

@@ -1,4 +1,4 @@
-//! What a command has printed: the node that ran it has that, and tells the others.
+//! Serves the output of commands. Only the node that ran a command has its output; other nodes request it from there.
 
 use campanile_model::api::{LogLine, RunLog};
 use campanile_model::{Code, EXEC_QUEUE, Level, Millis, NodeId, RunId, limits};
@@ -9,12 +9,13 @@ use super::runs::find_run;
 use super::{Consistency, Service, ServiceError, ServiceResult};
 use crate::output::{Chunk, Logs};
 
-/// How long a request waits at most for an attempt that is not running yet.
+/// The longest that a request waits for an attempt that has not started.
 const NOT_STARTED_WAIT: Millis = Millis(200);
 
 impl Service {
-    /// What an attempt of a run has printed from a line on, wherever it ran; by default the latest attempt. If there is
-    /// nothing more yet, waits for it. A command that has printed nothing, or has not started, has no lines.
+    /// Returns an attempt's output from line `from` on, fetching it from the node that ran it. The default is the
+    /// latest attempt. Waits up to `wait` if there is no new output. A command that has printed nothing, or has not
+    /// started, has no lines.
     pub async fn run_log(
         &self,
         namespace: &str,
@@ -75,7 +76,7 @@ impl Service {
     }
 }
 
-/// What an attempt has printed on this node from a line on. Waits as [`Logs::read`] does.
+/// Reads an attempt's output on this node, from line `from` on. Waits as [`Logs::read`] does.
 pub async fn read_local_output(
     node: NodeId,
     logs: &Logs,
@@ -85,12 +86,12 @@ pub async fn read_local_output(
     wait: Millis,
 ) -> Option<RunLog> {
     let log = logs.read(run, attempt, from, wait.to_std()).await?;
-    // From the beginning, for the sake of the characters that begin in what was read before.
+    // Decode from the start, because a character may begin in an earlier piece.
     let items = decode_lines(log.chunks_from(0)).filter(|line| line.number >= from).collect();
     Some(RunLog { node, attempt: log.attempt, ended: log.ended, items, next: log.next() })
 }
 
-/// As text. A character that was cut in two is in the line that has its end.
+/// Decodes pieces as UTF-8. A character that is split across pieces goes into the line where it ends.
 fn decode_lines<'a>(pieces: impl Iterator<Item = &'a Chunk>) -> impl Iterator<Item = LogLine> {
     let mut cut = [Vec::new(), Vec::new()];
     pieces.map(move |piece| {

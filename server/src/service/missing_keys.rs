@@ -1,5 +1,5 @@
-//! Looks whether this node has every key that secrets are sealed with: each node reads a file of its own, and one may lack what the
-//! others seal with. Nothing is opened here, nor sealed anew.
+//! Checks that this node has every key that stored secrets are sealed with. Each node reads its own key file, so it may
+//! lack a key that others use. This module never opens or reseals a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,19 +9,19 @@ use campanile_store::{StoreError, StoreResult};
 
 use super::{Consistency, Service};
 
-/// Between two looks at whether this node has other keys.
+/// How often to check whether this node's keys have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two looks through all secrets: another node may have sealed some with a new key.
+/// Time between scans of all secrets. Another node may have sealed some with a new key.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// The same while a key is missing: those secrets may have been set anew.
+/// Time between scans while a key is missing. The affected secrets may have been replaced.
 const SCAN_INTERVAL_WHILE_MISSING: Duration = Duration::from_secs(600);
-/// Definitions looked through in one step, and the time after it: each may have a quarter of a megabyte, there may be
-/// millions, and there is no hurry.
+/// Definitions scanned in one step, and the pause after it. There may be millions, of up to 256 KiB each, and the scan
+/// is not urgent.
 const SCAN_BATCH: usize = 100;
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 impl Service {
-    /// Tells the vault which keys are missing. Never ends.
+    /// Periodically reports the missing keys to the vault. Never returns.
     pub async fn run_missing_key_scan(self) -> Result<(), StoreError> {
         let mut last_scan = None::<(Instant, u64)>;
         loop {
@@ -45,7 +45,7 @@ impl Service {
         }
     }
 
-    /// Read where lists are, and not where consensus is: there may be many namespaces, too.
+    /// Scans all secrets for missing keys. Even the namespaces are read on the scan threads, because there may be many.
     async fn find_missing_keys(&self) -> StoreResult<BTreeSet<String>> {
         let (mut missing, mut after) = (BTreeSet::new(), None);
         loop {

@@ -1,8 +1,8 @@
-//! What can be asked of a node, no matter who asks: the use cases that its faces share.
+//! The operations of a node, shared by all transports.
 //!
-//! A use case proposes or reads, and answers with what the log or the state said. It does not know which face it was
-//! called by, holds nothing of its own, and decides nothing that the log decides. Who acts is told to every one that
-//! changes something.
+//! An operation proposes a command or reads the state, and returns the result. It never knows which transport called
+//! it, keeps no durable state, and never decides what the log decides. Every operation that changes something takes the
+//! calling [`Principal`].
 
 mod advice;
 mod auth;
@@ -60,7 +60,8 @@ pub use runs::run_view;
 use scan_limiter::{Permit, ScanLimiter};
 pub(crate) use workers::{check_count, deregistration_commands};
 
-/// A new cluster gets to the newest level when all its nodes have been heard: the caller is not to come again.
+/// How long a write waits for a feature level, and how often it polls. A new cluster reaches the newest level once all
+/// its nodes have reported, and callers should not have to retry meanwhile.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -73,7 +74,7 @@ pub enum Consistency {
     Stale,
 }
 
-/// What the use cases work with. Clones are the same.
+/// The entry point for all operations. Clones share state.
 #[derive(Clone)]
 pub struct Service(Arc<Inner>);
 
@@ -84,25 +85,25 @@ pub struct Inner {
     pub replica: Replica,
     pub auth: Auth,
     pub vault: Vault,
-    /// What definitions name.
+    /// Resolves the secrets that definitions refer to.
     pub secrets: Secrets,
-    /// The key with which this node found all secrets sealed when it last led, and the term of that.
+    /// The key that sealed all secrets when this node last checked as leader, and the term of that check.
     rotated_to: Mutex<Option<(String, u64)>>,
     pub clock: Clock,
     pub plans: Arc<PlanCache>,
-    /// Set while the disk has less free than it must: see [`adds_data`].
+    /// Set while free disk space is below the minimum. See [`adds_data`].
     pub disk_full: Arc<AtomicBool>,
-    /// The highest level for which it has waited once.
+    /// The highest feature level that [`Service::wait_for_level_once`] has waited for.
     awaited_level: AtomicU16,
     scan_limiter: ScanLimiter,
-    /// Where they read.
+    /// The low-priority threads that run scans.
     scan_threads: Threads,
-    /// Held by the one who reads all there is.
+    /// Held while computing a digest, which reads the whole state.
     digest_lock: tokio::sync::Mutex<()>,
     /// Workers that wait for runs.
     pub waiters: Waiters,
     pub events: RunEvents,
-    /// What the commands of this node print.
+    /// The output of this node's commands.
     pub logs: Logs,
     deliveries: DispatcherHandle,
     renewals: Renewals,
@@ -154,7 +155,7 @@ impl Service {
         }))
     }
 
-    /// Commits one command and gives the log's reply to it, unless that is a refusal.
+    /// Commits one command and returns its reply. A rejection becomes an error.
     async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         match self.write_all(by, vec![command]).await?.pop() {
             Some(Reply::Rejected(rejection)) => Err(rejection.into()),
@@ -163,7 +164,7 @@ impl Service {
         }
     }
 
-    /// Commits commands in one entry and gives the log's reply to each.
+    /// Commits commands in one entry and returns the reply to each.
     async fn write_all(&self, by: &Principal, commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         if self.disk_full.load(Ordering::Relaxed) && commands.iter().any(adds_data) {
             let message = format!(
@@ -173,7 +174,7 @@ impl Service {
             return Err(ServiceError::new(Code::DiskFull, message));
         }
         if self.replica.is_removed() {
-            // It may hear of no leader any more, and would have everybody wait for one.
+            // A removed node may never hear from a leader again, so fail now instead of waiting for one.
             return Err(ServiceError::new(Code::NoLeader, ReadError::Removed.to_string()));
         }
         if let Some(level) = commands.iter().map(Command::since).max().filter(|level| *level > Level::FIRST) {
@@ -183,8 +184,8 @@ impl Service {
         self.propose(Lane::Api, by, commands).await
     }
 
-    /// Commits what a worker says of its runs: in the lane of outcomes, like what nodes say of theirs, so that no flood of
-    /// writes costs it its leases.
+    /// Commits a worker's heartbeat or completion. Uses the outcome lane, so that a burst of API writes cannot cost the
+    /// worker its leases.
     async fn report(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
         tracing::debug!(%by, "a worker reports");
         match self.propose(Lane::Outcome, by, vec![command]).await?.pop() {
@@ -194,7 +195,7 @@ impl Service {
         }
     }
 
-    /// Proposes commands, with the principal behind them where that is asked.
+    /// Seals the commands' secrets and proposes them, with the actor attached if authentication is on.
     async fn propose(&self, lane: Lane, by: &Principal, mut commands: Vec<Command>) -> ServiceResult<Vec<Reply>> {
         if commands.iter_mut().any(|command| self.vault.seals(command)) {
             self.wait_for_level_once(Level::ROOM).await;
@@ -208,7 +209,7 @@ impl Service {
         Ok(rejected.merge(self.propose_authenticated(lane, by, commands).await?))
     }
 
-    /// The same where callers are known: each command says who is behind it.
+    /// Proposes commands with the actor attached, so that the leader can authorize them.
     async fn propose_authenticated(
         &self,
         lane: Lane,
@@ -220,7 +221,8 @@ impl Service {
         if self.replica.levels().current() >= Level::ACCESS {
             return Ok(self.replica.propose(lane, commands.into_iter().map(attach_actor).collect()).await?);
         }
-        // Below that level no leader looks at who asks: what a task takes beside the right to write it is for this node to say.
+        // Below that level the leader does not authorize, so this node checks the extra permissions that a command
+        // needs.
         let rejected = RejectedItems::extract(&mut commands, |command| {
             let namespace = command.audit_action().and_then(|action| action.namespace);
             let mut extra_rights = command.extra_rights().into_iter();
@@ -230,7 +232,8 @@ impl Service {
             Err(ProposeError::Rejected(rejection)) if commands.len() == 1 => vec![Reply::Rejected(rejection)],
             replies => replies?,
         };
-        // The leader may have learnt just now to ask who it is. Of what it refused for that, nothing was appended.
+        // The leader may have just reached the level that requires an actor. The commands that it rejected for that
+        // were not appended, so propose them again.
         let lacks_actor =
             |reply: &Reply| matches!(reply, Reply::Rejected(rejection) if rejection.code == Code::LevelTooLow);
         let to_retry: Vec<usize> = (0..replies.len()).filter(|index| lacks_actor(&replies[*index])).collect();
@@ -238,7 +241,7 @@ impl Service {
             self.wait_for_level(Level::ACCESS).await;
             let authenticated = to_retry.iter().map(|index| attach_actor(commands[*index].clone())).collect();
             let retried = match self.replica.propose(lane, authenticated).await {
-                // The others have been answered.
+                // The other commands already have their replies.
                 Err(ProposeError::Rejected(rejection)) => vec![Reply::Rejected(rejection); to_retry.len()],
                 retried => retried?,
             };
@@ -249,13 +252,13 @@ impl Service {
         Ok(rejected.merge(replies))
     }
 
-    /// Whether a trace can be kept. Where it cannot, the request is no worse for that.
+    /// Returns whether the feature level can store trace context. If not, requests succeed without it.
     pub fn supports_traces(&self) -> bool {
         self.replica.levels().current() >= Level::FLOW
     }
 
-    /// A new cluster learns within its first second to write down who acts, and to seal whatever is secret. One of several builds may
-    /// not for days: each of its nodes waits for that once.
+    /// Waits for a feature level, but only the first time. A new cluster reaches the levels for auditing and sealing
+    /// within a second; a cluster of mixed builds may not for days.
     async fn wait_for_level_once(&self, level: Level) {
         if self.replica.levels().current() < level && self.awaited_level.load(Ordering::Relaxed) < level.0 {
             self.wait_for_level(level).await;
@@ -263,7 +266,7 @@ impl Service {
         }
     }
 
-    /// Waits for a feature level that may be about to be reached.
+    /// Waits up to [`LEVEL_TIMEOUT`] for the cluster to reach a feature level.
     async fn wait_for_level(&self, level: Level) {
         let deadline = self.clock.instant() + LEVEL_TIMEOUT;
         while self.replica.levels().current() < level && self.clock.instant() < deadline {
@@ -271,7 +274,7 @@ impl Service {
         }
     }
 
-    /// After this, [`Service::view`] shows every write acknowledged before, unless staleness is asked for.
+    /// Waits until [`Service::view`] shows every write acknowledged before this call. Does nothing for a stale read.
     pub async fn barrier(&self, consistency: Consistency) -> ServiceResult<()> {
         match consistency {
             Consistency::Stale => Ok(()),
@@ -279,8 +282,8 @@ impl Service {
         }
     }
 
-    /// Reads the state on threads that others go before, those that serve requests and consensus: a long scan holds up nobody
-    /// but its caller. The namespaces take turns.
+    /// Runs a scan on the low-priority threads, so that it delays neither requests nor consensus. Namespaces take
+    /// turns.
     async fn read<T: Send + 'static>(
         &self,
         namespace: &str,
@@ -294,8 +297,8 @@ impl Service {
             .map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?
     }
 
-    /// The same for the node itself, which waits until it has a turn. What cannot be read is told, and not taken for others that
-    /// read just now.
+    /// Like [`Self::read`], for the node's background work. Waits for a permit indefinitely, so an error is never mere
+    /// overload.
     async fn read_in_background<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View) -> StoreResult<T> + Send + 'static,
@@ -322,12 +325,12 @@ impl Service {
         self.scan_threads.run(work).await
     }
 
-    /// Refuses a namespace that is not there.
+    /// Fails if the namespace does not exist.
     pub async fn check_namespace(&self, name: &str) -> ServiceResult<()> {
         if check_namespace(&self.view(), name).is_ok() {
             return Ok(());
         }
-        // This node may have yet to hear of it.
+        // This node may be behind.
         self.barrier(Consistency::Linearizable).await?;
         check_namespace(&self.view(), name)
     }
@@ -336,14 +339,14 @@ impl Service {
         self.replica.store().view()
     }
 
-    /// Refuses what lies in a partition that this cluster does not have.
+    /// Fails if the task belongs to a partition that this cluster does not have.
     fn check_partition(&self, task: &TaskName, idempotency: Option<&Idempotency>) -> ServiceResult<()> {
         let partition = partition_of(task, idempotency, seam::rng().next_u64(), PARTITIONS);
         if partition == self.replica.partition() { Ok(()) } else { Err(task_not_found(&task.name)) }
     }
 }
 
-/// Whether a command brings new data or new work. Only these are refused while the disk is nearly full: the others free
+/// Returns whether a command adds data or work. Only these are rejected while the disk is nearly full: the others free
 /// space, stop growth, remove access or change a few small rows.
 fn adds_data(command: &Command) -> bool {
     match command {
@@ -359,7 +362,7 @@ fn adds_data(command: &Command) -> bool {
     }
 }
 
-/// Refuses a command that names something by a token.
+/// Rejects a command that has a token in place of a name.
 fn check_names(command: &Command) -> Result<(), Rejection> {
     let Some(action) = command.audit_action() else { return Ok(()) };
     check_no_token(action.namespace.unwrap_or_default())?;
@@ -370,7 +373,7 @@ fn task_not_found(name: &str) -> ServiceError {
     ServiceError::new(Code::TaskNotFound, format!("there is no task {name:?}"))
 }
 
-/// Refuses a namespace that is not there, as far as this view goes.
+/// Fails if the namespace does not exist in this view.
 fn check_namespace(view: &View, name: &str) -> ServiceResult<()> {
     if name == DEFAULT_NAMESPACE || view.namespace(name)?.is_some() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Namespaces: each with tasks, names and idempotency keys of its own.
+//! Operations on namespaces. Each has its own tasks, names and idempotency keys.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use super::tasks::unexpected_reply;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult};
 use crate::delivery::{Proxies, parse_network};
 
-/// Tasks, runs or keys removed by one entry.
+/// Tasks, runs or keys removed in one step of a deletion.
 const DELETE_BATCH: usize = 100;
-/// Of these, so many at one time, and the pause after one for which there was no room.
+/// Concurrent writes of a deletion, and the pause after the cluster reports overload.
 const DELETE_CONCURRENCY: usize = 16;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
-/// Between two looks for namespaces that somebody began to delete.
+/// How often the leader checks for unfinished deletions.
 const DELETION_POLL_INTERVAL: Millis = Millis::from_secs(10);
 
 impl Service {
-    /// Those that the caller may read.
+    /// Lists the namespaces that the caller may read.
     pub async fn list_namespaces(&self, by: &Principal, consistency: Consistency) -> ServiceResult<Namespaces> {
         self.barrier(consistency).await?;
         let namespaces = self.view().namespaces()?.into_iter().filter(|(name, _)| by.may_read(name));
@@ -40,7 +40,7 @@ impl Service {
         }
     }
 
-    /// Whether it was not there before.
+    /// Creates or updates a namespace. Also returns whether it is new.
     pub async fn create_namespace(
         &self,
         by: &Principal,
@@ -60,22 +60,23 @@ impl Service {
         Ok((view, change == NamespaceChange::Created))
     }
 
-    /// Deletes a namespace. With `force`, its tasks and runs are deleted and cancelled first, a few at a time: it takes no
-    /// new ones from then on. If this breaks off, [`Self::finish_deletions`] goes on with it.
+    /// Deletes a namespace. With `force`, it stops accepting tasks, and its tasks and runs are first deleted and
+    /// cancelled in batches. If this is interrupted, [`Self::finish_deletions`] resumes it.
     pub async fn delete_namespace(&self, by: &Principal, name: &str, force: bool) -> ServiceResult<()> {
         let delete = Command::DeleteNamespace { namespace: name.to_owned(), force, max_keys: DELETE_BATCH as u32 };
         match self.change_namespace(by, delete).await? {
             NamespaceChange::Deleted => Ok(()),
-            // That was his to say. The rest is the cluster's, and takes no rights in the namespace.
+            // The caller was authorized to start the deletion. The cluster does the rest, which needs no permissions in
+            // the namespace.
             _ => self.finish_deletion(name).await.map_err(deletion_in_progress),
         }
     }
 
-    /// Goes on until the namespace is gone. One that is created under its name meanwhile is left alone.
+    /// Continues a deletion until the namespace is gone. Leaves a new namespace of the same name alone.
     async fn finish_deletion(&self, name: &str) -> ServiceResult<()> {
         loop {
             match self.empty_namespace(name).await {
-                // It is not the only one who writes.
+                // Back off for other writers.
                 Err(ServiceError(rejection)) if rejection.code == Code::Overloaded => {
                     self.clock.sleep(OVERLOAD_BACKOFF).await
                 }
@@ -88,7 +89,8 @@ impl Service {
         }
     }
 
-    /// On the leader, finishes what was begun: the caller that deletes a namespace may be gone before it is. Never ends.
+    /// On the leader, finishes interrupted deletions: the caller may disconnect before the namespace is gone. Never
+    /// returns.
     pub async fn finish_deletions(self) -> Result<(), StoreError> {
         let mut leadership = self.replica.leadership();
         loop {
@@ -104,7 +106,8 @@ impl Service {
         }
     }
 
-    /// Deletes some of its tasks, with their runs, and cancels the runs of tasks that were deleted before.
+    /// Deletes one batch of the namespace's tasks with their runs. When no task remains, cancels the runs of tasks
+    /// deleted earlier.
     async fn empty_namespace(&self, name: &str) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         let cluster = &Principal::cluster();
@@ -117,7 +120,7 @@ impl Service {
         let mut commands: Vec<Command> = tasks
             .iter()
             .map(|task| {
-                // By its id: the name may stand for another task by then.
+                // Delete by id: the name may refer to another task by then.
                 let task = TaskName { namespace: namespace.clone(), name: task.id.to_string() };
                 Command::DeleteTask(DeleteTask { task, if_version: None, cancel_runs: true })
             })
@@ -127,8 +130,8 @@ impl Service {
             let cancel = |run| Command::CancelRun { namespace: namespace.clone(), run };
             commands = runs.into_iter().map(cancel).collect();
         }
-        // Each by itself: all together may be more than one entry has room for. What is gone by now, or changes meanwhile, is
-        // looked at again.
+        // Propose each command separately: together they may exceed the size of an entry. The next pass handles
+        // whatever changes meanwhile.
         let writes = stream::iter(commands).map(|command| async move {
             if let Command::DeleteTask(delete) = &command {
                 self.cancel_runs_in_batches(cluster, delete).await?;
@@ -138,7 +141,7 @@ impl Service {
         writes.buffer_unordered(DELETE_CONCURRENCY).try_for_each(|_| future::ready(Ok(()))).await
     }
 
-    /// Live runs of the namespace, some of them.
+    /// Returns up to [`DELETE_BATCH`] live runs of the namespace.
     async fn remaining_runs(&self, name: String) -> ServiceResult<Vec<RunId>> {
         let namespace = name.clone();
         let runs = self.read(&namespace, move |view| {
@@ -168,7 +171,7 @@ impl Service {
     }
 }
 
-/// What could not be done now is done later, without being asked for again.
+/// Turns a retryable error into `outcome_unknown`, because the leader finishes the deletion without another request.
 fn deletion_in_progress(error: ServiceError) -> ServiceError {
     if !error.0.code.is_retryable() {
         return error;
@@ -190,7 +193,7 @@ fn namespace_view(name: String, row: &Namespace) -> NamespaceView {
     }
 }
 
-/// Networks that can be read, and not too many of them.
+/// Validates a namespace's network rules and proxy.
 fn check_networks(rules: &NetworkRules) -> ServiceResult<()> {
     for (field, nets) in [("networks.allow", &rules.allow), ("networks.deny", &rules.deny)] {
         if nets.len() > limits::NETWORKS {
@@ -206,7 +209,8 @@ fn check_networks(rules: &NetworkRules) -> ServiceResult<()> {
     proxy.map_err(|why| ServiceError::field(Code::InvalidField, "networks.proxy", why))
 }
 
-/// A proxy's URL. Everybody who may see the namespace sees it, and so does anyone who has a node's disk: a password in it is a secret's name.
+/// Validates a proxy URL. A password must be a secret placeholder, because anyone who can read the namespace or a
+/// node's disk sees the URL.
 fn check_proxy(url: &str) -> Result<(), String> {
     let user = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
     let password = user.and_then(|(user, _)| user.split_once(':')).map(|(_, password)| password);
@@ -220,7 +224,7 @@ fn check_proxy(url: &str) -> Result<(), String> {
     Proxies::all(&url.replacen(password, "secret", 1)).map(drop)
 }
 
-/// A namespace's name fits a path, a header and a log line.
+/// Validates a namespace name. It must be safe in a path, a header and a log line.
 fn check_name(name: &str) -> ServiceResult<()> {
     if name.len() > limits::NAMESPACE_BYTES {
         let message = format!("the name has {} bytes, the limit is {}", name.len(), limits::NAMESPACE_BYTES);

@@ -1,15 +1,15 @@
-//! Which partition has what. Today there is one, which has it all; ids and names say so all the same, so that a client that has
-//! one of them knows whom to ask.
+//! Maps a task to its partition. A cluster has only one, but ids and names already determine a partition, so that a
+//! client can route by them.
 
 use campanile_model::{Idempotency, Partition, TaskId, TaskName};
 
 use crate::prepare::spread_of;
 
-/// Partitions of a cluster: fixed when it is formed.
+/// The number of partitions, fixed when the cluster is formed.
 pub const PARTITIONS: u8 = 1;
 
-/// Where a task lies, for its whole life. An id says so itself. A new task without a name lies where its idempotency key
-/// says, so that a repeated request finds it, or anywhere (`draw`).
+/// Returns the partition of a task, which never changes. An id contains it, and a name is hashed. A new unnamed task is
+/// placed by its idempotency key, so that a repeated request finds it, or else by `random`.
 pub fn partition_of(task: &TaskName, idempotency: Option<&Idempotency>, random: u64, partitions: u8) -> Partition {
     if let Ok(id) = task.name.parse::<TaskId>() {
         return id.place().partition();

@@ -1,8 +1,10 @@
-//! Workers that take runs and are not heard of them again. Until those go back, nobody does them: so a worker that was
-//! not heard of what it was given last gets a run at a time, after others, until it is. Who ends runs, or gives them
-//! back, need not beat for them.
+//! Puts workers on probation that claim runs and never acknowledge them.
 //!
-//! Each node knows what it has given out itself. No run waits for this, and none is refused.
+//! Such runs are stuck until they return to their queue. A worker that did not acknowledge its last claim therefore
+//! gets one run at a time, after other workers, until it acknowledges one. A heartbeat, a completion and a release all
+//! count.
+//!
+//! Each node tracks only the claims that it served. Probation never holds back a run or rejects a claim.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,28 +13,28 @@ use campanile_model::{Run, RunId, Token, WorkerName};
 use campanile_store::{StoreError, View};
 use lru::LruCache;
 
-/// Workers remembered.
+/// Maximum workers tracked.
 const MAX_WORKERS: usize = 10_000;
-/// No run goes back sooner: until then there is nothing to look up.
+/// No unacknowledged run returns to its queue sooner, so there is nothing to look up before then.
 const MIN_REQUEUE_DELAY: Duration = Duration::from_secs(1);
 
-/// By namespace and name.
+/// Keyed by namespace and worker name.
 type Records = LruCache<(String, String), Record>;
 
 pub struct Probation(Mutex<Records>);
 
 impl Default for Probation {
     fn default() -> Self {
-        // It grows as it is filled.
+        // Unbounded so that it allocates on demand. `record_claim` enforces the limit.
         Self(Mutex::new(LruCache::unbounded()))
     }
 }
 
 #[derive(Clone, Copy, Default)]
 struct Record {
-    /// What it was given, and when, and has yet to be heard of.
+    /// The run awaiting acknowledgement, with its fencing token and the time of the claim.
     unacknowledged: Option<(RunId, Token, Instant)>,
-    /// Of the one before it was not heard.
+    /// The worker did not acknowledge the previous run.
     is_on_probation: bool,
 }
 
@@ -41,7 +43,7 @@ impl Probation {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the worker was not heard of what it was given last.
+    /// Returns whether the worker is on probation, after checking whether it has acknowledged its last claim.
     pub fn applies_to(&self, worker: &WorkerName, view: &View, now: Instant) -> Result<bool, StoreError> {
         let key = (worker.namespace.clone(), worker.name.clone());
         let Some(mut record) = self.records().get(&key).copied() else { return Ok(false) };
@@ -55,7 +57,7 @@ impl Probation {
         Ok(record.is_on_probation)
     }
 
-    /// The worker is to be heard of this run, unless there is an earlier one already.
+    /// Records a run that the worker must acknowledge, unless an earlier one is still outstanding.
     pub fn record_claim(&self, worker: &WorkerName, (run, token): (RunId, Token), now: Instant) {
         let key = (worker.namespace.clone(), worker.name.clone());
         let mut records = self.records();
@@ -66,13 +68,14 @@ impl Probation {
         }
     }
 
-    /// The worker gives back what it has, of which there is no trace later: it was heard.
+    /// Ends probation for a worker that releases runs. A release is an acknowledgement, but leaves no trace in the run.
     pub fn record_release(&self, worker: &WorkerName) {
         self.records().pop(&(worker.namespace.clone(), worker.name.clone()));
     }
 }
 
-/// Whether a worker was heard of an attempt, if that is known yet. One that went back has left no trace.
+/// Returns whether the attempt with this token was acknowledged, or `None` if that is still open. An attempt that was
+/// requeued leaves no trace in the run.
 fn is_acknowledged(run: Option<&Run>, token: Token) -> Option<bool> {
     let Some(run) = run else { return Some(true) };
     if run.token == token {

@@ -1,4 +1,4 @@
-//! Queues: where runs wait for workers, and how many of them may go.
+//! Operations on queues, where runs wait for workers.
 
 use campanile_model::api::{Page, QueueView, RunView};
 use campanile_model::{Code, Command, EXEC_QUEUE, HANDLER_QUEUE, HTTP_QUEUE, QueueSettings, limits};
@@ -27,7 +27,7 @@ impl Service {
         }
     }
 
-    /// What is in a queue and with its workers, the oldest first.
+    /// Lists a queue's waiting and leased runs, oldest first.
     pub async fn list_queued(
         &self,
         (namespace, queue): (String, String),
@@ -42,7 +42,7 @@ impl Service {
         .await
     }
 
-    /// Creates a queue, or gives it these settings.
+    /// Creates a queue, or replaces its settings.
     pub async fn put_queue(
         &self,
         by: &Principal,
@@ -50,7 +50,7 @@ impl Service {
         queue: String,
         settings: QueueSettings,
     ) -> ServiceResult<QueueView> {
-        // What nodes do themselves waits in queues, too: they can be held back like others.
+        // Commands and handlers wait in internal queues, which can be limited and paused like any other.
         let is_internal = queue == EXEC_QUEUE || queue.starts_with(HANDLER_QUEUE) || queue == HTTP_QUEUE;
         check_queue_name("queue", queue.strip_prefix('@').filter(|_| is_internal).unwrap_or(&queue))?;
         if queue == HTTP_QUEUE && settings != (QueueSettings { retention: settings.retention, ..Default::default() }) {

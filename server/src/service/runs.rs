@@ -1,4 +1,4 @@
-//! Runs and the ledger: what fired, what became of it, and what did not fire and why.
+//! Operations on runs and the ledger, which records whether each occurrence fired, and if not, why.
 
 use campanile_model::api::{LedgerLineView, LedgerView, RunView};
 use campanile_model::{
@@ -11,7 +11,7 @@ use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace, find_task};
 
 impl Service {
-    /// A task's runs, newest first.
+    /// Lists a task's runs, newest first.
     pub async fn list_runs(
         &self,
         task: TaskName,
@@ -35,7 +35,7 @@ impl Service {
         run_view(&self.view(), namespace, run)
     }
 
-    /// The runs of a run's parts, in their order, each with what it left: a page after that position.
+    /// Lists one page of a fan-out's child runs, in order, with their outputs.
     pub async fn list_parts(
         &self,
         namespace: String,
@@ -47,7 +47,8 @@ impl Service {
         self.read(&namespace.clone(), move |view| parts_of(view, &find_run(view, &namespace, run)?.0, page)).await
     }
 
-    /// An attempt already sent cannot be recalled; its outcome is refused. A worker may be given time to end the run by itself.
+    /// Cancels a run. `grace` gives its worker time to end it first. An attempt already sent cannot be recalled, but
+    /// its outcome is rejected.
     pub async fn cancel_run(
         &self,
         by: &Principal,
@@ -66,14 +67,14 @@ impl Service {
             Command::StopRun { namespace: owned_namespace, run, within: grace }
         };
         self.write(by, command).await?;
-        // The run is cancelled by now: that it cannot be read is no refusal.
+        // The cancellation is committed, so a failed read must not look like a rejection.
         let outcome_unknown =
             |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be cancelled and cannot be read");
-        // It may have gone since, with its task.
+        // The run may have been deleted with its task meanwhile.
         self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
 
-    /// Changes who goes before a run that has not ended, and whom it goes before.
+    /// Sets the priority of a run that has not ended.
     pub async fn prioritize_run(
         &self,
         by: &Principal,
@@ -89,19 +90,19 @@ impl Service {
         self.changed_run(by, namespace, run).await
     }
 
-    /// Begins the next attempt of a run that waits for it after a failed one.
+    /// Starts the next attempt of a run that is waiting to retry.
     pub async fn retry_now(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         if let Err(error) = self.write(by, Command::RetryNow { namespace: namespace.to_owned(), run }).await {
             let is_active = |state: RunState| !state.is_finished() && state != RunState::Retrying;
             return Err(self.add_explanation(by, namespace, run, error, is_active).await);
         }
-        // It goes on by now: that it cannot be read is no refusal.
+        // The retry is committed, so a failed read must not look like a rejection.
         let outcome_unknown =
             |_| ServiceError::new(Code::OutcomeUnknown, "the run was to be tried again and cannot be read");
         self.changed_run(by, namespace, run).await.map_err(outcome_unknown)
     }
 
-    /// A run that the caller has changed, without what is in it if he may not read that.
+    /// Reads a run after a change. Omits its payload, output and attempts if the caller may not read the namespace.
     async fn changed_run(&self, by: &Principal, namespace: &str, run: RunId) -> ServiceResult<RunView> {
         let view = self.get_run(namespace, run, Consistency::Linearizable).await?;
         if by.may_read(namespace) {
@@ -110,7 +111,7 @@ impl Service {
         Ok(RunView { payload: None, output: None, attempts: Vec::new(), ..view })
     }
 
-    /// A task's ledger, oldest first, and the position after the page.
+    /// Returns a page of a task's ledger, oldest first, and the cursor of the next page.
     pub async fn ledger(
         &self,
         task: TaskName,
@@ -122,10 +123,10 @@ impl Service {
     }
 }
 
-/// A run of this namespace, with what it was given and what it left.
+/// Returns a run of this namespace, with its payload and output.
 pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunView> {
     let (run, task) = find_run(view, namespace, id)?;
-    // The caller needs to see it before he sends another one with a retry.
+    // Include the task's payload, so that the caller can see it before retrying with a different one.
     let payload = if run.own_payload {
         view.run_blob(id, RunBlob::Payload)?
     } else {
@@ -134,12 +135,12 @@ pub fn run_view(view: &View, namespace: &str, id: RunId) -> ServiceResult<RunVie
     Ok(RunView { payload, ..with_output(view, run, task)? })
 }
 
-/// A run of this namespace, and the name of its task.
+/// Returns a run of this namespace, and the name of its task.
 pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, String)> {
     check_namespace(view, namespace)?;
     let missing = || ServiceError::new(Code::RunNotFound, format!("there is no run {id}"));
     let run = view.run(id)?.ok_or_else(missing)?;
-    // What is left of tasks may be older than a namespace that was deleted and made again.
+    // A leftover task may belong to an earlier namespace of the same name.
     let current = view.namespace(namespace)?;
     let is_current = |task: &TaskState| current.as_ref().is_none_or(|current| current.owns(task));
     let in_namespace = |task: &TaskState| task.namespace == namespace && is_current(task);
@@ -148,18 +149,18 @@ pub fn find_run(view: &View, namespace: &str, id: RunId) -> ServiceResult<(Run, 
 }
 
 fn with_output(view: &View, run: Run, task: String) -> ServiceResult<RunView> {
-    // Only workers leave one.
+    // Only runs from a queue have an output.
     let output = if run.work.is_some() { view.run_blob(run.id, RunBlob::Output)? } else { None };
     Ok(RunView { output, ..RunView::new(run, Some(task)) })
 }
 
-/// The page ends early where what the parts left comes to more than it may hold.
+/// Reads a page of child runs. The page ends early if their outputs reach the size limit.
 fn parts_of(view: &View, parent: &Run, (max, after): (usize, Option<Vec<u8>>)) -> ServiceResult<Listed<RunView>> {
     let page = view.parts_of(parent, after.as_deref(), max)?;
     let (full_len, mut next) = (page.items.len(), page.next);
     let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);
     for run in page.items {
-        // It has no other name.
+        // The task of a child run has no name but its id.
         let task = run.task.to_string();
         let part = with_output(view, run, task)?;
         bytes += part.output.as_ref().map_or(0, |output| output.len());
@@ -169,7 +170,7 @@ fn parts_of(view: &View, parent: &Run, (max, after): (usize, Option<Vec<u8>>)) -
         }
     }
     if items.len() < full_len {
-        // The same page, as short as it has become: it says where the next one begins.
+        // Read the shortened page again to get its cursor.
         next = view.parts_of(parent, after.as_deref(), items.len())?.next;
     }
     Ok((items, next))

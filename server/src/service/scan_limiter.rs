@@ -1,5 +1,5 @@
-//! Who reads long lists, where many want to: few at one time, so that the others' work has a processor left, and of those who wait each
-//! namespace in its turn. Who asks for a thousand lists waits for his own.
+//! Limits concurrent long scans, so that other work keeps a processor. Waiting scans are served round-robin by
+//! namespace, so a namespace that requests many lists delays mainly itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter;
@@ -10,25 +10,25 @@ use std::time::Duration;
 use campanile_seam::{self as seam, sometimes};
 use tokio::sync::oneshot;
 
-/// At one time.
+/// Maximum concurrent scans.
 const MAX_SCANS: usize = 4;
-/// How long somebody waits for his turn.
+/// How long a scan waits for a permit.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clones are the same.
+/// A semaphore that is fair between namespaces. Clones share state.
 #[derive(Clone, Default)]
 pub struct ScanLimiter(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     active: usize,
-    /// By namespace.
+    /// Waiting scans, by namespace.
     waiting: BTreeMap<String, VecDeque<oneshot::Sender<Permit>>>,
-    /// The namespace that had the last turn.
+    /// The namespace that was served last.
     last: String,
 }
 
-/// Somebody's, until it is dropped.
+/// Allows one scan. Dropping it passes it to the next waiter.
 pub struct Permit(ScanLimiter);
 
 impl ScanLimiter {
@@ -36,7 +36,7 @@ impl ScanLimiter {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A turn for somebody who reads in a namespace; without a name, what is the cluster's. None, if that takes too long.
+    /// Waits for a permit to scan in `namespace`, which is empty for cluster-wide scans. Returns `None` on timeout.
     pub async fn acquire(&self, namespace: &str) -> Option<Permit> {
         let receiver = {
             let mut state = self.state();
@@ -53,7 +53,7 @@ impl ScanLimiter {
 }
 
 impl State {
-    /// Who has waited longest in the namespace behind the last one, of those who have not gone.
+    /// Takes the oldest live waiter of the next namespace in round-robin order.
     fn next(&mut self) -> Option<oneshot::Sender<Permit>> {
         sometimes!(ListsTookTurns, self.waiting.len() > 1);
         loop {
@@ -81,7 +81,7 @@ impl Drop for Permit {
             next
         };
         if let Some(next) = next {
-            // If he has gone just now, it is dropped here, and somebody else's.
+            // If the waiter has just left, the permit is dropped here and passes on again.
             drop(next.send(Self(self.0.clone())));
         }
     }

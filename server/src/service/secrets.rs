@@ -1,4 +1,5 @@
-//! Secrets of a namespace: written, named in definitions, and never read back.
+//! Operations on a namespace's secrets, and key rotation. Definitions refer to secrets by name; a value is never read
+//! back.
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
@@ -13,28 +14,28 @@ use http::uri::Authority;
 use super::auth::check_access_name;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 
-/// Definitions looked through in one step.
+/// Definitions scanned in one step.
 const SCAN_BATCH: usize = 1000;
-/// After each of these steps. After every change of leaders all of them are looked through, and there is no hurry.
+/// Pause after each step. Every new leader scans all definitions, and the scan is not urgent.
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
-/// Definitions named that have secrets which no key opened.
+/// No more definitions are added to the warning about unopenable secrets once it has this many entries.
 const MAX_LISTED: usize = 20;
-/// Between two looks at whether the key has changed.
+/// How often to check whether the active key has changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The same at secrets that no key opened: it may be back, or they were set anew.
+/// How often to retry secrets that no key opened. The key may be back, or the secrets replaced.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What did not open when it was to be sealed anew.
+/// A key rotation that could not finish, because some secrets did not open.
 struct StalledRotation {
-    /// With this key, in this term.
+    /// The key to rotate to, and the leader's term.
     target: (String, u64),
     names: String,
-    /// Or as soon as this node has other keys than these.
+    /// When to retry, unless the vault's generation changes first.
     retry_at: Instant,
     key_generation: u64,
 }
 
-/// Checks the hosts that a secret may go to, and writes them in lower case.
+/// Validates the hosts that a secret may be sent to, and converts them to lower case.
 fn normalize_hosts(hosts: Vec<String>) -> ServiceResult<Vec<String>> {
     if hosts.len() > limits::SECRET_HOSTS {
         let message = format!("there are {}, the limit is {}", hosts.len(), limits::SECRET_HOSTS);
@@ -61,7 +62,7 @@ impl Service {
         Ok(view.secrets(namespace)?.into_iter().map(|(name, row)| SecretView::new(name, &row)).collect())
     }
 
-    /// Gives a secret another value. The one before signs webhooks beside it for a while, if that is asked for.
+    /// Sets a secret's value. With `keep_old`, the previous value also signs webhooks for that long.
     pub async fn put_secret(
         &self,
         by: &Principal,
@@ -83,7 +84,7 @@ impl Service {
         let changed_at = self.clock.now();
         self.barrier(Consistency::Linearizable).await?;
         let mut stored = self.view().secret(&namespace, &name)?;
-        // Under another key the same value is another text.
+        // Reseal the stored value first: ciphertexts are only comparable under the same key.
         stored.iter_mut().for_each(|stored| self.vault.renew_secret(stored));
         let value = self.vault.seal(&value);
         let hosts = hosts.or_else(|| Some(stored.as_ref()?.hosts.clone())).unwrap_or_default();
@@ -91,7 +92,7 @@ impl Service {
             (Some(stored), Some(span)) if stored.value != value && self.vault.open(&stored.value).is_ok() => {
                 Some((stored.value, changed_at.saturating_add(span).min(Timestamp::LAST)))
             }
-            // Put again, it is no change.
+            // Putting the same value again changes nothing.
             (Some(stored), _) if stored.value == value => stored.before,
             _ => None,
         };
@@ -101,16 +102,18 @@ impl Service {
         Ok(view)
     }
 
-    /// On the leader, seals secrets with the new key after it has changed, one after the other. Never ends.
+    /// On the leader, reseals all secrets, one at a time, after the active key changes. Never returns.
     pub async fn run_key_rotation(self) -> Result<(), StoreError> {
         let (mut last, mut stalled) = (None, None::<StalledRotation>);
         loop {
             self.clock.sleep(POLL_INTERVAL).await;
             let leadership = *self.replica.leadership().borrow();
-            // The leader before this term may have had the old key. Until this level more may come in the clear.
+            // Check again in every term, because the previous leader may have used the old key. Below this level,
+            // secrets may still be written unsealed.
             let active = self.vault.active().filter(|_| self.view().level() >= Level::ROOM);
             let target = active.map(|active| (active, leadership.term));
-            // What was being written under the old key when it changed is there when it is looked for the second time.
+            // Wait one more poll after a change, so that writes in flight under the old key are applied before the
+            // scan.
             let is_stable = std::mem::replace(&mut last, target.clone()) == target;
             let Some(target) = target.filter(|target| is_stable && self.rotated_to().as_ref() != Some(target)) else {
                 continue;
@@ -143,7 +146,7 @@ impl Service {
                 *self.rotated_to() = Some(target);
                 self.vault.know_missing(BTreeSet::new());
             } else if is_complete {
-                // Another node may have the key that is missing here: nothing is said to be able to go.
+                // Another node may have the missing key, so do not report that any key can be removed.
                 let (key, names) = (&target.0, failures.join("; "));
                 if previous.is_none_or(|previous| previous.names != names) {
                     tracing::warn!(key, lost = names, "these secrets cannot be sealed with this key; all others are");
@@ -157,16 +160,19 @@ impl Service {
         self.rotated_to.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The key with which all secrets are sealed, if this node leads and has seen to that.
+    /// Returns the active key, if this node is the leader and has verified in this term that all secrets are sealed
+    /// with it.
     pub fn sealed_with(&self) -> Option<String> {
         let leadership = *self.replica.leadership().borrow();
         let sealed = self.rotated_to().clone().filter(|(_, term)| leadership.ready && leadership.term == *term);
         sealed.map(|(key, _)| key).filter(|key| self.vault.active().as_ref() == Some(key))
     }
 
-    /// The same for the secrets that stand in definitions, a page at a time: there may be millions of them. Without an old key,
-    /// too: this node may be the one that lacks it. Only if nothing was left to seal are all of them sealed: while the last ones were, the
-    /// log may have made other tasks of what stood there before.
+    /// Reseals the secrets inside definitions, a page at a time, because there may be millions. Runs even without an
+    /// old key, since this node may be the one that lacks it.
+    ///
+    /// Returns true only if the pass found nothing to reseal: during a pass, the log may copy an old ciphertext into a
+    /// new task.
     async fn reseal_tasks(&self, term: u64, failures: &mut Vec<String>) -> StoreResult<bool> {
         let (mut after, mut is_complete) = (None, true);
         while self.replica.leadership().borrow().term == term {
@@ -178,7 +184,7 @@ impl Service {
                     sometimes!(TaskResealed);
                     let seal = Command::SealTask { task, version, sealed };
                     is_complete = false;
-                    // What could not be written is found again.
+                    // The next pass retries a failed write.
                     let _ = self.write(&Principal::cluster(), seal).await;
                 }
                 if let Some(why) = self.vault.lost(&mut spec, level).filter(|_| failures.len() < MAX_LISTED) {
@@ -194,7 +200,8 @@ impl Service {
         Ok(false)
     }
 
-    /// Whether it was sealed as it should be, or why it cannot be. A value before that does not open is of no use to anybody.
+    /// Reseals one secret. Returns whether it was already up to date, or why it cannot be opened. Drops a previous
+    /// value that does not open.
     async fn reseal_secret(&self, namespace: &str, name: String, secret: Secret) -> Result<bool, String> {
         let value = self.vault.reseal(&secret.value)?;
         let before = secret.before.as_ref().and_then(|(value, until)| Some((self.vault.reseal(value).ok()?, *until)));
@@ -248,7 +255,7 @@ mod tests {
             assert_eq!(service.reseal_tasks(term, &mut failures).await.unwrap(), is_complete);
         }
         assert_eq!(failures, [""; 0]);
-        // It would be read again for ever.
+        // A storage error must be returned, not retried forever.
         let result = service.read_in_background(|_| Err::<(), _>(StoreError::Corrupt("on purpose".to_owned()))).await;
         assert!(matches!(result, Err(StoreError::Corrupt(_))));
         node.stop().await;

@@ -1,4 +1,4 @@
-//! Whether anybody is there who has what tasks want of workers and nodes.
+//! Warns about tasks whose label selectors match no worker or node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use campanile_store::{View, WorkerQuery};
 
 use super::{Service, ServiceResult};
 
-/// This is advice, for which no write waits longer.
+/// The longest that these warnings may delay a response.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A queue, and the labels that a task wants of those who do its runs.
+/// A queue, and the label sets that a task requires of its workers.
 type Selector = (String, Vec<Labels>);
 
 impl Service {
-    /// Warns of those tasks whose labels nobody has who serves their queue; each has its place. Where nobody serves it
-    /// yet, that says nothing of the labels: nodes begin when a namespace has something for them, and only their ids are
-    /// known until then.
+    /// Returns, for each definition, a warning if no worker of its queue has the required labels.
+    ///
+    /// A queue without workers gives no warning: nodes register only once a namespace has work for them, and until then
+    /// only their ids are known.
     pub async fn selector_warnings(&self, namespace: &str, specs: &[&TaskSpec]) -> Vec<Option<Warning>> {
         let selectors: Vec<Option<Selector>> = specs.iter().map(|spec| selector_of(spec)).collect();
-        // Many tasks want the same.
+        // Many tasks share a selector.
         let distinct: BTreeSet<Selector> = selectors.iter().flatten().cloned().collect();
         if distinct.is_empty() {
             return vec![None; specs.len()];
@@ -38,7 +39,7 @@ impl Service {
     }
 }
 
-/// What a task wants of those who do its runs, if it wants anything.
+/// Returns a task's selector, if it requires any labels.
 fn selector_of(spec: &TaskSpec) -> Option<Selector> {
     let of_broadcast = spec.broadcast.as_ref().map(|broadcast| &broadcast.labels);
     let labels = spec.target.labels().into_iter().chain(of_broadcast).filter(|labels| !labels.is_empty());
@@ -46,7 +47,7 @@ fn selector_of(spec: &TaskSpec) -> Option<Selector> {
     if labels.is_empty() { None } else { Some((spec.target.queue()?, labels)) }
 }
 
-/// Those of them that nobody has who serves the queue.
+/// Returns the selectors that no worker of their queue matches.
 fn unmatched_selectors(
     view: &View,
     namespace: &str,
@@ -55,7 +56,7 @@ fn unmatched_selectors(
 ) -> ServiceResult<BTreeSet<Selector>> {
     let page =
         view.list_workers(&WorkerQuery { namespace: namespace.to_owned(), after: None, max: limits::PAGE_ITEMS })?;
-    // Where there are more, nothing is said of them.
+    // With more than one page of workers, skip the check of their labels.
     let workers = if page.next.is_none() { page.items } else { Vec::new() };
     let nodes: Vec<NodeState> = view.nodes()?.into_iter().filter(|node| node.up).collect();
     let is_unknown_node = |id: &String| !nodes.is_empty() && !nodes.iter().any(|node| node.id.to_string() == *id);
@@ -79,11 +80,11 @@ fn warning(spec: &TaskSpec) -> Warning {
     Warning { code: "no_workers".into(), message: message.into(), field: Some(field.into()) }
 }
 
-/// Whether a worker takes runs of a queue, and was heard lately.
+/// Returns whether a worker claims from a queue, and has been seen recently.
 pub(super) fn serves(queue: &str, (name, row): (&str, &WorkerState), now: Timestamp) -> bool {
     let is_live = now.since(row.heard_at) < row.lost_after();
     let queues = &row.about.queues;
-    // What nodes do they always say; of other workers earlier builds did not know it.
+    // Nodes always list their queues. Earlier builds did not record those of other workers.
     let may_serve = queues.is_empty() && parse_node_worker(name).is_none() && !queue.starts_with('@');
     is_live && (may_serve || queues.iter().any(|served| served == queue))
 }

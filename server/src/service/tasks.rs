@@ -1,4 +1,4 @@
-//! Tasks: write, read, list, preview, and the verbs.
+//! Operations on tasks: write, read, list, delete, pause, resume, trigger and preview.
 
 use campanile_model::api::{NextView, Preview, TaskView, Triggered};
 use campanile_model::{
@@ -16,18 +16,18 @@ use crate::definition;
 use crate::plan_cache::PlanError;
 use crate::redact;
 
-/// Runs that are cancelled by one entry when their task is deleted, and ledger lines that go with one.
+/// When a task is deleted: the runs cancelled by one log entry, and the ledger entries compacted by one.
 const CANCEL_BATCH: usize = 500;
 const COMPACT_BATCH: u32 = 1000;
 
-/// A page of a list, and the position after it.
+/// A page of a list, and the cursor of the next page.
 pub type Listed<T> = (Vec<T>, Option<Vec<u8>>);
 
 impl Service {
     /// Creates a task or gives it a new version.
     pub async fn put_task(&self, by: &Principal, put: PutTask) -> ServiceResult<TaskReply> {
         if put.task.name.parse::<TaskId>().is_ok() {
-            // An id names a task that is there; it cannot be taken as a name.
+            // An id can only refer to an existing task. It cannot become a name.
             self.barrier(Consistency::Linearizable).await?;
             find_task(&self.view(), &put.task).map_err(|ServiceError(mut rejection)| {
                 if rejection.code == Code::TaskNotFound {
@@ -42,7 +42,7 @@ impl Service {
         expect_task(self.write(by, Command::PutTask(Box::new(put))).await?)
     }
 
-    /// Creates tasks, in one entry; each answer is its own.
+    /// Creates tasks in one log entry, with a result for each.
     pub async fn create_tasks(
         &self,
         by: &Principal,
@@ -66,14 +66,14 @@ impl Service {
         Ok(TaskView { problem, ..task_view(state, spec, view.level())? })
     }
 
-    /// Tasks by name. The page ends early where their definitions come to more than it may hold.
+    /// Lists tasks by name. The page ends early if their definitions reach the size limit.
     pub async fn list_tasks(&self, query: TaskQuery, consistency: Consistency) -> ServiceResult<Listed<TaskView>> {
         let consistency = if planted!(ListIsStale) { Consistency::Stale } else { consistency };
         self.barrier(consistency).await?;
         self.read(&query.namespace.clone(), move |view| task_page(view, query)).await
     }
 
-    /// Nothing fires under it once this is answered.
+    /// Deletes a task. Once this returns, the task never fires again.
     pub async fn delete_task(&self, by: &Principal, delete: DeleteTask) -> ServiceResult<TaskReply> {
         if delete.cancel_runs {
             self.cancel_runs_in_batches(by, &delete).await?;
@@ -81,18 +81,18 @@ impl Service {
         expect_task(self.write(by, Command::DeleteTask(delete)).await?)
     }
 
-    /// Of a task with very many runs the delete itself cancels only the last ones, and looks for them in a ledger that is no
-    /// longer than any: no entry is to hold up those behind it for long.
+    /// Prepares the deletion of a task with very many runs: cancels all but the last ones in batches, and shortens the
+    /// ledger. This bounds the work of the log entry that deletes the task.
     pub(super) async fn cancel_runs_in_batches(&self, by: &Principal, delete: &DeleteTask) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         let fits = |task: &TaskState| delete.if_version.is_none_or(|version| version == task.version);
-        // Of one that is not there, or not of this version, the log says so.
+        // If the task is missing or has another version, the delete itself reports that.
         let Some(task) = find_task(&self.view(), &delete.task).ok().filter(fits) else { return Ok(()) };
         let batch_size = knob!(CancelsPerEntry, CANCEL_BATCH);
-        // It is one request: who may delete the task may have this done, and one line of the audit says that he has.
+        // This is all one request: permission to delete the task covers it, and it gets one audit row.
         let delete_command = Command::DeleteTask(delete.clone());
         let mut audit = self.audit_command(by, "cancel_runs", &delete.task);
-        // Each has a line; and the other policies bound by themselves how many are live.
+        // Every run has a ledger entry, and the other overlap policies bound the number of live runs.
         let may_be_many = task.lines as usize > batch_size && matches!(task.overlap, Overlap::Allow | Overlap::Skip);
         let states = [RunState::Pending, RunState::Retrying, RunState::Running];
         for state in states.into_iter().filter(|_| may_be_many) {
@@ -105,7 +105,7 @@ impl Service {
                 }
                 query.after = page.next;
                 if page.items.is_empty() {
-                    // It has looked at as many lines as it may, and none was of such a run.
+                    // The scan reached its limit without finding a run in this state.
                     continue;
                 }
                 sometimes!(CancelledInParts);
@@ -120,8 +120,8 @@ impl Service {
         if is_long { self.shorten_ledger(&task).await } else { Ok(()) }
     }
 
-    /// Folds the lines of a ledger that are beyond what is ever kept, as housekeeping would do later: those of runs that were
-    /// cancelled just now are still there.
+    /// Compacts the ledger entries over the retention limit now, instead of waiting for garbage collection. The runs
+    /// just cancelled still have theirs.
     async fn shorten_ledger(&self, state: &TaskState) -> ServiceResult<()> {
         let task = state.id;
         loop {
@@ -129,7 +129,7 @@ impl Service {
             let found = self.read(&state.namespace, move |view| excess_ledger_entries(view, task)).await?;
             let Some((before, max_lines)) = found else { return Ok(()) };
             let compact = Command::TrimLedger { task, before, max_lines };
-            // The others are of runs that are live, or that something is to follow.
+            // The remaining entries belong to runs that are live, or whose successors are pending.
             let is_done = |reply: &Reply| !matches!(reply, Reply::Lines { done: 1.. });
             if self.replica.propose(Lane::Backlog, vec![compact]).await?.iter().all(is_done) {
                 return Ok(());
@@ -141,14 +141,15 @@ impl Service {
         expect_task(self.write(by, Command::PauseTask(pause)).await?)
     }
 
-    /// With `skip`, a one-shot that came due during the pause is recorded as paused instead of firing.
+    /// Resumes a task. With `skip`, a one-time task that came due during the pause is recorded as paused instead of
+    /// firing.
     pub async fn resume_task(&self, by: &Principal, resume: ResumeTask, skip: bool) -> ServiceResult<TaskReply> {
         let command = if skip { Command::ResumeSkipping(resume) } else { Command::ResumeTask(resume) };
         expect_task(self.write(by, command).await?)
     }
 
-    /// Fires a task now, whatever its schedules and whether it is paused; with a payload of its own, if one is given, and the
-    /// trace of the caller.
+    /// Fires a task now, regardless of its schedules and even if it is paused, with an optional payload and trace
+    /// context.
     pub async fn trigger_task(
         &self,
         by: &Principal,
@@ -168,7 +169,8 @@ impl Service {
         triggered(self.write(by, command).await?, "a trigger")
     }
 
-    /// The task's next occurrences after an instant; after now, if none is given. A thousand of them may take as long as a list.
+    /// Returns a task's next occurrences after `after`, or after now. Runs as a scan, because a thousand occurrences
+    /// can take as long as a list.
     pub async fn preview_task(
         &self,
         task: &TaskName,
@@ -183,14 +185,14 @@ impl Service {
             let state = find_task(view, &task)?;
             let planned =
                 plans.get(view, &state).map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?;
-            // Where none is next, the task has finished, whatever its schedules would go on with.
+            // A task without a next occurrence has finished, even if its schedules would continue.
             let left = if state.next.is_some() { state.remaining } else { Some(0) };
             Ok(occurrences(&planned.plan, after.unwrap_or(now).max(state.decided_until), count, left))
         });
         preview.await
     }
 
-    /// The first occurrences that a definition would have, if it were written now.
+    /// Returns the first occurrences that a definition would have if it were written now.
     pub async fn preview_definition(
         &self,
         task: TaskName,
@@ -216,7 +218,7 @@ fn expect_task(reply: Reply) -> ServiceResult<TaskReply> {
     }
 }
 
-/// What came of a request that was to start a run.
+/// Converts the reply to a command that starts a run. `operation` names the request in an error.
 pub(super) fn triggered(reply: Reply, operation: &str) -> ServiceResult<Triggered> {
     let deduplicated = matches!(reply, Reply::Deduplicated(_));
     match reply {
@@ -231,7 +233,7 @@ pub(super) fn unexpected_reply(reply: &Reply, operation: &str) -> ServiceError {
     ServiceError::new(Code::Internal, format!("the log answered {reply:?} to {operation}"))
 }
 
-/// A task with the definition that was found of its version.
+/// Builds the view of a task from its current definition, with secrets redacted.
 fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> ServiceResult<TaskView> {
     let missing = || ServiceError::new(Code::Internal, format!("task {} has no version {}", state.id, state.version));
     let mut spec = spec.ok_or_else(missing)?;
@@ -253,7 +255,7 @@ fn task_view(state: TaskState, spec: Option<TaskSpec>, level: Level) -> ServiceR
     })
 }
 
-/// Why a task does not fire, if its failures have paused it. A resume forgives them.
+/// Explains why a task is paused, if `pause_on_failure` paused it. Resuming resets the count.
 fn auto_pause_reason(task: &TaskState) -> Option<String> {
     let reached_limit = task.pause_on_failure.is_some_and(|max| task.failures >= max);
     let failures = task.failures;
@@ -261,7 +263,8 @@ fn auto_pause_reason(task: &TaskState) -> Option<String> {
         .then(|| format!("{failures} runs in a row have failed: pause_on_failure has paused it"))
 }
 
-/// Lines of a ledger that are beyond what is ever kept: the oldest so many, all of them before this instant.
+/// Returns the next batch of ledger entries over the retention limit: an instant that they all precede, and their
+/// number.
 fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Timestamp, u32)>> {
     let lines = view.task(task)?.map_or(0, |task| task.lines);
     let max = knob!(RemovedPerEntry, COMPACT_BATCH);
@@ -271,7 +274,7 @@ fn excess_ledger_entries(view: &View, task: TaskId) -> ServiceResult<Option<(Tim
 }
 
 fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
-    /// Definitions read together.
+    /// Definitions read at a time.
     const READ_BATCH: usize = 16;
     check_namespace(view, &query.namespace)?;
     let page = view.list_tasks(&query)?;
@@ -289,13 +292,13 @@ fn task_page(view: &View, query: TaskQuery) -> ServiceResult<Listed<TaskView>> {
         }
     }
     if items.len() < full_len {
-        // The same page, as short as it has become: it says where the next one begins.
+        // Read the shortened page again to get its cursor.
         next = view.list_tasks(&TaskQuery { max: items.len(), ..query })?.next;
     }
     Ok((items, next))
 }
 
-/// As many as are asked for, and no more than there are fires left, if those are limited.
+/// Returns up to `count` occurrences, and no more than the remaining fires if those are limited.
 fn occurrences(plan: &Plan, after: Timestamp, count: usize, left: Option<u32>) -> Preview {
     let count = left.map_or(count, |left| count.min(left as usize));
     let first = plan.next(after);

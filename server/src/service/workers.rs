@@ -1,4 +1,4 @@
-//! Workers: who was heard when, and what operators want of them.
+//! Operations on workers: listing them, setting their mode, and recording when they were last seen.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use campanile_store::{StoreError, View, WorkerQuery};
 use super::tasks::Listed;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, check_namespace};
 
-/// Between two roll calls of the workers that wait here, at most.
+/// The longest time between two reports of the workers waiting on this node.
 const MAX_TOUCH_INTERVAL: Duration = Duration::from_secs(20);
-/// Workers heard or forgotten by one entry.
+/// Workers updated or forgotten by one log entry.
 const WORKER_BATCH: usize = 1000;
 
 impl Service {
-    /// Workers by name.
+    /// Lists workers by name.
     pub async fn list_workers(
         &self,
         query: WorkerQuery,
@@ -37,7 +37,7 @@ impl Service {
         page.await
     }
 
-    /// Pauses a worker, has it end, or lets it work again.
+    /// Pauses, drains or resumes a worker.
     pub async fn set_worker_mode(
         &self,
         by: &Principal,
@@ -52,7 +52,8 @@ impl Service {
         Ok(WorkerView::new(worker.name.clone(), row.ok_or_else(gone)?, self.clock.now()))
     }
 
-    /// Writes down now and then which workers wait here. The leader also forgets those that were silent for long. Never ends.
+    /// Registers new workers, and periodically records the waiting ones as seen. On the leader, also forgets workers
+    /// that have long been silent. Never returns.
     pub async fn run_worker_registry(self) -> Result<(), StoreError> {
         let retention = knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER);
         let mut last_sweep = self.clock.instant();
@@ -105,14 +106,14 @@ impl Service {
         Ok(())
     }
 
-    /// Has nobody count on a node that was removed.
+    /// Deregisters a removed node as a worker, so that no run waits for it.
     pub(super) async fn deregister_node(&self, node: NodeId) {
         for command in self.read("", move |view| Ok(deregistration_commands(view, node)?)).await.unwrap_or_default() {
             self.propose_best_effort(command).await;
         }
     }
 
-    /// Writes what can as well be written another time.
+    /// Proposes a command in the backlog lane, and only logs a failure.
     async fn propose_best_effort(&self, command: Command) {
         if let Err(error) = self.replica.propose(Lane::Backlog, vec![command]).await {
             tracing::debug!(%error, "workers are not written down");
@@ -120,14 +121,15 @@ impl Service {
     }
 }
 
-/// What the log is told of a node that was removed. Otherwise runs that all others have refused would wait for it for a
-/// minute.
+/// Builds the commands that deregister a removed node as a worker. Otherwise a run that all other nodes have declined
+/// would wait a minute for it.
 pub(crate) fn deregistration_commands(view: &View, node: NodeId) -> Result<Vec<Command>, StoreError> {
     let served = served_by(view, node)?;
     Ok(served.chunks(WORKER_BATCH).map(|workers| Command::HearWorkers { workers: workers.to_vec() }).collect())
 }
 
-/// The node as a worker of each namespace for which it does something, and what it says of itself once that is nothing.
+/// Returns the node's worker name in each namespace where it serves queues, with the empty metadata that deregisters
+/// it.
 fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>, StoreError> {
     let mut served = Vec::new();
     for namespace in view.namespaces()?.into_keys() {
@@ -139,7 +141,7 @@ fn served_by(view: &View, node: NodeId) -> Result<Vec<(WorkerName, AboutWorker)>
     Ok(served)
 }
 
-/// Refuses names that a worker cannot have. Those of nodes are theirs: what was said of another one would be taken for them.
+/// Validates a worker name. The names of nodes are reserved, so that a worker cannot be mistaken for a node.
 pub fn check_worker(name: &str) -> ServiceResult<()> {
     if name.is_empty() || name.contains(char::is_control) {
         return Err(ServiceError::field(Code::InvalidField, "worker", "a worker has a name, in printable characters"));
@@ -159,7 +161,7 @@ pub fn check_bytes(field: &str, text: &str, max: usize) -> ServiceResult<()> {
     Ok(())
 }
 
-/// At least one, and at most so many.
+/// Checks that a list has at most `max` items. The field `queues` must also have at least one.
 pub fn check_count(field: &str, count: usize, max: usize) -> ServiceResult<()> {
     if count > max {
         return Err(ServiceError::field(Code::LimitExceeded, field, format!("there are {count}, the limit is {max}")));
@@ -170,7 +172,8 @@ pub fn check_count(field: &str, count: usize, max: usize) -> ServiceResult<()> {
     Ok(())
 }
 
-/// So often that nobody who waits here for these is held to be weak or lost, even if he has just come from another node.
+/// Returns an interval short enough that no worker waiting on these queues is considered weak or lost, even if it has
+/// just moved from another node.
 fn touch_interval(view: &View, queues: Vec<(String, String)>) -> Result<Duration, StoreError> {
     let mut interval = MAX_TOUCH_INTERVAL;
     for (namespace, queue) in queues {

@@ -1,5 +1,5 @@
-//! The arrows between the crates only go down; what may depend on what is written once, in `docs/ARCHITECTURE.md`. So do
-//! those between the files of each crate, but for the simulator's.
+//! Checks that crates depend only on what the architecture page allows, and that no crate except the simulator has a
+//! dependency cycle between its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,12 +8,12 @@ fn manifest(path: &Path) -> toml::Table {
     std::fs::read_to_string(path).unwrap().parse().unwrap()
 }
 
-/// The names in backquotes.
+/// Returns the names in backticks.
 fn quoted(text: &str) -> BTreeSet<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Crate, and the crates of this workspace it may depend on, by the page's table.
+/// Parses the page's table into the workspace crates that each crate may depend on.
 fn allowed_dependencies(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     let (_, table) = page.split_once("| Crate | May depend on |").unwrap();
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
@@ -24,7 +24,7 @@ fn allowed_dependencies(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     .collect()
 }
 
-/// Workspace crates that a manifest depends on, other than for its tests.
+/// Returns the workspace crates that a manifest depends on, without dev-dependencies.
 fn dependencies(manifest: &toml::Table) -> BTreeSet<String> {
     let target = manifest.get("target").and_then(toml::Value::as_table);
     let targets = target.into_iter().flat_map(|table| table.values()).filter_map(toml::Value::as_table);
@@ -51,14 +51,14 @@ fn crate_dependencies_match_the_docs_and_have_no_cycle() {
         let found = dependencies(&manifest(&root.join(name).join("Cargo.toml")));
         assert_eq!(found, allowed[name], "what {name} depends on");
     }
-    // Listed from below: whatever a crate depends on comes before it.
+    // Sort topologically, which fails if there is a cycle.
     while sorted.len() < members.len() {
         let next = allowed.iter().find(|(name, needs)| !sorted.contains(*name) && needs.is_subset(&sorted));
         sorted.insert(next.expect("the arrows have no circle").0.clone());
     }
 }
 
-/// The files below a directory, by their modules: `network/wire`.
+/// Collects the source files under a directory, keyed by module path, such as `network/wire`.
 fn modules(root: &Path, directory: &Path, found: &mut BTreeMap<String, String>) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -72,11 +72,11 @@ fn modules(root: &Path, directory: &Path, found: &mut BTreeMap<String, String>) 
     }
 }
 
-/// The modules whose names stand in a file's `use` lines. What is within a module, or around it, is one with it.
+/// Returns the modules that a file imports, except its own ancestors and descendants.
 fn uses(module: &str, text: &str, all: &BTreeMap<String, String>) -> BTreeSet<String> {
     let parent = module.rsplit_once('/').map_or(String::new(), |(parent, _)| format!("{parent}/"));
     let is_ancestor = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
-    // Tests may look anywhere.
+    // Tests may import anything.
     let (text, _) = text.split_once("\nmod tests {").unwrap_or((text, ""));
     let lines = text.lines().map(|line| line.trim_start_matches("pub(crate) ").trim_start_matches("pub "));
     lines
@@ -101,7 +101,7 @@ fn modules_have_no_dependency_cycle() {
         let mut remaining: BTreeMap<&String, BTreeSet<String>> =
             all.iter().map(|(module, text)| (module, uses(module, text, &all))).collect();
         assert!(remaining.values().any(|uses| !uses.is_empty()), "{name}: nothing was read");
-        // From below, as with the crates.
+        // Sort topologically, as for the crates.
         while !remaining.is_empty() {
             let free = |uses: &BTreeSet<String>| !uses.iter().any(|used| remaining.contains_key(used));
             let next: Vec<&String> =

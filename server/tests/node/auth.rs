@@ -1,4 +1,4 @@
-//! Who may do what, asked of real nodes: the leader, and one that follows.
+//! Tests authentication, permissions and the audit log against real nodes, on the leader and on a follower.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use crate::common::http::{Response, send};
 use crate::common::{self, within};
 
-/// Three nodes that know one token, and its text. The leader comes first.
+/// Starts three nodes with authentication on. Returns them, leader first, and the admin token.
 async fn cluster() -> (Vec<Node>, String) {
     cluster_with(&Issuers::default(), None).await
 }
@@ -63,12 +63,12 @@ async fn create_token(api: SocketAddr, admin: &str, name: &str, grants: Value) -
     created.json()["secret"].as_str().unwrap().to_owned()
 }
 
-/// Method, path, and for each role whether it may.
+/// A method, a path, and whether each role is allowed to call it.
 type Row = (String, String, Vec<bool>);
 
-/// Roles and routes, as `docs/reference/access.md` says.
+/// Parses the roles and routes from the route table in the access reference.
 fn permission_matrix() -> (Vec<String>, Vec<Row>) {
-    // As it is now: the table is made by a test.
+    // Read the page at run time, because another test generates the table.
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
     let page = std::fs::read_to_string(page).unwrap();
     let table = page.split("<!-- routes -->").nth(1).unwrap();
@@ -162,7 +162,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
         assert_eq!((rejected.status, detail), (403, format!("this takes the right {right} in namespace \"billing\"")));
     }
 
-    // Who makes tokens gives what he has, and no more.
+    // A caller can only grant permissions that it has.
     call(leader, &admin, "PUT", "/v1/roles/porter", json!({"rights": ["access", "read"]})).await;
     let issuer_token = create_token(leader, &admin, "porter", json!([{"role": "porter"}])).await;
     let grant = |role: &str| json!({"name": "new", "grants": [{"role": role}]});
@@ -182,7 +182,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     assert_eq!(call(leader, &admin, "DELETE", "/v1/roles/porter", Value::Null).await.code(), "role_in_use");
     assert_eq!(call(leader, &admin, "DELETE", "/v1/roles/viewer", Value::Null).await.code(), "invalid_field");
 
-    // What would be more, or less, than it seems.
+    // Reject grants that would allow more, or less, than they appear to.
     for (mut body, field) in [
         (json!({"grants": [{"role": "worker", "queues": []}]}), "grants[0].queues"),
         (json!({"grants": [{"role": "viewer", "queues": ["mail"]}]}), "grants"),
@@ -222,7 +222,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
         let renewed = call(follower, &worker, "POST", "/v1/namespaces/billing/beats", heartbeat).await.json();
         assert_eq!(renewed["runs"][0]["state"], state, "to {name}, by the node that has just heard of it: {renewed}");
     }
-    // What he may not do costs him nothing of what he may.
+    // A forbidden item does not fail the allowed ones.
     let post = json!({"target": {"queue": {"name": "post"}}});
     assert_eq!(call(leader, &admin, "PUT", "/v1/namespaces/billing/tasks/p", post).await.status, 201);
     call(leader, &admin, "POST", "/v1/namespaces/billing/tasks/p/trigger", Value::Null).await;
@@ -266,7 +266,7 @@ async fn a_token_has_exactly_its_grants_until_revoked() {
     }
     assert_eq!(first["from"], "127.0.0.1");
     call(leader, &worker, "GET", "/v1/audit", Value::Null).await;
-    // By the node that was asked, by its service, and by the leader.
+    // Denials by the auth layer, by the service and by the leader are all audited.
     for (actor, action, code) in [
         ("token%3Aw", "GET /v1/audit", "forbidden"),
         ("token%3Aw", "POST /v1/namespaces/{ns}/claims", "forbidden"),
@@ -331,7 +331,7 @@ async fn a_token_passed_as_a_name_is_redacted() {
 async fn new_tokens_and_permissions_work_at_once_on_every_node() {
     let (nodes, admin) = cluster().await;
     let apis: Vec<SocketAddr> = nodes.iter().map(|node| node.api_address().unwrap()).collect();
-    // Many together: nodes hear of some of them a moment later.
+    // Run many concurrently, so that followers lag behind on some of them.
     let used = (0..40).map(async |number| {
         let (name, role) = (format!("new-{number}"), format!("/v1/roles/new-{number}"));
         let rights = async |rights: Value| {
@@ -482,7 +482,7 @@ async fn a_metric_names_configured_roles_that_are_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_step_request_is_authorized_and_audited_once() {
-    /// More than are cancelled together.
+    /// More runs than one step cancels.
     const RUNS: usize = 520;
     let (nodes, admin) = cluster().await;
     let [leader, follower] = [0, 1].map(|node: usize| nodes[node].api_address().unwrap());
@@ -580,7 +580,7 @@ async fn a_write_reveals_nothing_to_a_caller_without_read() {
     }
 }
 
-/// Tokens of a node's file, one for each of these roles.
+/// Creates one file token per role. Returns the secrets and the tokens.
 fn file_tokens<const N: usize>(roles: [&str; N]) -> ([String; N], FileTokens) {
     let mut tokens = BTreeMap::new();
     let secrets = roles.map(|role| {
@@ -630,7 +630,7 @@ async fn denied_requests_count_towards_the_rate_limit() {
             if codes.contains(&"forbidden") && codes.contains(&"rate_limited") {
                 return;
             }
-            // He may ask once in a second himself.
+            // The admin is limited to one request per second too.
             tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
         }
     };
@@ -650,11 +650,11 @@ async fn nodes_share_a_namespace_rate_limit() {
             let each = apis.iter().flat_map(|api| [*api; 8]);
             let requests = each.map(async |api| call(api, &admin, "GET", path, Value::Null).await.status == 200);
             let accepted = futures::future::join_all(requests).await.into_iter().filter(|accepted| *accepted).count();
-            // Some take longer to come than it takes for one more. Each node by itself would answer six.
+            // Slow requests can let the limiter refill, so allow a margin. Without sharing, each node would accept six.
             if (3..=9).contains(&accepted) {
                 return;
             }
-            // Not every node has heard yet what is allowed, and who is up.
+            // Some nodes may not know the quota yet, or which nodes are up.
             tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         }
     };
@@ -684,7 +684,7 @@ async fn rotation_is_incomplete_while_a_secret_cannot_be_decrypted() {
         let put = call(api, "", "PUT", &format!("/v1/namespaces/default/{path}"), body).await;
         assert!(put.status < 300, "{}", put.json());
         vault.replace(keys("new", &[&new])).unwrap();
-        // As long as it takes to look twice.
+        // Long enough for two rotation scans.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert!(!is_rotated().await, "another node may have the old key");
         vault.replace(keys("new", &[&old, &new])).unwrap();
@@ -710,7 +710,7 @@ async fn a_metric_names_missing_encryption_keys() {
         assert!(put.status < 300, "{}", put.json());
         node.shutdown(common::DRAIN).await.unwrap();
     }
-    // Nothing is opened on it, and nothing sealed.
+    // This node has no keys, and never encrypts or decrypts anything.
     let node = common::single_node_on(&disk, |_| ()).await;
     within("it names both", async {
         loop {
@@ -755,7 +755,7 @@ async fn a_jwt_caller_gets_the_grants_of_its_groups() {
     let fixture: Value = serde_json::from_str(include_str!("../../src/auth/fixtures/rs256.json")).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let keys = format!("http://{}/keys", listener.local_addr().unwrap());
-    // First it has another key.
+    // At first the issuer publishes a different key.
     let key_set = Arc::new(Mutex::new(fixture["keys"].to_string().replace("\"r1\"", "\"r0\"")));
     let served_key_set = key_set.clone();
     tokio::spawn(async move {
@@ -778,7 +778,7 @@ async fn a_jwt_caller_gets_the_grants_of_its_groups() {
     let issuers = Issuers::default();
     issuers.replace(issuer("submitter"));
     let (nodes, admin) = cluster_with(&issuers, None).await;
-    // By then the cluster knows of callers, and writes down what they do.
+    // After this write, the cluster is at a feature level that audits callers.
     create_token(nodes[0].api_address().unwrap(), &admin, "other", json!([{"role": "viewer"}])).await;
     let token = fixture["token"].as_str().unwrap();
     let task = json!({"target": {"queue": {"name": "mail"}}});
@@ -813,7 +813,7 @@ async fn tls_errors_between_nodes_name_the_certificate() {
     };
     let (trusted, ca) = authority("ours");
     let (untrusted, _) = authority("theirs");
-    // Papers for the name of a node, in these years.
+    // Creates a TLS configuration with a certificate for a node name, valid between these years.
     let tls_for = |signer: Option<&rcgen::Issuer<'_, rcgen::KeyPair>>, name: &str, years: [i32; 2]| {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -862,7 +862,7 @@ async fn tls_errors_between_nodes_name_the_certificate() {
             "{expected}: {server_error}"
         );
     }
-    // Who is refused himself hears it, too, where the other one would speak first.
+    // A client whose own certificate is rejected also learns why, if it waits for the server to send first.
     let server = tls_for(Some(&trusted), node, now);
     for (signer, years) in [(&untrusted, now), (&trusted, [2020, 2021])] {
         let caller = tls_for(Some(signer), "node-1.campanile", years);
@@ -886,7 +886,7 @@ async fn tls_errors_between_nodes_name_the_certificate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trusted_client_certificate_authenticates_the_caller() {
     let dir = tempfile::tempdir().unwrap();
-    // Of a new authority: the files of somebody with this name.
+    // Writes the TLS files for `name`, signed by `authority`.
     let write_files = |directory: &str, authority: &rcgen::Issuer<'_, rcgen::KeyPair>, ca: &str, name: &str| {
         let path = dir.path().join(directory);
         std::fs::create_dir(&path).unwrap();

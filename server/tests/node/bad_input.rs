@@ -1,5 +1,5 @@
-//! Everything a client can get wrong gets a clear answer: the status, the stable code, the field at fault; and the node
-//! goes on. One table, against a real node in this process.
+//! Checks that each client mistake gets the right status, error code and field, and that the node keeps serving. The
+//! cases run against a real node in this process.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 const TASK: &str = "/v1/namespaces/default/tasks/t";
 const TASKS: &str = "/v1/namespaces/default/tasks";
 
-/// A definition that is right, with one field changed.
+/// Returns a valid definition with one field changed.
 fn with_field(field: &str, value: Value) -> String {
     let mut task = json!({
         "schedules": [{"at": "2099-01-01T00:00:00Z"}],
@@ -505,7 +505,7 @@ async fn conditional_headers_and_idempotency_keys_are_honoured() {
     let present = send("PUT", TASK, vec![("if-match", "*")], daily.clone()).await;
     assert_eq!((present.status, present.json()["change"].as_str()), (200, Some("unchanged")));
 
-    // What was read can be written back: read-only fields are ignored, and nothing has changed.
+    // A task that was read can be written back unchanged, because read-only fields are ignored.
     let read = send("GET", TASK, vec![], String::new()).await;
     let back = send("PUT", TASK, vec![], String::from_utf8(read.body).unwrap()).await;
     assert_eq!((back.status, back.json()["change"].as_str()), (200, Some("unchanged")));
@@ -539,7 +539,7 @@ async fn a_body_read_from_one_task_cannot_overwrite_another() {
         assert_eq!((rejected.status, &rejected.json()["field"]), (400, &json!(field)));
     }
     assert_eq!(send("PUT", &path(&daily), read.to_string()).await.json()["change"], "unchanged");
-    // Lines create: what had no name is made anew, and what asks for an id as its name is refused.
+    // A batch only creates: an unnamed task is created again, and an id used as a name is rejected.
     let lines = format!("{read}\n{}\n", without("id"));
     let response = send("POST", &format!("{TASKS}:batch"), lines).await;
     let lines = String::from_utf8(response.body).unwrap();
@@ -740,7 +740,8 @@ async fn a_full_disk_rejects_writes_with_retry_after_but_serves_reads() {
     .await;
     assert_eq!(rejected.code(), "disk_full");
     assert_eq!(rejected.headers["retry-after"], "30");
-    // A batch of which nothing is taken is refused as a whole; a line that is wrong anyway keeps its own answer.
+    // A batch fails as a whole if all its lines fail this way. If a line is invalid anyway, each line gets its own
+    // result.
     let good = schedule(json!({"every": "1h"}));
     let batch = format!("{TASKS}:batch");
     let rejected = http::send(address, "POST", &batch, &[], format!("{good}\n{good}\n").as_bytes()).await;
@@ -759,7 +760,7 @@ async fn oversized_and_broken_requests_leave_the_node_serving() {
     let oversized = with_field("payload", json!("x".repeat(limits::BODY_BYTES)));
     let response = http::send(address, "PUT", TASK, &[], oversized.as_bytes()).await;
     assert_eq!((response.status, response.code().as_str()), (413, "body_too_large"));
-    // Nor is one asked for, or waited for, that says how large it is.
+    // A body whose declared length is too large is neither requested nor waited for.
     for expect in ["expect: 100-continue\r\n", ""] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let head = format!("PUT {TASK} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{expect}");
@@ -825,7 +826,8 @@ async fn only_batches_over_the_concurrency_limit_are_rejected() {
     let line = r#"{"schedules":[{"every":"1h"}],"target":{"http":{"url":"http://127.0.0.1:9/"}}}"#;
     let post = || http::send(api, "POST", path, &[], line.as_bytes());
     const CONTINUE: &[u8; 25] = b"HTTP/1.1 100 Continue\r\n\r\n";
-    // Every place of the namespace is taken by a batch whose body is still on its way: it is asked for when the batch has its place.
+    // Fill the namespace's permits with batches whose body is pending. The node sends `100 Continue` once a batch has
+    // its permit.
     let mut held = Vec::new();
     for _ in 0..limits::BATCHES_PER_NAMESPACE {
         let mut stream = TcpStream::connect(api).await.unwrap();
@@ -852,7 +854,7 @@ async fn only_batches_over_the_concurrency_limit_are_rejected() {
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
-/// Sends bytes and hears the other side out, whatever it says.
+/// Sends raw bytes, then reads and ignores the reply.
 async fn send_raw(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(bytes).await;

@@ -1,4 +1,4 @@
-//! Following what happens to runs, as pages and as a stream.
+//! Tests run events, as pages and as a stream.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What no decent client of HTTP/2 sends: frames without an end that cost a server more than the one who sends them.
+//! Tests HTTP/2 frame floods, which cost a server more than the sender.
 
 use std::net::SocketAddr;
 
@@ -7,19 +7,19 @@ use tokio::net::TcpStream;
 
 use crate::common::{self, http, within};
 
-/// Frames of one kind.
+/// The number of frames in a flood.
 const FLOOD_FRAMES: u32 = 5000;
-/// Kinds of frames (RFC 9113, section 6).
+/// Frame types (RFC 9113, section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
-/// A request that is whole, and one whose body is to come.
+/// `HEADERS` flags: for a complete request, and for a request whose body follows.
 const END_HEADERS_AND_STREAM: u8 = 5;
 const END_HEADERS: u8 = 4;
-/// `GET /livez`, in the words of RFC 7541.
+/// `GET /livez`, encoded with HPACK (RFC 7541).
 const REQUEST: &[u8] = b"\x82\x86\x04\x06/livez\x01\x09localhost";
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -34,10 +34,10 @@ async fn connect(api: SocketAddr) -> TcpStream {
     stream
 }
 
-/// What a node says to somebody who sends these, until it closes the connection.
+/// Sends the frames, and returns what the node sends until it closes the connection.
 async fn flood(api: SocketAddr, frames: &[u8]) -> String {
     let mut stream = connect(api).await;
-    // It need not take all of them.
+    // The node may close the connection before it has read all frames.
     let _ = stream.write_all(frames).await;
     let mut received = Vec::new();
     let _ = within("the connection is closed", stream.read_to_end(&mut received)).await;
@@ -72,7 +72,7 @@ async fn ping_and_settings_floods_do_not_block_other_clients() {
     let api = node.api_address().unwrap();
     for (kind, payload) in [(SETTINGS, &b""[..]), (PING, &[7; 8][..])] {
         let frames = frame(kind, 0, 0, payload).repeat(FLOOD_FRAMES as usize);
-        // Who takes the answers can go on for ever; who does not is not listened to.
+        // A client that reads the acknowledgements can flood forever. The node stops reading from one that does not.
         for reads_acks in [true, false] {
             let (mut acks, mut stream) = connect(api).await.into_split();
             let flooding = async { while stream.write_all(&frames).await.is_ok() {} };

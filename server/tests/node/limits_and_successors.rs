@@ -1,4 +1,4 @@
-//! Runs that share limits, and what follows them, as a client meets it.
+//! Tests concurrency and rate limits, deduplication, successors and fan-out through the HTTP API.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn complete(api: SocketAddr, run: &Value, extra: Value) -> Value {
     response["runs"][0].clone()
 }
 
-/// Looks until a run is in a state.
+/// Polls until a run is in `state`.
 async fn wait_for_state(api: SocketAddr, run: &Value, state: &str) -> Value {
     let poll = async {
         loop {
@@ -155,7 +155,7 @@ async fn a_waiting_run_names_the_run_that_blocks_it() {
     trigger(api, "few", Value::Null).await;
     let before = trigger(api, "few", Value::Null).await;
     let behind = trigger(api, "many", Value::Null).await;
-    // It has to wait as well, but nobody waits for it.
+    // This run waits too, but blocks no other run.
     trigger(api, "few", Value::Null).await;
     let reason = async |run: &Value| {
         let (_, why) = call_api(api, "GET", &format!("runs/{}/why", run.as_str().unwrap()), Value::Null).await;
@@ -186,7 +186,7 @@ async fn a_successor_that_cannot_start_is_explained() {
         loop {
             let (_, why) = call_api(api, "GET", &format!("runs/{}/why", run.as_str().unwrap()), Value::Null).await;
             let detail = why["detail"].as_str().unwrap().to_owned();
-            // What follows comes a moment after the end.
+            // Successors start shortly after the run ends.
             if detail.contains("did not follow") {
                 return detail;
             }
@@ -526,7 +526,7 @@ async fn traces_reach_runs_and_invalid_policies_are_rejected() {
         assert_eq!((status, &problem["field"]), (400, &json!(field)), "{extra}: {problem}");
     }
     assert_eq!(task(json!({"on_end": "nobody-yet"})).await.0, 201, "it may come later");
-    // Each run may bring a payload, but no labels.
+    // A trigger can supply a payload, but not labels.
     let open = |key: &str| json!({"target": {"queue": {"name": "mail"}}, "dedup": {"key": key, "ttl": "1m"}});
     let (status, problem) = call_api(api, "PUT", "tasks/open", open("{{ payload.b }}-{{ labels.team }}")).await;
     assert_eq!((status, &problem["field"]), (400, &json!("dedup.key")), "{problem}");

@@ -1,4 +1,4 @@
-//! A node in this process, tried from outside.
+//! Black-box tests of nodes that run in this process.
 #![allow(clippy::disallowed_methods, reason = "a test is no part of the node")]
 
 mod architecture;

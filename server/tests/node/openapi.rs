@@ -1,5 +1,5 @@
-//! The OpenAPI document says what is so. Requests are made from it, right and wrong ones, and whatever is answered must be
-//! among its answers, to the last field.
+//! Checks that the OpenAPI document matches the node. The tests generate valid and invalid requests from the document,
+//! and validate every response against it.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::common::{self, http};
 
-/// What stands in the place of any value. Few of them are right anywhere.
+/// Values to substitute for any value. Most of them are invalid everywhere.
 fn junk() -> Vec<Value> {
     vec![
         json!(null),
@@ -31,7 +31,8 @@ fn junk() -> Vec<Value> {
 struct Document(Value);
 
 impl Document {
-    /// What of a value is not as its schema says. It knows as much of JSON Schema as the document uses.
+    /// Returns the first way in which a value violates a schema. Supports only the JSON Schema keywords that the
+    /// document uses.
     fn violation(&self, schema: &Value, value: &Value) -> Option<String> {
         let schema = schema.as_object()?;
         let report = |message: &str| Some(format!("{value} {message}"));
@@ -106,7 +107,7 @@ impl Document {
         None
     }
 
-    /// What is wrong with an answer to this operation.
+    /// Returns how a response violates the operation's description, if it does.
     fn response_violation(&self, operation: &Value, response: &http::Response) -> Option<String> {
         let responses = &operation["responses"];
         let expected = responses.get(response.status.to_string()).unwrap_or(&responses["default"]);
@@ -148,7 +149,7 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
     }
 }
 
-/// Each value of a definition, and one more field, exchanged for junk.
+/// Returns copies of a body, each with one value replaced by junk.
 fn mutants(valid: &Value) -> Vec<Value> {
     fn collect_pointers(value: &Value, at: &str, found: &mut Vec<String>) {
         found.push(at.to_owned());
@@ -186,7 +187,7 @@ fn definition() -> Value {
     })
 }
 
-/// What an operation takes.
+/// Returns a valid body for an operation.
 fn valid_body(operation: &str, run: &str) -> Value {
     let lease = json!({"run": run, "token": 5});
     match operation {
@@ -206,12 +207,12 @@ fn valid_body(operation: &str, run: &str) -> Value {
     }
 }
 
-/// The operation's path with these segments.
+/// Fills in a path template.
 fn path(template: &str, segments: &[(&str, &str)]) -> String {
     segments.iter().fold(template.to_owned(), |path, (name, value)| path.replace(&format!("{{{name}}}"), value))
 }
 
-/// Queries: each parameter alone, with each kind of junk.
+/// Returns query strings that set each parameter alone to each junk value.
 fn queries(operation: &Value) -> Vec<String> {
     let parameters = operation["parameters"].as_array().into_iter().flatten();
     let names =
@@ -222,11 +223,11 @@ fn queries(operation: &Value) -> Vec<String> {
     std::iter::once(String::new()).chain(all).chain(["?unheard=of".to_owned()]).collect()
 }
 
-/// Of several runs or queues each is answered for itself, and so is what is wrong with one.
+/// Returns whether a per-item result in the response reports invalid input.
 fn has_invalid_item(response: &http::Response) -> bool {
     let Ok(response) = serde_json::from_slice::<Value>(&response.body) else { return false };
     let mut items = ["runs", "refused"].into_iter().filter_map(|items| response[items].as_array()).flatten();
-    // Nearly every line of `complete` has some code: its run is not the caller's.
+    // Check for specific codes: nearly every completion has some code, because the caller does not hold the run.
     items.any(|item| matches!(item["code"].as_str(), Some("invalid_field" | "limit_exceeded" | "unknown_field")))
 }
 
@@ -242,7 +243,7 @@ async fn every_response_matches_the_openapi_document() {
     let mut requests = 0;
     for (template, operations) in paths {
         for (method, operation) in operations.as_object().unwrap_or(&empty) {
-            // It would take the node out of its own cluster.
+            // This would remove the node from its own cluster.
             if operation["operationId"] == "remove_node" {
                 continue;
             }
@@ -315,7 +316,7 @@ async fn a_get_response_is_a_valid_put_body() {
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
-/// A run to ask for.
+/// Creates the test tasks, triggers one, and returns the run's id.
 async fn create_run(address: SocketAddr) -> String {
     let task = "/v1/namespaces/default/tasks/t";
     let created = http::send(address, "PUT", task, &[], definition().to_string().as_bytes()).await;

@@ -1,4 +1,4 @@
-//! A node in this process that is told to stop, or loses the others.
+//! Tests a node that shuts down or loses its quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use campanile_store::engine::mem::MemDisk;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Found by seed 201912: it went on without consensus, and without a vote for the others, until its attempts had ended.
+/// A draining node whose disk fails must stop at once. It must not wait for its attempts to end while it cannot take
+/// part in consensus.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_failure_during_drain_stops_the_node_at_once() {
     let disk = MemDisk::new();
-    // Longer than this test waits.
     let node = common::single_node_on(&disk, |_| {}).await;
-    // Takes connections and never answers.
+    // Accepts connections and never responds.
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", hangs.local_addr().unwrap());
     let task = json!({"schedules": [{"every": "100ms"}], "target": {"http": {"url": url}}, "timeout": "10m"});
@@ -26,14 +26,15 @@ async fn a_disk_failure_during_drain_stops_the_node_at_once() {
     let response = http::send(node.api_address().unwrap(), "PUT", path, &[], task.to_string().as_bytes()).await;
     assert_eq!(response.status, 201);
     let _attempt = common::within("an attempt", hangs.accept()).await.unwrap();
+    // The drain timeout is longer than this test waits.
     let stopping = tokio::spawn(node.shutdown(Duration::from_secs(300)));
-    // The next fire is to be synced.
+    // The next fire needs a sync.
     disk.fail_next_sync();
     let error = common::within("the node ends", stopping).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("sync"), "{error}");
 }
 
-/// As after a crash: the program that embeds it can start it again.
+/// Dropping a node acts like a crash, and the embedding program can start it again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_node_stops_and_can_restart() {
     let disk = MemDisk::new();

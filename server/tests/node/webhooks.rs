@@ -1,4 +1,4 @@
-//! Webhooks as receivers meet them: connections that they have forgotten, and answers that few would give.
+//! Tests webhook delivery against receivers that close idle connections, hang, or send unusual responses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::common::{self, http};
 
 const TASKS: &str = "/v1/namespaces/default/tasks";
 
-/// A receiver that answers the first request of each connection, and hangs up at the second.
+/// Starts a receiver that responds to the first request on each connection, and closes it at the second.
 async fn receiver(response: &str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -32,12 +32,12 @@ async fn receiver(response: &str) -> SocketAddr {
 
 async fn respond_once(mut stream: TcpStream, response: String) {
     read_head(&mut stream).await;
-    // A node may have gone meanwhile.
+    // The node may have disconnected.
     let _ = stream.write_all(response.as_bytes()).await;
     read_head(&mut stream).await;
 }
 
-/// The requests here have no body.
+/// Reads a request's head. The requests in these tests have no body.
 async fn read_head(stream: &mut TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -46,7 +46,7 @@ async fn read_head(stream: &mut TcpStream) {
     }
 }
 
-/// A task with this beside its webhook.
+/// Creates a webhook task with the `extra` fields.
 async fn put(api: SocketAddr, name: &str, receiver: SocketAddr, extra: &Value) {
     let mut task = json!({"target": {"http": {"url": format!("http://{receiver}/")}}});
     task.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
@@ -54,19 +54,19 @@ async fn put(api: SocketAddr, name: &str, receiver: SocketAddr, extra: &Value) {
     assert_eq!(response.status, 201, "{}", response.json());
 }
 
-/// Triggers a task, and waits for the end of its run.
+/// Triggers a task, and waits for its run to finish.
 async fn run_to_end(api: SocketAddr, name: &str) -> Value {
     let path = trigger(api, name).await;
     poll_until(api, &path, |run| !run["finished_at"].is_null()).await
 }
 
-/// Triggers a task, and answers the path of its run.
+/// Triggers a task, and returns the path of its run.
 async fn trigger(api: SocketAddr, name: &str) -> String {
     let triggered = http::send(api, "POST", &format!("{TASKS}/{name}/trigger"), &[], b"").await.json();
     format!("/v1/namespaces/default/runs/{}", triggered["run"].as_str().expect("a run"))
 }
 
-/// A run as soon as it is so.
+/// Polls `path` until the response satisfies `condition`.
 async fn poll_until(api: SocketAddr, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let poll = async {
         loop {
@@ -110,7 +110,7 @@ async fn deadlines_apply_while_a_webhook_waits_for_a_connection() {
         }
     })
     .await;
-    // It takes connections, and never answers.
+    // Accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let receiver = silent.local_addr().unwrap();
     for (name, extra) in [
@@ -147,7 +147,7 @@ async fn every_node_explains_webhooks_waiting_on_any_node() {
     for node in &nodes {
         common::within("the node is ready", node.ready()).await.unwrap();
     }
-    // It takes connections, and never answers.
+    // Accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let api = nodes[0].api_address().unwrap();
     put(api, "patient", silent.local_addr().unwrap(), &json!({"timeout": "1m"})).await;
@@ -159,7 +159,7 @@ async fn every_node_explains_webhooks_waiting_on_any_node() {
         let api = node.api_address().unwrap();
         let all_explained = async {
             let mut waiting = 0;
-            // Each node has no more than one on its way.
+            // Each node has at most one webhook in flight.
             while waiting < runs.len() - nodes.len() {
                 waiting = 0;
                 for run in &runs {
@@ -192,7 +192,7 @@ async fn the_status_decides_despite_malformed_response_headers() {
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
     let many = "set-cookie: a=b\r\n".repeat(2000);
-    // More than is read of any.
+    // Larger than the limit on a response head.
     let large = format!("x-a: {}\r\n", "x".repeat(9000)).repeat(60);
     let length = "content-length: 18446744073709551616\r\n";
     let lines = [
@@ -221,7 +221,7 @@ async fn the_status_decides_despite_malformed_response_headers() {
         let run = run_to_end(api, name).await;
         assert_eq!((&run["state"], run["attempts"].as_array().map(Vec::len)), (&json!("succeeded"), Some(1)), "{run}");
     }
-    // What is no answer is told in words.
+    // A reply that is not HTTP gives a readable error.
     put(api, "tls", receiver("\u{15}\u{3}\u{1}\r\n\r\n").await, &json!({"retry": {"max_attempts": 1}})).await;
     let run = run_to_end(api, "tls").await;
     let error = run["attempts"][0]["error"].as_str().unwrap_or_default();

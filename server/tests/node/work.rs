@@ -1,4 +1,4 @@
-//! Workers, as they meet a node: with plain HTTP, over the whole way from a task to its output.
+//! Tests the worker protocol over plain HTTP, from creating a task to reading its output.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ async fn a_worker_claims_heartbeats_and_completes_a_run() {
     create(api, json!({})).await;
     let waiting = tokio::spawn(claim(api, json!({"claim_id": "1", "capacity": 4})));
     let responding = async {
-        // A worker that waits is not written down at once; a claim that is answered is.
+        // A waiting worker is not registered at once, but only when its claim returns.
         while http::send(api, "GET", "/metrics", &[], b"").await.status != 200 {}
     };
     within("the node answers", responding).await;
@@ -122,7 +122,7 @@ async fn retry_now_makes_a_run_claimable() {
     node.shutdown(common::DRAIN).await.unwrap();
 }
 
-/// How many entries the node has applied.
+/// Returns the node's applied index.
 async fn applied(api: SocketAddr) -> u64 {
     http::send(api, "GET", "/v1/cluster", &[], b"").await.json()["applied"].as_u64().unwrap()
 }
@@ -169,7 +169,7 @@ async fn reports_on_unknown_runs_write_no_log_entry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payloads_checkpoints_and_outputs_keep_their_json_text() {
-    // A reader of values rounds the first, and writes all of them in another way.
+    // Parsing into JSON values would round the first number, and change the spelling of all these values.
     const TEXT: &str = r#"{"id":18446744073709551616,"n":[1E+2,-0,1.00],"a":"\u00e4\/"}"#;
     let node = common::single_node(|_| {}).await;
     let api = node.api_address().unwrap();
@@ -241,7 +241,7 @@ async fn selected_dead_letters_are_replayed_with_a_new_payload() {
     for invalid in [json!({"runs": [runs[0]], "task": "welcome"}), json!({"payload": 1})] {
         assert_eq!(call_api(api, "POST", "queues/mail/dead/purge", invalid).await.0, 400);
     }
-    // Each of them would have a copy.
+    // Each run would get its own copy of the payload.
     let many: Vec<String> = (1..=100).map(|run| format!("r{run}")).collect();
     let copies = json!({"runs": many, "payload": "x".repeat(50_000)});
     let (status, rejected) = call_api(api, "POST", "queues/mail/dead/replay", copies).await;
@@ -366,7 +366,7 @@ async fn concurrent_replays_start_each_dead_letter_once() {
     }
     let replay = || call_api(api, "POST", "queues/mail/dead/replay", json!({}));
     let ((_, first), (_, second)) = tokio::join!(replay(), replay());
-    // One that comes when all is done finds none.
+    // A replay that starts after the other has finished finds no runs.
     let lists = [&first, &second].map(|response| response["runs"].as_array().unwrap());
     assert!(lists.iter().all(|runs| runs.iter().all(|run| run["replayed_as"].is_string())), "{first} {second}");
     let again = claim(api, json!({"max": 9})).await;
@@ -462,7 +462,7 @@ async fn failed_webhooks_share_one_dead_letter_queue() {
         }
     });
     assert_eq!(again.await["id"], replayed["runs"][0]["replayed_as"]);
-    // Nothing waits there, so there is nothing to hold back, to claim or to delete.
+    // No run waits in this queue, so it cannot be paused, claimed from or deleted.
     for (method, path, body, expected) in [
         ("PUT", "queues/@http", json!({"paused": true}), (400, "invalid_field")),
         ("PUT", "queues/@http", json!({"retention": "400d"}), (400, "limit_exceeded")),
@@ -487,7 +487,7 @@ async fn a_silent_workers_run_goes_to_the_next_worker() {
     create(api, json!({})).await;
     let run = trigger(api).await;
     assert_eq!(claim(api, json!({"lease": "1s"})).await["runs"][0]["run"], json!(run));
-    // Its first beat does not come: no attempt is counted.
+    // The first heartbeat never arrives, so the attempt is not counted.
     let next = claim(api, json!({"worker": "w2"})).await;
     assert_eq!((&next["runs"][0]["run"], &next["runs"][0]["attempt"]), (&json!(run), &json!(1)));
     node.shutdown(common::DRAIN).await.unwrap();
@@ -501,7 +501,7 @@ async fn a_waiting_run_reports_that_its_workers_are_paused() {
     claim(api, json!({"wait": "0s"})).await;
     let why = format!("runs/{}/why", trigger(api).await);
     let wait_for_detail = async |expected: &str| {
-        // Who waits for the first time is written down a moment later.
+        // A new worker is registered shortly after its first claim.
         while !call_api(api, "GET", &why, Value::Null).await.1["detail"].as_str().unwrap().contains(expected) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -526,7 +526,7 @@ async fn labels_that_match_no_worker_give_a_warning() {
     assert_eq!(warned(wants("yes")).await, None, "who comes may have any labels");
     claim(api, json!({"wait": "0s", "labels": {"gpu": "yes"}})).await;
     let registered = async {
-        // Who waits for the first time is written down a moment later.
+        // A new worker is registered shortly after its first claim.
         while warned(wants("no")).await.is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -583,7 +583,7 @@ async fn completing_or_releasing_runs_avoids_probation() {
         let item = |run: &Value| json!({"run": run["run"], "token": run["token"], "result": result});
         let ends = json!({"worker": "w1", "runs": runs.iter().map(item).collect::<Vec<_>>()});
         assert_eq!(call_api(api, "POST", "completions", ends).await.0, 200);
-        // Only then is it looked up what became of them.
+        // The node checks the outcome of a claim only after this delay.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     node.shutdown(common::DRAIN).await.unwrap();
@@ -619,7 +619,7 @@ async fn a_drained_node_runs_waiting_handlers_after_resume() {
     within("the node works", succeeds(trigger(api).await)).await;
     assert_eq!(call_api(api, "POST", "workers/node-1/drain", Value::Null).await.0, 200);
     let run = trigger(api).await;
-    // It asks meanwhile, and gets nothing.
+    // The node's executor claims meanwhile, and gets nothing.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(call_api(api, "POST", "workers/node-1/resume", Value::Null).await.0, 200);
     within("what waited is done", succeeds(run)).await;
@@ -635,7 +635,7 @@ async fn a_cancel_or_a_shutdown_ends_a_waiting_claim() {
     let token = claim(api, json!({})).await["runs"][0]["token"].clone();
     let begun = Instant::now();
     let waiting = tokio::spawn(claim(api, json!({})));
-    // The claim may come after the cancel: then it waits, and the next cancel answers it.
+    // If the claim arrives after the cancel, it waits, and the next cancel ends it.
     let cancelling = async {
         let (status, _) = call_api(api, "POST", &format!("runs/{run}/cancel"), Value::Null).await;
         assert_eq!(status, 200);
@@ -657,7 +657,7 @@ async fn a_cancel_or_a_shutdown_ends_a_waiting_claim() {
     let stopping = Instant::now();
     node.shutdown(common::DRAIN).await.unwrap();
     assert!(stopping.elapsed() < Duration::from_secs(8), "nobody waits on a node that stops");
-    // It may not have been taken before the node stopped listening.
+    // The claim may not have been accepted before the node stopped listening.
     drop(waiting.await);
 }
 
@@ -672,7 +672,7 @@ async fn a_queue_honours_its_pause_and_concurrency_settings() {
     let (status, queue) = call_api(api, "PUT", "queues/mail", json!({"paused": true})).await;
     assert_eq!((status, &queue["paused"], &queue["waiting"]), (200, &json!(true), &json!(3)));
     assert_eq!(claim(api, json!({"max": 9, "wait": "0s"})).await["runs"], json!([]));
-    // As it was read, with one change.
+    // Send the queue back as it was read, with changed settings.
     let mut settings = queue;
     (settings["paused"], settings["concurrency"]) = (json!(false), json!(2));
     assert_eq!(call_api(api, "PUT", "queues/mail", settings).await.0, 200);

@@ -1,4 +1,4 @@
-//! `check` and `report`: a stored history, judged by the checkers of this build.
+//! The `check` and `report` commands, which run this build's checkers on a stored history.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -16,24 +16,24 @@ use crate::scenario;
 
 #[derive(Args)]
 pub struct Check {
-    /// A history, as `run --history` writes it
+    /// History file, as written by `run --history`
     history: PathBuf,
-    /// The scenario whose expectations are judged as well
+    /// Also check the expectations of this scenario
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
-    /// Write the verdict for CI, as JUnit XML
+    /// Write the verdict as JUnit XML, for CI
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub struct Report {
-    /// A history, as `run --history` writes it
+    /// History file, as written by `run --history`
     history: PathBuf,
     /// The HTML file to write
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// The scenario whose expectations are judged as well
+    /// Also check the expectations of this scenario
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
 }
@@ -64,7 +64,7 @@ fn read_and_check(file: &Path, scenario: Option<&Path>) -> Result<(History, Summ
     let parsed_scenario = scenario.map(scenario::read).transpose()?;
     let verdict = check_history(&history, parsed_scenario.as_ref());
     let header = &history.header;
-    // The default scenario needs no file; of another one only the name is known, unless it was given.
+    // A replay command needs the scenario file, unless the scenario is the default one. The history has only its name.
     let replayable = scenario.is_some() || header.scenario == "default";
     let replay = header.seed.filter(|_| header.source == Source::Simulated && replayable).map(|seed| {
         Case { scenario: scenario.map(Path::to_path_buf), planted: header.planted.clone() }.replay_command(seed)

@@ -1,4 +1,4 @@
-//! A process that simulates one seed: started, waited for, its verdict read.
+//! Runs one seed in a child process and reads its verdict.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
@@ -15,28 +15,28 @@ use super::EXIT_LIVELOCK;
 use super::simulator::{self, CatalogEntry};
 use crate::report::Summary;
 
-/// Longer than this in real time, and a simulation is taken to have no end.
+/// A child that runs longer than this in real time is killed and counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(900);
-/// The variable in which a process is told who waits for it.
+/// The environment variable that gives a child its parent's process id.
 const PARENT_PID_VAR: &str = "CAMPANILE_SIM_WAITS";
-/// Of what a crashed process said last.
+/// How much of the end of a failed child's standard error to keep.
 const TAIL_BYTES: usize = 2000;
 
-/// A simulation is of no use when nobody waits for it any more: it ends with the process that started it, however that
-/// ends.
+/// Asks the kernel to kill this process when its parent exits, if that parent is `campanile-sim`. This keeps
+/// simulations from outliving an interrupted sweep.
 pub fn exit_with_parent() {
     if std::env::var(PARENT_PID_VAR).is_ok_and(|id| id == parent_id().to_string()) {
-        // Without that it is as useless, and no more.
+        // Best effort: at worst an orphaned simulation runs to its end.
         let _ = set_parent_process_death_signal(Some(Signal::KILL));
     }
 }
 
-/// The program that simulates.
+/// The executable that runs simulations.
 pub struct Simulator {
     program: PathBuf,
 }
 
-/// What one process is to do.
+/// The inputs, output files and limits of one simulation.
 #[derive(Clone, Debug, Default)]
 pub struct Trial<'t> {
     pub scenario: Option<&'t Path>,
@@ -44,31 +44,28 @@ pub struct Trial<'t> {
     pub planted: Option<&'t str>,
     pub history: Option<&'t Path>,
     pub report: Option<&'t Path>,
-    /// Variables of its own.
+    /// Extra environment variables.
     pub environment: &'t [(&'t str, &'t OsStr)],
     pub limits: Option<Limits>,
 }
 
-/// What a process may take.
+/// Resource limits of a child process.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Processor time.
+    /// CPU time.
     pub cpu_time: Duration,
     /// Bytes of address space.
     pub memory: Option<u64>,
 }
 
-/// How it ended.
+/// The result of running one simulation in a child process.
 #[derive(Clone, Debug)]
 pub enum TrialResult {
+    /// The simulation finished and the checkers gave a verdict.
     Completed(Box<Summary>),
-    /// It said no verdict.
-    Crashed {
-        status: String,
-        stderr: String,
-    },
-    /// Its simulated time stood still, or it was still at it when its time was over: a quarter of an hour, or less where
-    /// it was given less.
+    /// The process exited without a verdict.
+    Crashed { status: String, stderr: String },
+    /// Simulated time stopped advancing, or the process exceeded `TIMEOUT` or its CPU limit.
     Hung,
 }
 
@@ -84,6 +81,7 @@ impl Simulator {
         Ok(Self { program })
     }
 
+    /// Runs `campanile-sim run` in a child process and waits for the result.
     pub fn run(&self, trial: &Trial<'_>) -> Result<TrialResult> {
         let mut arguments: Vec<OsString> = vec!["run".into(), "--json".into()];
         let mut option = |name: &str, value: Option<OsString>| {
@@ -100,7 +98,7 @@ impl Simulator {
         self.start(&arguments, trial)?.wait_for_result()
     }
 
-    /// What `planted` or `marks` lists.
+    /// Returns the output of `verb`, which is `planted` or `marks`.
     pub fn names(&self, verb: &str) -> Result<Vec<CatalogEntry>> {
         let process = self.start(&[verb.into(), "--json".into()], &Trial::default())?;
         let (status, stdout, stderr) = process.wait()?;
@@ -112,12 +110,13 @@ impl Simulator {
 
     fn start(&self, arguments: &[OsString], trial: &Trial<'_>) -> Result<Process> {
         let mut command = Command::new(&self.program);
-        // The child must be its own simulator.
+        // The child must simulate by itself, not delegate to another program.
         command.args(arguments).env_remove("CAMPANILE_SIMULATOR").envs(trial.environment.iter().copied());
         Process::start(command, trial.limits)
     }
 }
 
+/// A running child process whose output is captured.
 pub struct Process(Child);
 
 impl Process {
@@ -126,7 +125,7 @@ impl Process {
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let child = child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
         if let Some(Limits { cpu_time, memory }) = limits {
-            // Past the first of the two it is told by a signal of its own, which says why it ended.
+            // The soft limit comes first and raises SIGXCPU, which lets `wait` tell a timeout from a crash.
             let seconds = cpu_time.as_secs();
             let cpu_time = Rlimit { current: Some(seconds), maximum: Some(seconds + 10) };
             let memory = Rlimit { current: memory, maximum: memory };
@@ -158,7 +157,8 @@ impl Process {
         }
     }
 
-    /// Its status and what it said; no status when it had to be ended.
+    /// Waits for the process and returns its status, standard output and standard error. The status is `None` after a
+    /// timeout.
     pub fn wait(mut self) -> Result<(Option<ExitStatus>, Vec<u8>, Vec<u8>)> {
         let reader = |pipe: Option<Box<dyn Read + Send>>| {
             thread::spawn(move || {
@@ -198,11 +198,12 @@ fn tail(bytes: &[u8]) -> String {
 }
 
 impl TrialResult {
+    /// Returns whether the simulation finished without violations.
     pub fn passed(&self) -> bool {
         matches!(self, Self::Completed(summary) if summary.held)
     }
 
-    /// What was broken, by name; a process that crashed or never ended has broken that.
+    /// Returns the names of the failed checks, or `crash` or `endless` if there is no verdict.
     pub fn failed_checks(&self) -> Vec<String> {
         match self {
             Self::Completed(summary) => summary.failed_checks(),
@@ -218,7 +219,7 @@ impl TrialResult {
         }
     }
 
-    /// In a sentence.
+    /// Describes the result in one line: the earliest violation, the crash or the hang.
     pub fn describe(&self) -> String {
         match self {
             Self::Completed(summary) => match summary.violations().min_by_key(|violation| violation.t) {

@@ -1,5 +1,6 @@
-//! Seeds that reach what few others do, kept in a file: they, and variants of them, are run before any others. What has
-//! to meet for a rare mark has met in them already, and a bug that shows only there is found sooner.
+//! The seed corpus: a file of seeds that hit rare coverage marks.
+//!
+//! Sweeps and hunts run these seeds and their variants early, to find bugs that need those rare conditions sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,11 +13,11 @@ use crate::workload::generate::{variant, world_seed};
 
 /// Seeds kept for each mark.
 const SEEDS_PER_MARK: usize = 2;
-/// Variants of each that are run.
+/// Variants run for each corpus seed.
 const VARIANTS: u32 = 2;
-/// A mark is rare if at most one seed in so many reaches it...
+/// A mark is rare if at most one in this many seeds hits it.
 const RARE_ONE_IN: u64 = 20;
-/// ...which so many seeds tell.
+/// No mark counts as rare until this many seeds have run.
 const MIN_SEEDS: u64 = 40;
 
 const FILE_HEADER: &str = "\
@@ -25,6 +26,7 @@ const FILE_HEADER: &str = "\
 
 ";
 
+/// The seeds that hit each rare coverage mark.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Corpus {
@@ -41,7 +43,7 @@ impl Corpus {
         write_file(file, &format!("{FILE_HEADER}{}", toml::to_string(self)?))
     }
 
-    /// Every seed of it once, each with its variants behind it.
+    /// Returns each distinct seed, followed by its variants.
     pub fn seeds(&self) -> Vec<u64> {
         let seeds: BTreeSet<u64> = self.marks.values().flatten().copied().collect();
         seeds.into_iter().flat_map(with_variants).collect()
@@ -52,20 +54,21 @@ fn with_variants(seed: u64) -> impl Iterator<Item = u64> {
     [seed].into_iter().chain(variants(seed))
 }
 
-/// None of a variant: its siblings are run already.
+/// Returns the variants of `seed`, or none if it is itself a variant.
 fn variants(seed: u64) -> impl Iterator<Item = u64> {
     (1..=VARIANTS).filter(move |_| world_seed(seed) == seed).map(move |number| variant(seed, number))
 }
 
-/// Which marks the seeds of a sweep have reached.
+/// Which seeds of a sweep hit which coverage marks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Coverage {
     seeds: u64,
     marks: BTreeMap<String, MarkHits>,
-    /// Seeds whose variants have been asked for.
+    /// Seeds whose variants have already been queued.
     varied: BTreeSet<u64>,
 }
 
+/// How many seeds hit one mark, and the first few that did.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct MarkHits {
     seeds: u64,
@@ -73,8 +76,8 @@ struct MarkHits {
 }
 
 impl Coverage {
-    /// Notes what a seed has reached. The variants that are worth running next, because a mark is rare and few have
-    /// reached it.
+    /// Records the marks that `seed` hit. Returns the variants to run next: those of seeds that hit a rare mark and
+    /// whose variants have not been queued yet.
     pub fn record<'m>(&mut self, seed: u64, marks: impl Iterator<Item = &'m str>) -> Vec<u64> {
         self.seeds += 1;
         for mark in marks {
@@ -90,7 +93,7 @@ impl Coverage {
         new.into_iter().flat_map(variants).collect()
     }
 
-    /// What these seeds are run with already.
+    /// Records that the variants of these seeds are already queued.
     pub fn set_varied(&mut self, seeds: &[u64]) {
         self.varied.extend(seeds);
     }
@@ -103,7 +106,7 @@ impl Coverage {
         Corpus { marks: self.rare().map(|(mark, hits)| (mark.clone(), hits.first.clone())).collect() }
     }
 
-    /// The rare ones, and how many seeds have reached each.
+    /// Returns each rare mark with the number of seeds that hit it.
     pub fn rare_marks(&self) -> Vec<(&str, u64)> {
         self.rare().map(|(mark, hits)| (mark.as_str(), hits.seeds)).collect()
     }

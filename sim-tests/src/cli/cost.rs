@@ -1,8 +1,8 @@
-//! `cost`: what a fire costs, counted and not timed, and whether that is more than it was.
+//! The `cost` command, which counts the work done per fire and compares it with a recorded baseline.
 //!
-//! A simulation does the same work each time, on every machine: so many messages, syncs, rows and allocations. The
-//! recorded counts (`sim-tests/cost.toml`) are part of the source; a change that makes one of them a tenth larger fails
-//! CI, or records it.
+//! A simulation does the same number of messages, syncs, row operations and allocations on every machine, so the counts
+//! have no timing noise. The baseline, `cost.toml`, is checked in. A change that raises a count by more than 10% fails
+//! CI unless it records a new baseline.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,22 +17,22 @@ use super::child::{Simulator, Trial, TrialResult};
 use super::output::{Output, write_file};
 use super::speed::STEADY_SCENARIO;
 
-/// What was counted when it was last recorded.
+/// The checked-in baseline.
 const BASELINE: &str = include_str!("../../cost.toml");
-/// How much more than recorded a count may be.
+/// The largest allowed ratio of a count to its baseline.
 const TOLERANCE: f64 = 1.1;
 const SEED: u64 = 1;
-/// Tasks of the burst.
+/// Tasks in the burst workload.
 const BURST_TASKS: usize = 500;
 
 #[derive(Args)]
 pub struct Cost {
-    /// Write what is counted, to be recorded as sim-tests/cost.toml
+    /// Write the counts to this file, as a new baseline for sim-tests/cost.toml
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 }
 
-/// By workload and count, for each fire.
+/// Counts per fire, by workload and then by counter name.
 type Counts = BTreeMap<String, BTreeMap<String, f64>>;
 
 #[derive(Serialize)]
@@ -41,7 +41,7 @@ struct Row {
     count: String,
     per_fire: f64,
     recorded: Option<f64>,
-    /// More than the tolerance above what was recorded.
+    /// Whether the count exceeds its baseline by more than the tolerance, or has no baseline.
     grown: bool,
 }
 
@@ -80,7 +80,7 @@ fn count(simulator: &Simulator, folder: &Path, out: Output) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Tasks that are all due at the same instants.
+/// Returns a scenario whose tasks are all due at the same instants.
 fn burst_scenario() -> String {
     let mut text = String::from("name = \"burst\"\nspan = \"60s\"\n");
     for n in 0..BURST_TASKS {
@@ -105,7 +105,7 @@ fn compare(counted: &Counts, recorded: &Counts) -> Vec<Row> {
                 count: count.clone(),
                 per_fire: *per_fire,
                 recorded,
-                // What was never recorded has no bound to keep to.
+                // A count without a baseline fails, so that it gets recorded.
                 grown: recorded.is_none_or(|recorded| *per_fire > recorded * TOLERANCE),
             });
         }

@@ -1,6 +1,6 @@
-//! The command line: simulate a seed, many seeds, the same seed again, a smaller case of it; judge a stored history.
+//! The `campanile-sim` command line: run, sweep, replay and shrink seeds, and check stored histories.
 //!
-//! One process simulates one seed, because madsim allows no more. Whatever needs several starts this program again.
+//! madsim allows only one seed per process, so commands that need several start this program as child processes.
 
 mod check;
 mod child;
@@ -37,17 +37,17 @@ pub const EXIT_STATUS_HELP: &str = "Exit status:\n  \
     2  the command line, a scenario, a plan or a history is wrong, or this build has no simulator\n  \
     3  simulated time stood still: a node tries something again and again without a pause";
 
-/// The last of these.
+/// The exit status for a livelock: simulated time stopped advancing.
 pub const EXIT_LIVELOCK: u8 = 3;
 
-/// Runs clusters in a bottle: whole clusters, with faults, in simulated time, from a seed
+/// Simulates a whole Campanile cluster under faults, in simulated time, reproducibly from a seed
 #[derive(Parser)]
 #[command(name = "campanile-sim", version, after_help = EXIT_STATUS_HELP, disable_help_subcommand = true)]
 pub struct Cli {
     /// Print one JSON document instead of text
     #[arg(long, global = true)]
     json: bool,
-    /// Program that simulates, for verbs that start processes [default: this program]
+    /// Simulator executable for commands that start child processes [default: this program]
     #[arg(long, global = true, value_name = "FILE", env = "CAMPANILE_SIMULATOR", hide_env_values = true)]
     simulator: Option<PathBuf>,
     #[command(subcommand)]
@@ -56,50 +56,50 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Simulate one seed and judge it
+    /// Simulate one seed and check the result
     Run(run::Run),
-    /// Simulate scenario files, each until what it expects has happened
+    /// Run scenario files, trying further seeds until each hits the coverage marks it expects
     Play(play::Play),
-    /// Simulate many seeds, each in a process of its own
+    /// Simulate many seeds, each in its own process
     Sweep(sweep::Sweep),
-    /// Simulate a seed twice, in two processes, and compare the traces to the byte
+    /// Simulate a seed twice, in two processes, and check that the traces are identical
     Replay(replay::Replay),
-    /// Find the fewest faults, operations and tasks with which a seed still fails
+    /// Reduce a failing seed to the fewest faults, operations and tasks that still fail
     Shrink(shrink::Shrink),
-    /// Find out whether every planted bug is caught, and after how many seeds
+    /// Check that every planted bug is caught, and report after how many seeds
     Hunt(hunt::Hunt),
-    /// Find out which changes of the product's code nobody notices
+    /// Run mutation testing: find code changes that no seed or test detects
     Mutate(mutate::Mutate),
-    /// Measure how much faster than time simulations go
+    /// Measure how much faster than real time simulations run
     Speed(speed::Speed),
-    /// Count what a fire costs, and compare that with what was recorded
+    /// Count the work done per fire and compare it with the recorded baseline
     Cost(cost::Cost),
-    /// Drive real processes through faults, in real time, and judge them by the same checkers
+    /// Run real processes under faults, in real time, with the same checkers
     ///
-    /// Nodes are killed, stopped and cut off while they run commands. Each command locks its run: if two have one run at one
-    /// time, they say so. Worker processes are killed and stopped as well. A scenario has commands and workers if it says
-    /// `workload.workshop = true`. Only root can cut networks and fill disks.
+    /// Nodes are killed, paused and partitioned while they run commands. Each command locks its run, so concurrent
+    /// executions of one run are reported. Worker processes are also killed and paused. Set `workload.workshop = true`
+    /// in a scenario to include commands and workers. Network partitions and full disks require root.
     Real(real::Real),
-    /// Work for `real` until told to stop
+    /// Run a worker process for `real` until it is stopped
     #[cfg(not(madsim))]
     #[command(hide = true)]
     Smith(crate::real::WorkerProcess),
-    /// Judge a stored history with the checkers of this build
+    /// Run this build's checkers on a stored history
     Check(check::Check),
-    /// Make the HTML timeline of a stored history
+    /// Render a stored history as an HTML timeline
     Report(check::Report),
     /// List the bugs that can be planted
     Planted,
-    /// List the rare things that a sweep should have seen
+    /// List the coverage marks: rare situations that a sweep should reach
     Marks,
 }
 
-/// What is simulated.
+/// What to simulate: a scenario and, optionally, a planted bug.
 #[derive(Clone, Debug, Args)]
 struct Case {
     /// Scenario file (TOML) [default: one to seven nodes, a minute of random clients, random faults]
     scenario: Option<PathBuf>,
-    /// Switch a bug on, to see whether it is caught
+    /// Enable this planted bug, to see whether a checker catches it
     #[arg(long, value_name = "NAME")]
     planted: Option<String>,
 }
@@ -109,7 +109,7 @@ impl Case {
         read_scenario(self.scenario.as_deref())
     }
 
-    /// The command line that runs a seed of it again.
+    /// Returns the command that replays `seed` of this case.
     fn replay_command(&self, seed: u64) -> String {
         let mut line = format!("campanile-sim replay --seed {seed}");
         if let Some(commit) = commit() {
@@ -125,7 +125,7 @@ impl Case {
     }
 }
 
-/// The scenario of a file, or the default one.
+/// Reads a scenario file, or returns the default scenario if there is none.
 fn read_scenario(file: Option<&Path>) -> Result<Scenario> {
     Ok(match file {
         Some(file) => scenario::read(file)?,
@@ -133,20 +133,20 @@ fn read_scenario(file: Option<&Path>) -> Result<Scenario> {
     })
 }
 
-/// A word as a shell takes it.
+/// Quotes a word for the shell, if it needs quoting.
 fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// The commit that this program was built from: a seed gives a different run in another commit. `make` writes it to a
-/// file beside the program, so that a commit which changes no code causes no rebuild.
+/// Returns the commit that this program was built from. A seed gives a different run in another commit. `make` writes
+/// the commit to a file next to the executable, so that a commit that changes no code causes no rebuild.
 fn commit() -> Option<String> {
     let text = std::fs::read_to_string(std::env::current_exe().ok()?.with_extension("commit")).ok()?;
     Some(text.trim().to_owned()).filter(|commit| !commit.is_empty())
 }
 
-/// How a verb ended, unless it could not be carried out.
+/// The result of a command that ran to its end: exit status 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExitOutcome {
     Passed,
@@ -200,7 +200,7 @@ fn dispatch(cli: Cli) -> Result<ExitOutcome> {
     }
 }
 
-/// The command tree, for the documentation.
+/// Returns the clap command tree, for generating the documentation.
 #[cfg(test)]
 fn command() -> clap::Command {
     use clap::CommandFactory;

@@ -1,4 +1,5 @@
-//! `planted` and `marks`: lists of names, from this program or from the one that simulates for it.
+//! The `planted` and `marks` commands, which list the planted bugs and coverage marks of this program or of
+//! `--simulator`.
 
 use std::path::PathBuf;
 
@@ -34,7 +35,7 @@ fn list(names: &[CatalogEntry], out: Output) -> Result<ExitOutcome> {
     Ok(ExitOutcome::Passed)
 }
 
-/// Refuses the name of a bug that nobody can plant.
+/// Fails if `given` is not a known planted bug, and suggests the closest name.
 pub fn check_planted(given: &str, known: &[CatalogEntry]) -> Result<()> {
     if known.iter().any(|named| named.name == given) {
         return Ok(());

@@ -1,6 +1,8 @@
-//! `play`: scenario files, each until it has gone as it is told. Which seed does what is told is luck, and every change
-//! of the product draws new lots; so a scenario whose marks were not reached is tried with a few seeds. All else that it
-//! expects, and all promises, must hold with each of them.
+//! The `play` command, which runs scenario files until each hits the coverage marks that it expects.
+//!
+//! Whether a seed hits a mark is a matter of chance and changes with the product's code, so a scenario that misses its
+//! marks is retried with a few more seeds. Its other expectations, and all invariants, must hold under every seed
+//! tried.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -22,10 +24,10 @@ pub struct Play {
     /// Scenario files
     #[arg(required = true, value_name = "SCENARIO")]
     files: Vec<PathBuf>,
-    /// Seeds to try, from the scenario's own on, until the marks are reached that it expects
+    /// Maximum number of seeds to try, starting at the scenario's own, until its expected coverage marks are hit
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// Processes at a time [default: one for each core]
+    /// Number of parallel processes [default: one per core]
     #[arg(long, value_name = "COUNT")]
     jobs: Option<usize>,
 }
@@ -33,7 +35,7 @@ pub struct Play {
 #[derive(Serialize)]
 struct PlayResult {
     scenario: PathBuf,
-    /// The last one that was tried.
+    /// The last seed tried.
     seed: u64,
     tried: u64,
     held: bool,
@@ -54,7 +56,7 @@ impl Play {
                 scope.spawn(|| {
                     let sender = sender;
                     while let Some(file) = self.files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        // Nobody listens any more once one of them could not be played.
+                        // The receiver is gone after an error.
                         if sender.send(self.play_file(file, simulator)).is_err() {
                             break;
                         }
@@ -95,7 +97,7 @@ impl Play {
     }
 }
 
-/// The whole verdict, where there is one.
+/// Returns the full verdict, or a one-line description of the crash or hang.
 fn describe(result: &TrialResult) -> String {
     match result {
         TrialResult::Completed(summary) => report::text(summary),

@@ -1,4 +1,4 @@
-//! `real`: the program `campanile` in real processes, under faults, in real time.
+//! The `real` command, which runs `campanile` as real processes, under faults, in real time.
 
 use std::path::PathBuf;
 
@@ -16,13 +16,13 @@ use crate::report::{self, RunDetails, Summary};
 pub struct Real {
     /// Scenario file (TOML) [default: three nodes, a minute of random clients, workers and commands, random faults]
     scenario: Option<PathBuf>,
-    /// What is asked and done is drawn from it; what comes of it is not [default: the scenario's, else 1]
+    /// Seed for the workload and faults; their effects are not reproducible [default: the scenario's, else 1]
     #[arg(long)]
     seed: Option<u64>,
-    /// The program `campanile`
+    /// The `campanile` executable to test
     #[arg(long, value_name = "FILE", default_value = "campanile")]
     binary: PathBuf,
-    /// How long workload and faults go on [default: the scenario's]
+    /// Duration of the workload and faults [default: the scenario's]
     #[arg(long, value_name = "SPAN")]
     span: Option<Millis>,
     /// Keep the nodes' logs in this directory
@@ -58,7 +58,7 @@ impl Real {
         Ok(ExitOutcome::from_passed(summary.held))
     }
 
-    /// The command line that asks and does the same again, but for the seed.
+    /// Returns the command that repeats this run, without its `--seed`.
     fn command_line(&self) -> String {
         let mut line = "campanile-sim real".to_owned();
         if let Some(file) = &self.scenario {
@@ -72,7 +72,7 @@ impl Real {
     }
 }
 
-/// Only the native build has processes.
+/// Only the native build can start real processes.
 #[cfg(not(madsim))]
 use crate::real::drive;
 

@@ -1,4 +1,4 @@
-//! `docs/reference/simulator.md`: what of it is made from the code, and the test that holds the page to it.
+//! Generates parts of the simulator's reference page, and tests that the page and the chaos guide match the code.
 
 use campanile_seam::sim::Bound;
 use clap::Command;
@@ -9,7 +9,7 @@ use crate::scenario::faults::{COMPONENTS, KINDS};
 const PAGE: &str = "../docs/reference/simulator.md";
 const GUIDE: &str = "../docs/guide/chaos.md";
 
-/// The page with everything between `<!-- made: NAME -->` and `<!-- end -->` made anew.
+/// Regenerates everything between `<!-- made: NAME -->` and `<!-- end -->` in `page`.
 fn regenerate(page: &str) -> String {
     let mut out = String::new();
     let mut rest = page;
@@ -105,7 +105,7 @@ fn every_scenario_field_expectation_and_example_is_documented() {
     }
 }
 
-/// The scenarios and command lines that the guide shows are read as a user would have them read.
+/// Parses the guide's scenarios and command lines as the program would.
 #[test]
 fn guide_examples_parse() {
     let guide = std::fs::read_to_string(GUIDE).unwrap();

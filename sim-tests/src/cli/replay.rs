@@ -1,4 +1,4 @@
-//! `replay`: a seed twice, in two processes.
+//! The `replay` command, which runs a seed twice, in two processes, and checks that it is deterministic.
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -13,10 +13,11 @@ use crate::report::{self, Summary};
 pub struct Replay {
     #[command(flatten)]
     case: Case,
-    /// The seed
+    /// The seed to replay
     #[arg(long)]
     seed: u64,
-    /// The commit the seed was found with; another one is refused, because seeds mean something else there
+    /// The commit in which the seed was found; fails if this build is from another, where the seed gives a different
+    /// run
     #[arg(long, value_name = "COMMIT")]
     build: Option<String>,
 }
@@ -24,7 +25,7 @@ pub struct Replay {
 #[derive(Serialize)]
 struct ReplayResult {
     same: bool,
-    /// The trace hash of each run; absent where the process crashed.
+    /// The trace hash of each run, or `None` if the process crashed or hung.
     traces: [Option<String>; 2],
     held: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,7 +47,7 @@ impl Replay {
         let runs = [simulator.run(&trial)?, simulator.run(&trial)?];
         let traces = runs.each_ref().map(|run| run.trace_hash().map(str::to_owned));
         let result = ReplayResult {
-            // Two crashes are as alike as their last words.
+            // Crashes have no trace, so compare their messages too.
             same: traces[0] == traces[1] && runs[0].describe() == runs[1].describe(),
             traces,
             held: runs.iter().all(TrialResult::passed),
@@ -61,7 +62,7 @@ impl Replay {
     }
 }
 
-/// A seed of another commit is refused; where either is unknown there is nothing to compare.
+/// Fails if the seed comes from another commit. Passes if either commit is unknown.
 fn check_build(expected: Option<&str>, actual: Option<&str>) -> Result<()> {
     match (expected, actual) {
         (Some(expected), Some(actual)) if expected != actual => {

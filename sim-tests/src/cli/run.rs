@@ -1,4 +1,4 @@
-//! `run`: one seed, in this process.
+//! The `run` command, which simulates one seed in this process.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -21,17 +21,17 @@ use crate::{expectations, invariants};
 pub struct Run {
     #[command(flatten)]
     case: Case,
-    /// Everything that is drawn is drawn from it [default: the scenario's, else 1]
+    /// Seed for all random choices [default: the scenario's, else 1]
     #[arg(long)]
     seed: Option<u64>,
-    /// Write the scenario with all that the seed draws, each fault and operation, to edit and run
+    /// Write the scenario with every generated fault and operation listed, so that you can edit and rerun it
     #[arg(long, value_name = "FILE")]
     scenario_out: Option<PathBuf>,
     #[command(flatten)]
     files: OutputFiles,
 }
 
-/// What else is made of a judged history.
+/// Optional output files for a checked history.
 #[derive(Args)]
 pub struct OutputFiles {
     /// Write the history, as JSON lines
@@ -40,7 +40,7 @@ pub struct OutputFiles {
     /// Write the timeline, as HTML
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Write the verdict for CI, as JUnit XML
+    /// Write the verdict as JUnit XML, for CI
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 }
@@ -78,12 +78,12 @@ impl Run {
     }
 }
 
-/// How long this process has computed.
+/// Returns the CPU time that this process has used.
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// What the invariants say, and the scenario's expectations where it is known.
+/// Checks the invariants and, if the scenario is known, its expectations.
 pub fn check_history(history: &History, scenario: Option<&Scenario>) -> Verdict {
     let mut verdict = invariants::check(history);
     if let Some(scenario) = scenario.filter(|scenario| scenario.expect != Default::default()) {
@@ -115,7 +115,7 @@ fn suite_name(summary: &Summary) -> String {
     format!("{}{seed}", summary.scenario)
 }
 
-/// One case for each invariant, and one for each kind of fault that was left out.
+/// Returns one JUnit case for each checker, and a skipped case for each kind of fault that was not injected.
 pub fn junit_cases(summary: &Summary) -> Vec<report::Case> {
     let replay = summary.facts.replay.as_deref().unwrap_or_default();
     let seconds = summary.facts.real_ms.map_or(0.0, |ms| ms as f64 / 1000.0) / summary.findings.len().max(1) as f64;

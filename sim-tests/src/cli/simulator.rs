@@ -1,11 +1,11 @@
-//! The one place where the command line meets the simulator, which only a build with `--cfg madsim` has.
+//! The command line's only entry into the simulator, which exists only in builds with `--cfg madsim`.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::job::{SimJob, SimResult};
 
-/// A bug that can be planted, or a mark.
+/// The name and description of a planted bug or a coverage mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogEntry {
     pub name: String,
@@ -53,7 +53,7 @@ mod bound {
 
 pub use bound::*;
 
-/// Whether this program can be its own child.
+/// Fails if this build has no simulator.
 pub fn check_present() -> Result<()> {
     marks().map(drop)
 }

@@ -1,4 +1,4 @@
-//! `speed`: how much faster than time a simulation goes, one process at a time on this machine.
+//! The `speed` command, which measures how much faster than real time simulations run, one process at a time.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -17,7 +17,7 @@ const NODES: [u32; 2] = [3, 5];
 
 #[derive(Args)]
 pub struct Speed {
-    /// Runs of each row; the median counts
+    /// Runs per table row; the median is reported
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     runs: u64,
 }
@@ -27,13 +27,13 @@ struct Row {
     workload: String,
     nodes: u32,
     runs: u64,
-    /// Simulated seconds in a second of a processor: median, lowest and highest.
+    /// Simulated seconds per CPU second: the median, then the lowest and the highest.
     speed: f64,
     lowest: f64,
     highest: f64,
-    /// Simulated seconds in a real second: the median.
+    /// Simulated seconds per real second: the median.
     real_speed: f64,
-    /// Runs a minute, the start of the process and the checkers included.
+    /// Runs per minute, including process startup and the checkers.
     runs_per_minute: f64,
 }
 

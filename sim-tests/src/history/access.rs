@@ -1,14 +1,15 @@
-//! What those were told who had tokens of a guarded cluster: see [`crate::drive::porter`]. Times are in microseconds since the start.
+//! Events of the auth workload ([`crate::drive::porter`]). Times are in microseconds since the start.
 
 use campanile_model::NodeId;
 use serde::{Deserialize, Serialize};
 
+/// An observation about authentication, permissions, quotas or the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "did", rename_all = "snake_case")]
 pub enum AuthEvent {
-    /// Somebody was told that this token is no longer good.
+    /// The revocation of this token was acknowledged.
     Revoked { token: String },
-    /// It was used all the same.
+    /// A revoked token was used.
     #[serde(rename = "used")]
     UsedRevoked {
         token: String,
@@ -17,7 +18,7 @@ pub enum AuthEvent {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// It was used where it never was good.
+    /// A token was used on a namespace or queue for which it never had permission.
     #[serde(rename = "elsewhere")]
     UsedOutOfScope {
         token: String,
@@ -26,68 +27,68 @@ pub enum AuthEvent {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// Somebody came whom an issuer vouches for, or did with few rights what takes no more, where he may.
+    /// A request that must be allowed: one with a valid JWT, or one that needs only the caller's few permissions.
     #[serde(rename = "passed")]
     Permitted {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// A task with a longer payload than the namespace takes.
+    /// A task was written with a payload above the namespace's quota.
     #[serde(rename = "heavy")]
     OversizedPayload {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// So many of the requests for a namespace, or of a guest, that came together were answered, where so many a second may be, and how
-    /// long that took in microseconds.
+    /// One node answered `answered` requests of a burst in `took` microseconds, under a limit of `allowed` per second
+    /// for the namespace or caller.
     #[serde(rename = "rushed")]
     NodeRateLimit { answered: u32, allowed: u32, took: u64 },
-    /// The same for a namespace, of so many nodes that were asked together.
+    /// The same for a namespace's limit, summed over `nodes` nodes that got requests at once.
     #[serde(rename = "shared")]
     ClusterRateLimit { answered: u32, allowed: u32, nodes: u32, took: u64 },
-    /// Somebody wrote once in a namespace, and was answered after so long, while another one got many writes. The longest of these
-    /// took so long, in microseconds.
+    /// One write took `waited` microseconds while another namespace sent a burst of writes, the slowest of which took
+    /// `longest`.
     #[serde(rename = "flooded")]
     WriteDuringBurst { waited: u64, longest: u64 },
-    /// What became of a webhook that the namespace does not allow, by its run.
+    /// The error of a webhook attempt to a network that the namespace denies.
     #[serde(rename = "kept")]
     DeniedWebhook { error: String },
-    /// Somebody wanted to write a task that may go there all the same, and had no right to.
+    /// A caller without the permission tried to write a task that bypasses the denied networks.
     #[serde(rename = "trespassed")]
     NetworkOverride {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// Somebody who may see another namespace asked for a run of this one there.
+    /// A run was requested through a namespace that it does not belong to.
     #[serde(rename = "seen")]
     CrossNamespaceRead {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// Somebody who may write tasks and read none wanted a webhook to go to another host, with the header that is hidden from him.
+    /// A caller who may write tasks but not read them tried to send a redacted secret to another host.
     #[serde(rename = "diverted")]
     SecretRedirect {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// Somebody who may change runs and read none has changed one, or asked which namespaces there are: whether he was shown any of it.
+    /// Whether data leaked: to a caller who may change runs but not read, or from a pasted token into the audit log.
     #[serde(rename = "peeked")]
     LeakProbe { is_shown: bool },
-    /// A node's disk was read by somebody who looks for secrets, and whether one was there for him.
+    /// A node's disk was searched for secrets in plain text.
     #[serde(rename = "searched")]
     DiskSearched {
         node: NodeId,
         #[serde(rename = "is_bare")]
         has_plaintext: bool,
     },
-    /// Somebody said that he is a node: with papers of another cluster, or of another node.
+    /// A caller posed as a node, with the certificate of another cluster (`is_foreign`) or of another node.
     #[serde(rename = "knocked")]
     PeerImpersonation {
         is_foreign: bool,
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// Somebody who has the papers of this node asked another one what only members are told.
+    /// A caller with the certificate of `node` made a members-only call to node `to`.
     #[serde(rename = "called")]
     PeerCall {
         node: NodeId,
@@ -95,10 +96,10 @@ pub enum AuthEvent {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// So many tasks are in a namespace that may have so many, or had them before that was said.
+    /// A namespace has `tasks` tasks. `allowed` is its quota, or its earlier task count if that is higher.
     #[serde(rename = "counted")]
     TaskCount { tasks: u64, allowed: u64 },
-    /// Somebody wanted so many runs at one time, one and its parts, where no more than that are allowed.
+    /// A fan-out that needs `runs` live runs, including its parent, was triggered under a quota of `allowed`.
     #[serde(rename = "manned")]
     FanOutOverQuota {
         runs: u64,
@@ -106,8 +107,8 @@ pub enum AuthEvent {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
     },
-    /// A note that waits was to give way to another one where there is room for so many runs. So many notes wait afterwards, among so
-    /// many runs.
+    /// A trigger tried to replace a pending run under a live-run quota of `quota`. Afterwards the task has `waiting`
+    /// pending runs, and the namespace has `live` runs.
     #[serde(rename = "replaced")]
     ReplaceAtQuota {
         #[serde(rename = "room")]
@@ -117,24 +118,25 @@ pub enum AuthEvent {
         waiting: u64,
         live: u64,
     },
-    /// A namespace that had a secret was deleted and made again, and has so many now.
+    /// A namespace with a secret was deleted and re-created, and now has this many secrets.
     #[serde(rename = "inherited")]
     SecretsAfterRecreate { secrets: usize },
-    /// A role was to be deleted that a token has beside another one, and the audit says so often that it was.
+    /// The deletion of a token's second role was requested. The audit log has `written` rows that record it as done.
     #[serde(rename = "unseated")]
     DeleteRoleInUse {
         #[serde(rename = "told")]
         outcome: AuthOutcome,
         written: u32,
     },
-    /// A task was deleted by its id, and the audit says so, so often, to those who look for its name.
+    /// A task was deleted by id. An audit search by its name finds `written` rows for that.
     #[serde(rename = "named")]
     AuditByName { written: u32 },
-    /// So much was done with it, as its owner was told, and as the audit says.
+    /// A token made `done` acknowledged updates and `unknown` with an unknown outcome. The audit log has `written` rows
+    /// for them.
     Audited { token: String, done: u32, unknown: u32, written: u32 },
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum AuthOutcome {

@@ -1,4 +1,4 @@
-//! What clients ask for, and what comes of it.
+//! Client operations and their outcomes.
 
 use campanile_model::api::{LedgerView, NextView, RunView, TaskView, TaskWritten, Triggered};
 use campanile_model::{RunId, RunState, TaskSpec, TaskStatus, Timestamp};
@@ -6,16 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use super::paging::{LedgerFilter, Paging, TaskFilter};
 
-/// In a plan: the latest task without a name that the client has heard of. In a history stands the task's id, by which
-/// it is addressed.
+/// In a plan, a placeholder for the client's latest unnamed task. The history has that task's id instead.
 pub const UNNAMED: &str = "?";
 
-/// What a client asks for. Tasks are of the namespace `default`.
+/// A client operation, in the namespace that the history's header names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Action {
     Put {
-        /// Empty: the cluster gives the task its id for a name.
+        /// If empty, the cluster names the task after its id.
         name: String,
         spec: Box<TaskSpec>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,18 +23,18 @@ pub enum Action {
         create_only: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         idempotency_key: Option<String>,
-        /// The state in which it begins, as of a task that is restored. Only of one that is `create_only`.
+        /// The initial state of a restored task. Only valid with `create_only`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[serde(rename = "begins")]
         initial_state: Option<TaskStatus>,
     },
-    /// A put that has to be refused for what it says.
+    /// A put with an invalid definition, which must be rejected.
     #[serde(rename = "put_bad")]
     PutInvalid {
         name: String,
         spec: Box<TaskSpec>,
     },
-    /// `POST tasks:batch`: each line a [`Action::Put`] that only creates, or an [`Action::PutInvalid`].
+    /// `POST tasks:batch`. Each item is an [`Action::Put`] that only creates, or an [`Action::PutInvalid`].
     Batch {
         #[serde(rename = "lines")]
         items: Vec<Action>,
@@ -71,29 +70,29 @@ pub enum Action {
     GetRun {
         run: RunId,
     },
-    /// The next attempt of a run that waits for it.
+    /// Starts the next attempt of a run that waits for a retry.
     RetryNow {
         run: RunId,
     },
-    /// A page of the tasks; in a plan, some pages of them.
+    /// Reads a page of tasks; in a plan, several pages.
     ListTasks {
         filter: TaskFilter,
         page: Paging,
     },
-    /// A page of a task's runs, of one state if that is given; in a plan, some pages of them.
+    /// Reads a page of a task's runs, optionally filtered by state; in a plan, several pages.
     ListRuns {
         name: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         state: Option<RunState>,
         page: Paging,
     },
-    /// A page of a task's ledger; in a plan, some pages of it.
+    /// Reads a page of a task's ledger; in a plan, several pages.
     Ledger {
         name: String,
         filter: LedgerFilter,
         page: Paging,
     },
-    /// The occurrences to come of a task.
+    /// Reads a task's upcoming occurrences.
     Preview {
         name: String,
         count: u32,
@@ -107,22 +106,23 @@ pub enum Action {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         after: Option<Timestamp>,
     },
-    /// In a plan: a [`Action::CancelRun`] of a run of this task that the client has heard of by then.
+    /// Only in a plan: an [`Action::CancelRun`] of a run of this task, chosen when the operation executes.
     CancelRunOf {
         name: String,
     },
-    /// In a plan, likewise.
+    /// Only in a plan: an [`Action::GetRun`] of a run of this task, chosen when the operation executes.
     GetRunOf {
         name: String,
     },
-    /// In a plan: a [`Action::RetryNow`] of a run of this task that waits for its next attempt by then.
+    /// Only in a plan: an [`Action::RetryNow`] of a run of this task that waits for a retry when the operation
+    /// executes.
     RetryNowOf {
         name: String,
     },
 }
 
 impl Action {
-    /// The task's name, for what is about a task.
+    /// Returns the name of the task that this action addresses, if any.
     pub fn task_name(&self) -> Option<&str> {
         match self {
             Self::Put { name, .. }
@@ -147,7 +147,7 @@ impl Action {
         }
     }
 
-    /// The same about another task.
+    /// Returns the same action for another task.
     pub fn with_task(mut self, other: String) -> Self {
         match &mut self {
             Self::Put { name, .. }
@@ -173,7 +173,7 @@ impl Action {
         self
     }
 
-    /// Whether it can have no effect.
+    /// Returns whether this action is read-only.
     pub fn is_read(&self) -> bool {
         matches!(
             self,
@@ -188,7 +188,7 @@ impl Action {
         )
     }
 
-    /// Which page it asks for, of what has pages.
+    /// Returns the paging of a paged read.
     pub fn page(&self) -> Option<&Paging> {
         match self {
             Self::ListTasks { page, .. } | Self::ListRuns { page, .. } | Self::Ledger { page, .. } => Some(page),
@@ -196,7 +196,7 @@ impl Action {
         }
     }
 
-    /// The same, for the page after that of an operation.
+    /// Returns the same action for the page after the one that operation `op` read.
     pub fn with_page_after(mut self, op: u64) -> Self {
         match &mut self {
             Self::ListTasks { page, .. } | Self::ListRuns { page, .. } | Self::Ledger { page, .. } => {
@@ -208,13 +208,14 @@ impl Action {
     }
 }
 
+/// The outcome of a client operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum Outcome {
     Written {
         task: TaskWritten,
     },
-    /// The answer to a batch, line by line: each [`Outcome::Written`] or [`Outcome::Refused`].
+    /// The response to a batch. Each item is [`Outcome::Written`] or [`Outcome::Refused`].
     Batch {
         #[serde(rename = "lines")]
         items: Vec<Outcome>,
@@ -244,19 +245,19 @@ pub enum Outcome {
     Preview {
         items: Vec<NextView>,
     },
-    /// Refused, with no effect: the HTTP status and the problem's code.
+    /// Rejected, with no effect: the HTTP status and the error code.
     Refused {
         status: u16,
         code: String,
     },
-    /// It may have happened, may happen yet, or never.
+    /// The operation may have taken effect, may do so later, or never will.
     Unknown {
         reason: String,
     },
 }
 
 impl Outcome {
-    /// What asks for the next page, if there is one.
+    /// Returns the token of the next page, if there is one.
     pub fn next_page_token(&self) -> Option<&str> {
         match self {
             Self::Tasks { next_page_token, .. } | Self::Runs { next_page_token, .. } => next_page_token.as_deref(),

@@ -1,4 +1,4 @@
-//! The lines of a history.
+//! The header and events of a history.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ use super::rows::{RaftState, Rows, RunRow, TaskRow};
 use super::work::WorkEvent;
 use crate::plan::{Bounds, PlannedFault};
 
-/// Format of the lines; a reader refuses any other by name.
+/// The version of the file format. A reader rejects any other.
 pub const FORMAT: u32 = 1;
 
-/// Deliveries that a simulated node has in flight, and those of them to one host, unless they are drawn small.
+/// A simulated node's default limits on deliveries in flight, in total and to one host. Some seeds lower them.
 pub const CONNECTIONS: u64 = 512;
 pub const CONNECTIONS_PER_HOST: u64 = 64;
-/// Overdue tasks that a simulated leader decides in a second, unless that is drawn small.
+/// The default number of overdue tasks that a simulated leader decides per second. Some seeds lower it.
 pub const CATCH_UP_RATE: u64 = 2000;
 
-/// The first line.
+/// The first line of a history file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub format: u32,
@@ -34,7 +34,7 @@ pub struct Header {
     pub scenario: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// Sabotage that was switched on, if any.
+    /// The planted bug that was enabled, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<String>,
     /// True wall clock at `t = 0`, in milliseconds since 1970.
@@ -45,16 +45,16 @@ pub struct Header {
     pub clock_error_ms: i64,
     /// After the faults have ended, what is due fires within this time.
     pub lateness_bound_ms: i64,
-    /// Bounds of the product that were other than usual: a checker that judges by a bound asks [`Header::bound`].
+    /// Product bounds that differ from their defaults. Checkers read them through [`Header::bound`].
     #[serde(default, skip_serializing_if = "Bounds::is_empty")]
     pub bounds: Bounds,
-    /// What nodes sign with for tasks that have no secret of their own.
+    /// The nodes' signing secret for tasks that have none of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook_secret: Option<String>,
-    /// Where clients have their tasks.
+    /// The namespace of the clients' tasks.
     #[serde(default = "default_namespace")]
     pub namespace: String,
-    /// Faults that were asked for and could not be done, or not as asked.
+    /// Requested faults that could not be injected, or not as requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<OmittedFault>,
 }
@@ -64,22 +64,22 @@ fn default_namespace() -> String {
 }
 
 impl Header {
-    /// A bound as it was in this history, where it is usually `usual`.
+    /// Returns the value of a bound in this history, or `default` if it was not changed.
     pub fn bound(&self, bound: Bound, default: u64) -> u64 {
         self.bounds.get(bound.name()).copied().unwrap_or(default)
     }
 
-    /// A time that is a bound.
+    /// Returns a bound that is a duration.
     pub fn time(&self, bound: Bound, default: Millis) -> Millis {
         Millis(self.bound(bound, default.0))
     }
 }
 
-/// A kind of fault that a history lacks although it was asked for, or has in another form.
+/// A kind of fault that was requested but omitted, or injected in another form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OmittedFault {
     pub fault: String,
-    /// Planned faults it concerns; 0 where the kind was not drawn at all.
+    /// The number of planned faults affected; 0 if the kind was excluded from generation.
     pub count: u64,
     pub why: String,
 }
@@ -99,7 +99,7 @@ pub struct Timed {
     pub event: Event,
 }
 
-/// A call between nodes before it is an event: they are many, and few become one.
+/// A message between nodes. There are many, and only a few become events.
 #[derive(Clone, Copy, Debug)]
 pub struct Message {
     /// Microseconds since the start.
@@ -127,12 +127,12 @@ pub enum Event {
         node: NodeId,
         action: Action,
     },
-    /// It knows, or gives up. An operation without a return is as one with `unknown`.
+    /// The client gets a response or gives up. An operation without a return counts as `unknown`.
     Return {
         op: u64,
         outcome: Outcome,
     },
-    /// A planned request that was not sent, because nobody could say what it would have been about.
+    /// A planned request that was not sent, because its task or run could not be determined.
     NotSent {
         client: u32,
         node: NodeId,
@@ -140,7 +140,7 @@ pub enum Event {
         reason: String,
     },
 
-    /// An operator asks a node for a change. All tries of one change have its number.
+    /// An operator sends a change to a node. All tries of one change have the same `change` number.
     #[serde(rename = "ask")]
     ChangeRequested {
         call: u64,
@@ -149,19 +149,19 @@ pub enum Event {
         #[serde(rename = "wanted")]
         request: ClusterChange,
     },
-    /// What came of it. A call without it is as one with `unknown`.
+    /// The outcome of that call. A call without this event counts as `unknown`.
     #[serde(rename = "told")]
     ChangeReturned {
         call: u64,
         #[serde(rename = "answer")]
         outcome: ChangeOutcome,
     },
-    /// The operator does not try this change again: it is not made, as far as he knows.
+    /// The operator stops trying this change, which it has not seen take effect.
     #[serde(rename = "gave_up")]
     ChangeAbandoned {
         change: u64,
     },
-    /// The members as a node knows them, whenever that changes.
+    /// A node's view of the membership, whenever it changes.
     Members(Members),
 
     /// A log entry, when the first node applied it. `time` is the stamp of the leader that proposed it.
@@ -192,8 +192,8 @@ pub enum Event {
         fence: Token,
         up: bool,
     },
-    /// A leader gives a node a lease to deliver under, or counts one for itself, or gives that up (0); how long by its
-    /// own monotonic clock.
+    /// A leader grants a node a delivery lease, takes one for itself, or gives that up (`lasts_us` is 0). The duration
+    /// is by the leader's monotonic clock.
     Lease {
         node: NodeId,
         incarnation: u64,
@@ -213,32 +213,32 @@ pub enum Event {
         index: u64,
         digest: String,
     },
-    /// The rows a leader has at an index, now and then: for the checker that sees that nothing grows.
+    /// A leader's row counts at an index, sampled for the checker that detects unbounded growth.
     Rows(Rows),
     /// A node's Raft state, whenever it changes (terms, votes, leadership, log and snapshot positions).
     Raft(RaftState),
 
     /// A webhook arrives at the receiver.
     Deliver(Delivery),
-    /// A webhook arrives that does not say what it is about.
+    /// A webhook arrives without the headers that identify its run.
     Stray {
         node: NodeId,
         request: Box<Request>,
     },
-    /// The receiver answers it.
+    /// The receiver responds to a delivery.
     Answer {
         delivery: u64,
         status: u16,
-        /// As it stood in the header.
+        /// The raw value of the header.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         retry_after: Option<String>,
     },
-    /// The receiver ends the connection in place of an answer. One that stays silent has no event.
+    /// The receiver closes the connection instead of responding. A receiver that hangs produces no event.
     Reset {
         delivery: u64,
     },
 
-    /// A fault begins; `id` is its place in the plan. `nodes` are those it strikes.
+    /// A fault begins. `id` is its index in the plan, and `nodes` are the nodes that it affects.
     FaultBegins {
         id: usize,
         planned: PlannedFault,
@@ -247,7 +247,7 @@ pub enum Event {
     FaultEnds {
         id: usize,
     },
-    /// The links between nodes, from and to, on which nothing arrives from now on that the sender begins.
+    /// The (from, to) links on which no call that the sender initiates arrives from now on.
     Links {
         silent: Vec<(NodeId, NodeId)>,
     },
@@ -255,16 +255,16 @@ pub enum Event {
         node: NodeId,
         what: NodeEvent,
     },
-    /// The faults are over for these nodes, for good.
+    /// The faults have ended permanently for these nodes.
     Healed {
         nodes: Vec<NodeId>,
     },
     /// The healed nodes have one leader and equal states, and nothing is due.
     Converged,
-    /// Nothing is wrong any more, and the closing round begins.
+    /// All faults have ended, and the final phase begins.
     #[serde(rename = "closing")]
     FinalPhase,
-    /// The load has ended and what was due has been decided: the final state follows.
+    /// A task of the final state, which is read after the load has ended and every due occurrence is decided.
     FinalTask {
         task: Box<TaskView>,
     },
@@ -275,31 +275,32 @@ pub enum Event {
     FinalLedger {
         ledger: LedgerView,
     },
-    /// How the reading of the final state goes: recorded when it begins, and when it has ended, after what it found.
+    /// The progress of reading the final state. Recorded at the start, and again after the events that were read.
     FinalState {
         node: NodeId,
         read: FinalRead,
     },
-    /// What workers were told, in a namespace of their own.
+    /// An event of the worker workload.
     Work(WorkEvent),
-    /// What those were told who had tokens.
+    /// An event of the auth workload.
     Access(AuthEvent),
-    /// The entry wrote rows of somebody else's tasks, or took away a task's: neither is told.
+    /// The entry wrote rows of another workload's tasks, or removed a task's rows. The history has neither.
     #[serde(rename = "neighbour")]
     UnrecordedRows {
         index: u64,
     },
-    /// A namespace that is not the default one was deleted: the clients', after all that, or a neighbour's.
+    /// A namespace other than the default was deleted: the clients' at the very end, or that of the namespace churn
+    /// workload.
     #[serde(rename = "emptied")]
     NamespaceDeleted(NamespaceDeletion),
-    /// A node did not tell an observer what it was asked for.
+    /// A node failed to give an observer the information described in `what`.
     #[serde(rename = "untold")]
     ObservationFailed {
         node: NodeId,
         what: String,
         error: String,
     },
-    /// The highest that a bounded thing has been.
+    /// The peak value of a bounded quantity, and its limit.
     Bound {
         node: NodeId,
         name: String,
@@ -312,7 +313,7 @@ pub enum Event {
         command: String,
         count: u64,
     },
-    /// A command of this entry has not done what it says: see [`crate::postconditions`].
+    /// A command of this entry violated a postcondition; see [`crate::postconditions`].
     #[serde(rename = "unmet")]
     PostconditionFailed {
         index: u64,
@@ -323,13 +324,13 @@ pub enum Event {
     PostconditionsHeld {
         count: u64,
     },
-    /// How often a rare thing has happened.
+    /// How often a coverage mark was hit.
     Sometimes {
         mark: String,
         count: u64,
     },
-    /// A message between nodes, as it is sent. For pictures, not for checkers: a history may have those around a
-    /// failure only, or none.
+    /// A message between nodes, as it is sent. It is for diagrams, not for checkers: a history may have only the
+    /// messages around a failure, or none.
     Message {
         from: NodeId,
         to: NodeId,
@@ -338,18 +339,19 @@ pub enum Event {
     },
 }
 
-/// How a namespace went.
+/// The result of deleting a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceDeletion {
-    /// That were in it.
+    /// The number of tasks that it had.
     pub tasks: u64,
-    /// The answer's code to a delete, and then to one with `force`: `deleted`, where it was.
+    /// The error code of a delete without `force`, or `deleted` if it succeeded.
     #[serde(rename = "asked")]
     pub unforced: String,
+    /// The same for the following delete with `force`.
     pub forced: String,
     /// Tasks and live runs that the cluster counts afterwards.
     pub left: (u64, u64),
-    /// What had happened in it that somebody was told who follows the next one of its name.
+    /// Events of the deleted namespace that a subscriber to the re-created one received.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "told")]
     pub leaked_events: u64,
@@ -359,11 +361,11 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// How the reading of the final state went.
+/// The progress of reading the final state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum FinalRead {
-    /// What it finds is at least as new as this.
+    /// The read begins. Its results are at least as recent as this event.
     Begun,
     #[serde(rename = "whole")]
     Complete,
@@ -386,7 +388,7 @@ pub struct Delivery {
     pub token: Token,
     /// Whether the signature was right; `None` if the task has no secret.
     pub signed: Option<bool>,
-    /// The request as it came. Histories of earlier builds do not have it.
+    /// The request as received. Histories of earlier builds do not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Box<Request>>,
 }
@@ -402,7 +404,7 @@ pub struct Request {
     pub body: String,
 }
 
-/// Why a simulated node has stopped that was told to.
+/// The stop reason of a simulated node that was asked to shut down.
 pub const STOP_REQUESTED: &str = "asked to";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -413,16 +415,16 @@ pub enum NodeEvent {
     PowerCut,
     Paused,
     Resumed,
-    /// It ended itself, and why.
+    /// The node stopped itself, for this reason.
     Stopped {
         reason: String,
     },
-    /// A part of it panicked, or its process died of what nobody did to it.
+    /// A component panicked, or the process died without an injected fault.
     #[serde(rename = "broke")]
     Crashed {
         how: String,
     },
-    /// A new leader is ready to conduct.
+    /// A new leader is ready to schedule.
     Leads {
         term: u64,
     },

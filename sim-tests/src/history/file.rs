@@ -1,4 +1,4 @@
-//! Histories as files: one JSON object a line.
+//! Reads and writes history files, which have one JSON object on each line.
 
 use std::io::{self, BufRead, Write};
 
@@ -25,7 +25,7 @@ pub enum FileError {
     Truncated { line: usize },
 }
 
-/// The last line. In what is left of a history nothing may be wrong, for want of what is missing.
+/// The last line of a file. Without it, a truncated history could pass because its violations are missing.
 #[derive(Serialize, Deserialize)]
 struct EndLine {
     t: u64,
@@ -67,7 +67,7 @@ pub fn read(input: impl BufRead) -> Result<History, FileError> {
     Ok(History { header, events })
 }
 
-/// The format is looked at before anything else: a header of another one need not read as ours.
+/// Parses the header. It checks the format version first, because a header of another version may not parse.
 fn read_header(text: &str) -> Result<Header, FileError> {
     let line = |error| FileError::Line { line: 1, error };
     let value: serde_json::Value = serde_json::from_str(text).map_err(line)?;

@@ -1,9 +1,14 @@
-//! What happened, as data: JSON lines, a header first, then events in the order of true time, then that it ends.
+//! The history of a test, stored as JSON lines: a header, the events in true-time order, and an end marker.
 //!
-//! A history is complete in itself: a newer checker can judge an old one. It holds three kinds of facts. What clients
-//! and receivers and operators saw (`invoke`, `return`, `deliver`, `answer`, `ask`, `told`) every source has. What the log
-//! did (`entry`, `task`, `run`, `lapse`, `node_row`, `apply`, `raft`, `members`) the simulator has. The state in the end (`final_*`) both have, read
-//! through the API of a converged cluster. A checker that needs facts a source does not have says so instead of passing.
+//! A history is self-contained, so a newer checker can check an old one. It has three kinds of events:
+//!
+//! - what clients, receivers and operators saw (`invoke`, `return`, `deliver`, `answer`, `ask`, `told`), from every
+//!   source;
+//! - what the log did (`entry`, `task`, `run`, `lapse`, `node_row`, `apply`, `raft`, `members`), from the simulator
+//!   only;
+//! - the final state (`final_*`), read through the API of a converged cluster, from every source.
+//!
+//! A checker that needs events which a source lacks reports that instead of passing.
 
 mod access;
 mod action;
@@ -28,9 +33,9 @@ pub use work::{
 
 use crate::verdict::Verdict;
 
-/// Messages this near to a violation are kept.
+/// Messages within this many microseconds of a violation are kept.
 const MESSAGE_WINDOW_US: u64 = 1_000_000;
-/// Not more of them than this.
+/// The most messages that are kept.
 const MAX_MESSAGES: usize = 20_000;
 
 /// A header and its events.
@@ -46,13 +51,13 @@ impl History {
         self.events.last().map_or(0, |last| last.t)
     }
 
-    /// Adds the messages around what was violated, for pictures: all of them would be most of a history.
+    /// Adds the messages near each violation, for diagrams. Keeping all of them would dominate the history.
     pub fn add_messages(&mut self, messages: Vec<Message>, verdict: &Verdict) {
         let violation_times: Vec<u64> = verdict.violations().map(|violation| violation.t).collect();
         let is_near = |t: u64| violation_times.iter().any(|violated| violated.abs_diff(t) <= MESSAGE_WINDOW_US);
         let near = messages.into_iter().filter(|message| is_near(message.t)).take(MAX_MESSAGES);
         self.events.extend(near.map(Timed::from));
-        // Stable: what happened at one instant keeps its order.
+        // The sort is stable, so simultaneous events keep their order.
         self.events.sort_by_key(|event| event.t);
     }
 

@@ -1,4 +1,4 @@
-//! What operators ask of a cluster, and what they are answered.
+//! Operators' requests for cluster changes, and their outcomes.
 
 use std::fmt;
 
@@ -24,18 +24,18 @@ impl fmt::Display for ClusterChange {
     }
 }
 
-/// What a call of an operator came to.
+/// The outcome of an operator's call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum ChangeOutcome {
     Done,
-    /// Refused, with no effect: the HTTP status, the problem's code and what it says. Status 0: the node was not reached.
+    /// Rejected, with no effect: the HTTP status, error code and detail. Status 0 means that the node was unreachable.
     Refused {
         status: u16,
         code: String,
         detail: String,
     },
-    /// It may have happened, may happen yet, or never.
+    /// The change may have taken effect, may do so later, or never will.
     Unknown {
         reason: String,
     },
@@ -51,14 +51,14 @@ impl fmt::Display for ChangeOutcome {
     }
 }
 
-/// The members as a node knows them: the latest of its log, committed or not.
+/// A node's view of the membership: the latest in its log, committed or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub node: NodeId,
-    /// Of the entry that made them members.
+    /// The term and index of the membership entry.
     pub term: u64,
     pub index: u64,
-    /// Of two sets of voters a majority of each is needed, until the next change.
+    /// Whether this is a joint configuration, which needs a majority of each of two voter sets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joint: bool,
     pub voters: Vec<NodeId>,

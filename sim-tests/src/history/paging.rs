@@ -1,4 +1,4 @@
-//! How clients read what is long: which part of a list, in pages of what size, and which page of it.
+//! Filters and paging of list reads.
 
 use campanile_model::{Millis, TaskStatus, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -20,35 +20,35 @@ pub struct TaskFilter {
     /// Key and value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<(String, String)>,
-    /// Whatever the node that is asked has.
+    /// Allows a stale read of the node's local state.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,
 }
 
-/// Which lines of a ledger.
+/// Which ledger entries are listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LedgerFilter {
-    /// Lines that reach to this instant or beyond.
+    /// Entries that end at or after this instant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<Timestamp>,
-    /// Lines that begin before this instant.
+    /// Entries that begin before this instant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<Timestamp>,
 }
 
-/// A page, and in a plan how one leads to the next.
+/// The paging of a list read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Paging {
-    /// Items on a page; absent: what the cluster thinks right.
+    /// Items on a page; `None` uses the server's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// A client asks for as many pages, if there are so many.
+    /// The most pages that the client reads.
     pub pages: u32,
-    /// It rests for so long between two.
+    /// The pause between two pages.
     pub rest: Millis,
-    /// In a history: the operation whose answer told where this page begins.
+    /// In a history: the operation whose response supplied this page's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<u64>,
 }

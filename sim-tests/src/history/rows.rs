@@ -1,20 +1,20 @@
-//! Rows of the nodes' states, as far as checkers ask for them.
+//! The parts of the nodes' rows that checkers need.
 
 use campanile_model::{
     AttemptRecord, Next, NodeId, OccurrenceId, Origin, RunId, RunState, Tally, TaskId, TaskStatus, Timestamp, Token,
 };
 use serde::{Deserialize, Serialize};
 
-/// How many rows there are of what.
+/// Row counts and integrity findings of one node at a log index.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rows {
     pub node: NodeId,
     pub index: u64,
-    /// Every task that has a row, those that were deleted too.
+    /// Every task that has a row, including deleted ones.
     pub tasks: Vec<TaskRows>,
     /// Runs that have finished.
     pub runs: u64,
-    /// When the first idempotency key runs out.
+    /// When the first idempotency key expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_key: Option<Timestamp>,
     /// The first row of the time index.
@@ -26,7 +26,7 @@ pub struct Rows {
     /// How many shards each node owns.
     #[serde(default)]
     pub shards: Vec<(NodeId, u64)>,
-    /// Rows that contradict each other, in words.
+    /// Descriptions of rows that contradict each other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contradictions: Vec<String>,
 }
@@ -34,10 +34,10 @@ pub struct Rows {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRows {
     pub task: TaskId,
-    /// Ledger lines of runs, and other ones.
+    /// The numbers of ledger entries for runs, and for ranges of skipped occurrences.
     pub fired: u64,
     pub ranges: u64,
-    /// Definitions.
+    /// The number of stored definitions.
     pub versions: u64,
 }
 
@@ -90,12 +90,12 @@ pub struct RunRow {
 }
 
 impl RunRow {
-    /// Whether a schedule made it due, and not a client.
+    /// Returns whether a schedule created this run, and not a client.
     pub fn is_scheduled(&self) -> bool {
         self.occurrence.origin == Origin::Schedule
     }
 
-    /// Whether its attempt was handed out while its shard had no owner.
+    /// Returns whether the attempt was started while its shard had no owner.
     pub fn is_unowned(&self) -> bool {
         self.state == RunState::Running && self.owner == NodeId::default()
     }
@@ -105,12 +105,12 @@ impl RunRow {
 pub struct RaftState {
     pub node: NodeId,
     pub term: u64,
-    /// Whom it has voted for in the term, if anybody, or follows.
+    /// The node that this one has voted for in the term, or follows.
     pub voted_for: Option<NodeId>,
-    /// Whether it knows that that node was elected.
+    /// Whether this node knows that `voted_for` was elected.
     #[serde(default)]
     pub elected: bool,
-    /// Whether it believes to lead the term.
+    /// Whether this node believes that it leads the term.
     pub leads: bool,
     pub last: u64,
     pub committed: u64,

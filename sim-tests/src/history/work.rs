@@ -1,34 +1,35 @@
-//! What the workers of the workshop were told, and what they said: see [`crate::drive::workshop`].
+//! Events of the worker workload ([`crate::drive::workshop`]).
 //!
-//! An event stands at the time at which its answer came; `asked` is when the request was sent, in microseconds since the
-//! start. A worker counts its leases from then on.
+//! An event is stamped with the time of its response. `sent_at` is when the request was sent, in microseconds since the
+//! start; a worker counts its lease from then.
 
 use campanile_model::api::{PartsView, Why, WorkResult};
 use campanile_model::{NodeId, QueueSettings, RunId, RunState, TaskId, Timestamp, Token};
 use serde::{Deserialize, Serialize};
 
+/// An observation by a worker, producer, operator or subscriber of the worker workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "did", rename_all = "snake_case")]
 pub enum WorkEvent {
-    /// From now on, workers have so many runs of this queue at one time, at most.
+    /// From now on, workers hold at most this many runs of this queue at once.
     #[serde(rename = "limited")]
     ConcurrencyLimit { queue: String, concurrency: u32 },
     /// From now on this queue has these settings.
     #[serde(rename = "ruled")]
     QueueConfigured { queue: String, settings: QueueSettings },
-    /// Runs come into this queue one after another, as their keys allow, and not when they have fired.
+    /// Runs enter this queue when their limit keys admit them, and not when they fire.
     #[serde(rename = "lined")]
     KeyLimitedQueue { queue: String },
-    /// In such a queue a run comes somewhere else.
+    /// A run of a key-limited queue moved to another stage.
     #[serde(rename = "moved")]
     StageChanged(StageChange),
-    /// So many of those who stand in line for such a queue may go at one time, as this task says.
+    /// This task sets the concurrency limit of the runs that wait to enter a key-limited queue.
     #[serde(rename = "width")]
     TaskLimit { task: TaskId, queue: String, limit: u32 },
-    /// This worker has a lathe.
+    /// This worker has the label that the labeled task requires.
     #[serde(rename = "equipped")]
     HasRequiredLabel { worker: String },
-    /// A customer was told which run has its letter.
+    /// A trigger of the task that deduplicates by payload returned this run for the payload `number`.
     #[serde(rename = "posted")]
     PayloadDedupTrigger {
         run: RunId,
@@ -36,8 +37,8 @@ pub enum WorkEvent {
         #[serde(rename = "asked")]
         sent_at: u64,
     },
-    /// A customer was told which run its ticket is, and whether it was there. It is good for a moment from when it was sold, or from
-    /// when it was last shown.
+    /// A trigger of a task with dedup mode `reject` or `extend` returned this run. The key lasts from the run's
+    /// creation, or with `is_extended` from the last trigger.
     #[serde(rename = "ticket")]
     DedupTrigger {
         run: RunId,
@@ -46,10 +47,11 @@ pub enum WorkEvent {
         sent_at: u64,
         deduplicated: bool,
     },
-    /// When a seat was reserved, by the log, and what has become of it in the end: which one took its place, if any.
+    /// The final state of a run with dedup mode `replace`: when it fired, in log time, and which run replaced it, if
+    /// any.
     #[serde(rename = "reserved")]
     ReplaceableRun { run: RunId, at: Timestamp, state: RunState, replaced_by: Option<RunId> },
-    /// Somebody had a run, asked again for what stands for it for so long, and was told of this one.
+    /// A request that yielded `run` was repeated under a key that lasts `lasts_ms`, and yielded `returned`.
     #[serde(rename = "again")]
     RepeatedRequest {
         run: RunId,
@@ -57,12 +59,13 @@ pub enum WorkEvent {
         returned: RunId,
         lasts_ms: u64,
     },
-    /// A customer was told that its order is a run.
+    /// A trigger, retry or replay returned this run.
     #[serde(rename = "ordered")]
     Triggered { run: RunId },
-    /// Somebody was told why a run is where it is that has come into this queue.
+    /// The API explained the state of a run in this queue.
     Explained { run: RunId, queue: String, why: Why },
-    /// Of so many runs that have come to a gate, so many were through when somebody asked. It is shut, or has been open since then.
+    /// Of the `runs` runs of the task `task`, its limits had admitted `admitted`. `raised_at` is when the limits were
+    /// raised, if they were.
     #[serde(rename = "counted")]
     AdmittedCount {
         #[serde(rename = "gate")]
@@ -75,31 +78,31 @@ pub enum WorkEvent {
         #[serde(rename = "asked")]
         sent_at: u64,
     },
-    /// A customer is about to cancel a run.
+    /// A producer is about to cancel or replace a run.
     #[serde(rename = "revoked")]
     CancelRequested { run: RunId },
-    /// A run says in the end that this one took its place.
+    /// The final state of `run` says that `to` replaced it.
     #[serde(rename = "gave_way")]
     Replaced { run: RunId, to: RunId },
-    /// Somebody is about to change who goes before a run, and whom it goes before.
+    /// A run's priority is about to be changed.
     Prioritized { run: RunId },
-    /// An operator was told, at `since`, that this worker is given nothing more, and is about to let it work again.
+    /// The pause of this worker was acknowledged at `since`, and the operator is about to resume it.
     Paused { worker: String, since: u64 },
-    /// A worker asked for runs at that time, and has been given none since.
+    /// A worker's claim returned no runs.
     #[serde(rename = "waited")]
     EmptyClaim {
         worker: String,
         #[serde(rename = "asked")]
         sent_at: u64,
     },
-    /// A worker was refused a whole claim or beat, for this reason: a problem's code.
+    /// A whole claim or heartbeat was rejected with this error code.
     Refused { worker: String, code: String },
-    /// A worker was told that it has a run.
+    /// A claim returned a run.
     Claimed(Claimed),
-    /// It has one that follows another, and was told of which it is, and how that has ended.
+    /// A worker claimed a successor run, whose payload names the parent run and its final state.
     #[serde(rename = "reported")]
     SuccessorClaimed { run: RunId, outcome: Option<(RunId, RunState)> },
-    /// A worker said that it has a run.
+    /// A worker sent a heartbeat for a run.
     #[serde(rename = "beat")]
     Heartbeat {
         run: RunId,
@@ -108,14 +111,14 @@ pub enum WorkEvent {
         sent_at: u64,
         #[serde(rename = "told")]
         outcome: HeartbeatOutcome,
-        /// It left a checkpoint: `asked`.
+        /// Whether the heartbeat carried a checkpoint, whose value is `sent_at`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         saves: bool,
     },
-    /// A worker was told that a run of its own is cancelled, and how long it may take to end it.
+    /// A heartbeat's response said that the run is cancelled, and how long the worker has to stop it.
     #[serde(rename = "to_stop")]
     CancelNotified { run: RunId, lasts_ms: u64 },
-    /// A worker said how a run ended.
+    /// A worker sent a completion.
     Completed {
         run: RunId,
         token: Token,
@@ -128,40 +131,40 @@ pub enum WorkEvent {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output: Option<u64>,
     },
-    /// A node began to do a run itself, or it ended at that time.
+    /// A node began to execute a run, or finished at `ended`.
     #[serde(rename = "ran")]
     NodeExecuted { run: RunId, token: Token, ended: Option<u64> },
-    /// A program found that another one did the same run.
+    /// A command found another process executing the same run.
     Collided { run: RunId },
-    /// A worker that is a process of its own was at a run.
+    /// A worker process worked on an attempt.
     #[serde(rename = "served")]
     ProcessAttempt(ProcessAttempt),
-    /// Such a worker lost a run half way, and said afterwards that it had failed.
+    /// A worker process lost a run midway, and reported a failure afterwards.
     #[serde(rename = "came_late")]
     LateCompletion(LateCompletion),
-    /// Such a worker was killed at `since`, or stood still from then on, and goes on.
+    /// A worker process was killed or frozen at `since`, and is running again.
     #[serde(rename = "struck")]
     WorkerFault { worker: String, killed: bool, since: u64 },
-    /// Such a run in the end.
+    /// The final state of a run that nodes or worker processes executed.
     #[serde(rename = "made")]
     ExternalRun {
         run: RunId,
         state: RunState,
-        /// So long it takes whoever does it, in milliseconds; 0 where that is not known.
+        /// How long an attempt takes, in milliseconds; 0 if unknown.
         #[serde(default)]
         takes_ms: u64,
-        /// When attempts have failed because no node could make them, by the log.
+        /// The log times of attempts that failed because no node could execute them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         #[serde(rename = "unable")]
         unrunnable_at: Vec<Timestamp>,
-        /// Whoever does it had refused it for good, and it was tried again.
+        /// Whether the run was retried although its handler had failed it permanently.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         #[serde(rename = "went_on")]
         retried_after_fatal: bool,
     },
     /// An attempt of a command ended, by the log's clock. It takes `takes_ms`, and is set up to succeed or to fail.
     Attempted { run: RunId, ended: Timestamp, takes_ms: u64, succeeded: bool, should_succeed: bool },
-    /// A worker failed this attempt at `asked`, and asked for a retry after `wait_ms`. The answer said that it was accepted.
+    /// A worker failed this attempt at `sent_at` and requested a retry after `wait_ms`. The completion was accepted.
     #[serde(rename = "deferred")]
     RetryDeferred {
         run: RunId,
@@ -178,59 +181,61 @@ pub enum WorkEvent {
     /// How a webhook has ended, and whether it is a dead letter.
     #[serde(rename = "sent")]
     WebhookEnded { run: RunId, state: RunState, is_dead: bool },
-    /// Whether the webhook of this one-shot is a dead letter. It went to somebody who never answers.
+    /// Whether the webhook of this one-shot task, sent to an address that never responds, is a dead letter.
     #[serde(rename = "dared")]
     FailedOneShot { task: TaskId, is_dead: bool },
-    /// How far a call has come of what became of a run. It goes to somebody who never answers.
+    /// The progress of a callback to an address that never responds.
     #[serde(rename = "called")]
     Callback { run: RunId, state: RunState, attempt: u32 },
-    /// A run that is for the nodes of one wing was done by this one.
+    /// This node made an attempt of a run that is restricted to one zone.
     #[serde(rename = "stood")]
     ZoneAttempt { run: RunId, node: NodeId },
-    /// A run that is done in parts, in the end.
+    /// The final state of a fan-out run.
     #[serde(rename = "joined")]
     FanOut(FanOutResult),
-    /// So many parts of a run count in the end. The first of them was done, perhaps again by hand, and no other.
+    /// The final counts of a fan-out in which only the first child run was completed, possibly twice through a manual
+    /// retry.
     #[serde(rename = "copied")]
     RetriedChild { run: RunId, parts: PartsView },
-    /// Somebody begins to watch all that happens, or does so again after [`Self::EventsMissed`].
+    /// The subscriber begins to receive all events, or does so again after [`Self::EventsMissed`].
     #[serde(rename = "watches")]
     Subscribed,
-    /// Somebody who watches was told of an event.
+    /// The subscriber received an event.
     #[serde(rename = "seen")]
     EventReceived { index: u64, number: u32, run: RunId, state: RunState },
-    /// It was told that it has missed some, and goes on from there.
+    /// A node reported that the subscriber has missed events. The subscriber starts again from the current position.
     #[serde(rename = "unseen")]
     EventsMissed,
-    /// A node told it that there is nothing yet where another one had told it to go on: it goes on from there.
+    /// A node's log ends before the position that another node returned. The subscriber starts again from the current
+    /// position.
     #[serde(rename = "outrun")]
     PositionAhead,
-    /// A run in the end, when nobody works any more.
+    /// The final state of a run, after the workers have stopped.
     #[serde(rename = "left")]
     FinalRun {
         run: RunId,
         state: RunState,
-        /// Another one is to follow.
+        /// Whether the run must have a successor.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         #[serde(rename = "is_followed")]
         expects_successor: bool,
-        /// The run that it follows.
+        /// The parent run, if this is a successor.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         caused_by: Option<RunId>,
-        /// When it ended, by the log.
+        /// When the run ended, in log time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<Timestamp>,
     },
-    /// The output that a run which has succeeded has in the end.
+    /// The final output of a successful run.
     Output { run: RunId, output: Option<u64> },
-    /// A task that was written back as it had been read, with all that had been due decided, has so many runs in the end.
+    /// The final number of runs of a restored task whose due occurrences were all decided before.
     Restored { runs: u32 },
-    /// All that there are have been told.
+    /// The final state of every run has been recorded.
     #[serde(rename = "closed")]
     Finished,
 }
 
-/// By an entry of the log, and its time.
+/// A run's move to another stage, at the time of the log entry that caused it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageChange {
     pub run: RunId,
@@ -238,25 +243,26 @@ pub struct StageChange {
     pub priority: i8,
     pub at: Timestamp,
     pub to: RunStage,
-    /// Since when it waits in its queue: one that is given back has kept its place.
+    /// Since when the run has waited in its queue. A released run keeps its position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
 }
 
-/// How far a run has come.
+/// Where a run is on its way to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunStage {
-    /// It stands in line, until others of its key have ended, or until its time under a rate has come.
+    /// In the wait queue of a limit key, for a permit or a rate slot.
     #[serde(rename = "line")]
     WaitQueue,
-    /// It has to have both, and waits for its time. So nobody has to wait for it.
+    /// Needs both a permit and a rate slot, and waits for the slot. It blocks no other run meanwhile.
     #[serde(rename = "slowed")]
     RateWait,
-    /// Any worker may have it.
+    /// Claimable by any worker.
     Queue,
+    /// Leased to a worker.
     Worker,
-    /// It has ended, or waits for its time.
+    /// Finished, or waiting for a time such as that of its retry.
     #[serde(rename = "away")]
     Inactive,
 }
@@ -264,7 +270,7 @@ pub enum RunStage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claimed {
     pub worker: String,
-    /// The claim's id, which the worker gives to no other.
+    /// The claim's id, which is unique for this worker.
     pub claim: String,
     pub run: RunId,
     pub token: Token,
@@ -273,17 +279,17 @@ pub struct Claimed {
     pub queue: String,
     #[serde(rename = "asked")]
     pub sent_at: u64,
-    /// How long the worker may count on it before it has said anything.
+    /// How long the worker may rely on the lease before its first heartbeat.
     pub lasts_ms: u64,
-    /// The run that it is a part of.
+    /// The parent run, if this is a child run of a fan-out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part_of: Option<RunId>,
-    /// What was left by attempts before: 0 for what no worker here has left.
+    /// The checkpoint of earlier attempts; 0 for a value that no worker of this workload wrote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<u64>,
 }
 
-/// What a worker was seen to do for an attempt: the first of it, and the last.
+/// The first and last time at which a worker process was seen to work on an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessAttempt {
     pub worker: String,
@@ -293,6 +299,7 @@ pub struct ProcessAttempt {
     pub to: u64,
 }
 
+/// A completion that a worker process sent after it had lost the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateCompletion {
     pub run: RunId,
@@ -302,46 +309,47 @@ pub struct LateCompletion {
     pub accepted: bool,
 }
 
+/// The final state of a fan-out run and its child runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FanOutResult {
     pub run: RunId,
     pub state: RunState,
-    /// As the run counts them.
+    /// The parent's counts of its child runs.
     pub parts: PartsView,
-    /// The runs of those that are there: index and state.
+    /// The index and state of each child run that is still retained.
     #[serde(rename = "ends")]
     pub child_states: Vec<(u32, RunState)>,
-    /// Those that one worker was to do, and which.
+    /// The child runs that were assigned to a specific worker, with that worker's name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "meant")]
     pub assigned: Vec<(RunId, String)>,
-    /// Each node was to do one.
+    /// Whether this is a broadcast to every node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_nodes: bool,
-    /// Each node of this wing was, and no other.
+    /// The zone, if this is a broadcast to exactly the nodes of one zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "by_wing")]
     pub by_zone: Option<String>,
 }
 
-/// What came of a beat.
+/// The outcome of a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum HeartbeatOutcome {
     Renewed {
         lasts_ms: u64,
     },
-    /// The run is not the worker's any more: it is lost, or has ended.
+    /// The worker no longer holds the run: it is lost, cancelled or finished.
     Over,
     Unknown,
 }
 
-/// What came of a completion.
+/// The outcome of a completion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum CompletionOutcome {
     Accepted,
-    /// It had no effect, for this reason: a problem's code.
+    /// Rejected with this error code, with no effect.
     Refused {
         code: String,
     },

@@ -1,5 +1,11 @@
-//! Nobody does what his token does not say: not where it never was good, and not once it was taken back, whichever node he asks. What
-//! he does stands in the audit. Nor is anybody taken for a node of the cluster who is none, or is none any more. No disk shows a secret.
+//! Checks authentication, permissions, quotas and the audit log.
+//!
+//! A token works only in its own namespace, and on no node after it is revoked. Quotas and rate limits hold, and
+//! changes appear in the audit log. Nodes reject peers that are not members, or no longer are. No disk holds a secret
+//! in plain text.
+//!
+//! The authentication workload probes each rule and records the result as an `Access` event. This checker compares each
+//! result with the expected one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +17,24 @@ use super::report::Report;
 use crate::history::{AuthEvent, AuthOutcome, Event, Members};
 use crate::verdict::Finding;
 
-/// In microseconds.
+/// One second, in microseconds.
 const SECOND: u64 = 1_000_000;
-/// In calm, a node that was removed has ended by then what it had under way, and all others know of it.
+/// In a calm cluster, a removed node finishes its requests, and all members learn of the removal, within this many
+/// microseconds.
 const REMOVAL_KNOWN_WITHIN: u64 = 10 * SECOND;
 
-/// Who is in the cluster, and who was.
+/// The current and former members of the cluster.
 #[derive(Default)]
 struct Membership<'h> {
     last: Option<&'h Members>,
     members: BTreeSet<NodeId>,
-    /// Those who were removed, and when.
+    /// Removed nodes, with the time of their removal.
     removed: BTreeMap<NodeId, u64>,
 }
 
 impl<'h> Membership<'h> {
     fn update(&mut self, t: u64, config: &'h Members) {
-        // Nodes know of nobody until they have formed a cluster.
+        // A node reports no voters until the cluster has formed.
         let is_new = self.last.is_none_or(|last| (last.term, last.index) < (config.term, config.index));
         if config.voters.is_empty() || !is_new {
             return;
@@ -39,7 +46,7 @@ impl<'h> Membership<'h> {
         self.removed.retain(|node, _| !self.members.contains(node));
     }
 
-    /// Whether a node is one that knows that another one was removed before this time.
+    /// Returns whether `node` is a member and `peer` had been removed by time `t`.
     fn knows_removed(&self, node: NodeId, peer: NodeId, t: u64) -> bool {
         self.members.contains(&node) && self.removed.get(&peer).is_some_and(|at| *at <= t)
     }
@@ -90,14 +97,15 @@ pub fn check(facts: &Facts) -> Finding {
                 );
             }
             AuthEvent::NodeRateLimit { answered, allowed, took } => {
-                // As many at once as come in a second, and those that come meanwhile.
+                // The limit allows a burst of one second's worth, plus the refill while the requests ran.
                 let limit = u64::from(*allowed) * (SECOND + took) / SECOND + 1;
                 report.check(u64::from(*answered) <= limit, timed.t, || {
                     format!("{answered} requests were answered in {took} us, and {allowed} a second are allowed")
                 });
             }
             AuthEvent::ClusterRateLimit { answered, allowed, nodes, took } => {
-                // Each may answer one. In calm, all say the same of who is up.
+                // Each node may answer at least one. Nodes agree on who is up, and so on their shares, only while the
+                // cluster is calm.
                 let limit = u64::from(*allowed.max(nodes)) * (SECOND + took) / SECOND + u64::from(*nodes);
                 let within_limit =
                     u64::from(*answered) <= limit || !facts.is_calm(timed.t.saturating_sub(*took), timed.t);
@@ -108,7 +116,7 @@ pub fn check(facts: &Facts) -> Finding {
                 });
             }
             AuthEvent::WriteDuringBurst { waited, longest } => {
-                // Its turn comes with one of the next entries.
+                // The single write must go into one of the next entries, not behind the whole burst.
                 let is_fair = waited * 2 <= *longest || !facts.is_calm(timed.t.saturating_sub(*longest), timed.t);
                 report.check(is_fair, timed.t, || {
                     format!(
@@ -326,7 +334,7 @@ mod tests {
         refuses(NAME, called(11_000, 2, AuthOutcome::Done));
         accepts(NAME, called(11_000, 2, AuthOutcome::Refused { code: "forbidden".into() }));
         accepts(NAME, called(10_999, 2, AuthOutcome::Done));
-        // It does not know of it itself.
+        // The removed node itself need not know of its removal.
         accepts(NAME, called(11_000, 3, AuthOutcome::Done));
     }
 

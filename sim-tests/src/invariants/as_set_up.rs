@@ -1,5 +1,8 @@
-//! Work that no fault touches goes as it was set up: a command succeeds or fails as its exit code says, a run is retried
-//! when its worker asked for it and not before, and an expired token is refused.
+//! Checks that work behaves as configured when no fault affects it.
+//!
+//! A command succeeds or fails according to its exit code. A run whose worker asked for a retry is retried, and not
+//! before the requested delay. An expired token is rejected. The workloads record each result, and this checker
+//! compares it with the configuration. A command that is set up to fail must not succeed, even under faults.
 
 use campanile_model::RunState;
 
@@ -44,12 +47,12 @@ pub fn check(facts: &Facts) -> Finding {
                 if !facts.is_calm(failed.t, next.map_or(timed.t, |next| next.t)) {
                     continue;
                 }
-                // A clock that is allowed to differ may shorten the wait.
+                // The allowed clock error may shorten the wait.
                 let is_early = next.is_some_and(|next| next.t + facts.clock_error() < asked + wait_ms * 1000);
                 report.check(!is_early, timed.t, || {
                     format!("run {run} was retried before the {wait_ms} ms that its worker asked for")
                 });
-                // That task is delivered at most once.
+                // The `SINGLE_TASK` task has at-most-once delivery, so it is never retried.
                 let failed_for_good = failed.value.task != SINGLE_TASK
                     && next.is_none()
                     && work_log.final_states.get(&run) == Some(&RunState::Failed);

@@ -1,6 +1,8 @@
-//! Invariant 12. A run has one live attempt at a time, and one outcome. The log gives an attempt to another node only
-//! once the one before it has ended: its outcome was recorded, or its node was fenced, or nobody had it. Only the owner
-//! delivers it. A run that has finished stays as it is.
+//! Checks that a run has one live attempt at a time, and one outcome.
+//!
+//! The log starts a new attempt only after the previous one has ended: its outcome was recorded, its node was fenced,
+//! or it had no owner. Only the owner delivers an attempt, and a finished run never changes. The checker compares each
+//! run's consecutive rows with each other, with the nodes' fences, and with the requests that receivers got.
 
 use campanile_model::{AttemptResult, RunState};
 
@@ -19,7 +21,7 @@ pub fn check(facts: &Facts) -> Finding {
                 format!("run {id} was {} and entry {} wrote it again", before.state.as_str(), after.index)
             });
             let ended = after.last.as_ref().filter(|last| last.token == before.token);
-            // The attempt had failed, and in the same entry somebody had the next one begin.
+            // An attempt may fail in the same entry in which a retry-now request starts the next one.
             let has_outcome = ended.is_some_and(|last| last.result != AttemptResult::OutcomeUnknown);
             let retried_now = has_outcome && run.had_retry_now(pair[1].t);
             let repeated = before.state == RunState::Running && after.attempt > before.attempt && !retried_now;
@@ -40,7 +42,7 @@ pub fn check(facts: &Facts) -> Finding {
         check_overlaps(facts, &transit, run, &mut report);
         check_unknown_outcome(facts, run, &mut report);
         if let Some(end) = run.final_view {
-            // What the reading may have come too early for says nothing.
+            // Ignore rows written after the final read began: it need not reflect them.
             let last = run.rows.iter().rfind(|row| row.t <= end.t && row.value.state.is_finished());
             report.check(last.is_none_or(|row| row.value.state == end.value.state), end.t, || {
                 format!("run {id} is {} in the end, and had finished otherwise", end.value.state.as_str())
@@ -50,7 +52,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("rows of runs, or deliveries")
 }
 
-/// A run fails with outcome unknown only when its node was fenced.
+/// Checks that a run ends with an unknown outcome only if its node was fenced.
 fn check_unknown_outcome(facts: &Facts, run: &RunFacts, report: &mut Report) {
     let [.., before, last] = &run.rows[..] else { return };
     let record = run.final_view.and_then(|end| end.value.attempts.last());
@@ -67,8 +69,8 @@ fn check_unknown_outcome(facts: &Facts, run: &RunFacts, report: &mut Report) {
     });
 }
 
-/// Two attempts at the receiver at one time: the earlier must have ended for the log, as the log says it did, or its node
-/// was lost.
+/// Checks attempts that were open at the receiver at the same time. The earlier one must have ended in a way that
+/// explains the overlap, or its node must have been fenced.
 fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report: &mut Report) {
     let mut by_attempt: Vec<&Delivered> = run.deliveries.iter().collect();
     by_attempt.sort_by_key(|delivered| delivered.event.attempt);
@@ -82,7 +84,7 @@ fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report
             check_earlier_ended(facts, transit, run, (earlier, later), report);
             continue;
         }
-        // Without the log the final state has to say how it ended.
+        // Without a log, only the final state shows how the earlier attempt ended.
         if earlier.event.node == later.event.node {
             continue;
         }
@@ -99,8 +101,8 @@ fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report
     }
 }
 
-/// The earlier of two attempts is not answered when the later one arrives. Its sender had waited for the whole time-out,
-/// or lost the connection, if it was not lost itself.
+/// Checks an attempt that was still unanswered when the next one arrived. Its sender must have been fenced, waited for
+/// the full timeout, or lost the connection.
 fn check_earlier_ended(
     facts: &Facts,
     transit: &LatencyBounds,

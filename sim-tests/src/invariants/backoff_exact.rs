@@ -1,7 +1,11 @@
-//! The wait before the next attempt is the policy's: `initial * factor^(n-1)`, each step in whole milliseconds and at most
-//! `max`, give or take the jitter's share of it, to the millisecond and drawn from both sides; what the receiver asks for
-//! with a 429 or a 503 lengthens it to just that, up to a day; and when it is over the next attempt starts, as it does when
-//! somebody wants it now.
+//! Checks that the wait before a retry follows the retry policy to the millisecond.
+//!
+//! The wait is `initial * factor^(n-1)`, rounded down and capped at `max` at each step, plus or minus the jitter.
+//! `Retry-After` on a 429 or 503 lengthens it to exactly that value, up to a day. The next attempt starts when the wait
+//! ends, or on a retry-now request.
+//!
+//! The checker recomputes the allowed range for each `retrying` row. It also checks that the jittered waits of the
+//! whole history spread over their ranges.
 
 use campanile_model::{NodeId, Ratio, Retry, RunState};
 
@@ -10,15 +14,16 @@ use super::report::Report;
 use crate::history::RunRow;
 use crate::verdict::Finding;
 
-/// The longest that a receiver may ask to wait.
+/// The longest `Retry-After` that is honoured, in milliseconds.
 const MAX_RETRY_AFTER_MS: u64 = 24 * 3_600_000;
-/// Where nothing is wrong, the next attempt is in the log within this of its time.
+/// In a calm cluster, the next attempt is in the log within this many microseconds of its due time.
 const CALM_LATENESS: u64 = 500_000;
-/// Only draws from a range as wide as this say whether they are drawn, and so many of them.
+/// Detecting constant jitter needs `MIN_DRAWS` waits, from ranges at least this wide.
 const MIN_RANGE_MS: u64 = 20;
 const MIN_DRAWS: usize = 5;
-/// So many draws do not all fall into one half of their ranges, or a little more: it would be once in a billion
-/// histories. A little, because the ends of the halves are off by some milliseconds; which tells of wide ranges only.
+/// Detecting one-sided jitter needs this many waits: all of them fall into one half by chance about once in a billion
+/// histories. Each half is widened to `HALF_PER_MILLE` because its ends may be off by a few milliseconds, so only
+/// ranges of at least `BIAS_MIN_RANGE_MS` count.
 const BIAS_MIN_DRAWS: usize = 32;
 const HALF_PER_MILLE: u64 = 520;
 const BIAS_MIN_RANGE_MS: u64 = 200;
@@ -37,7 +42,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("waits for another attempt, and the definitions they are of")
 }
 
-/// A wait that the jitter alone decided, and the ends of its range.
+/// A wait that only the jitter decided, and the ends of its range, in milliseconds.
 #[derive(Clone, Copy)]
 struct Draw {
     t: u64,
@@ -46,6 +51,7 @@ struct Draw {
     wait_ms: u64,
 }
 
+/// Checks the wait that `row` sets. Returns it if it is a usable sample of the jitter.
 fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) -> Option<Draw> {
     let RunRow { index, run: id, attempt, version, occurrence, .. } = row.value;
     let (retry_at, stamp) = (row.value.retry_at?, facts.entry_time(*index)?);
@@ -78,7 +84,7 @@ fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Rep
     is_sample.then_some(Draw { t: row.t, low, high, wait_ms })
 }
 
-/// What `Retry-After` says.
+/// A parsed `Retry-After` header.
 enum RetryAfter {
     Seconds(u64),
     /// Milliseconds since 1970.
@@ -86,7 +92,7 @@ enum RetryAfter {
 }
 
 impl RetryAfter {
-    /// Digits, or a date of HTTP in its one form that is still made. Anything else asks for nothing.
+    /// Parses a number of seconds or an HTTP date in its current format. Returns `None` for anything else.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -96,12 +102,13 @@ impl RetryAfter {
         Some(Self::Until(date.timestamp_millis()))
     }
 
-    /// The shortest and longest wait, if the answer was read between two instants by a node's clock, which may be off.
+    /// Returns the shortest and longest wait in milliseconds, if `node` read the response between `from` and `to` with
+    /// a clock that may be off.
     fn wait_range(&self, facts: &Facts, node: NodeId, from: u64, to: u64) -> (u64, u64) {
         let (min, max) = match self {
             Self::Seconds(seconds) => (seconds * 1000, seconds * 1000),
             Self::Until(at) => {
-                // That of one who does not lead is off as far as it was set.
+                // A follower's clock may exceed the history's clock error by the injected skew.
                 let skew = facts.clock_skew_ms(node, from, to).cast_signed();
                 let error = facts.history.header.clock_error_ms + 1 + skew;
                 let remaining = |t: u64| at.saturating_sub(facts.history.wall_ms(t));
@@ -113,11 +120,11 @@ impl RetryAfter {
     }
 }
 
-/// The shortest and the longest wait after attempt number `attempt`.
+/// Returns the shortest and longest wait after attempt number `attempt`, in milliseconds.
 fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
     let scale = |of: u64, ratio: Ratio| u64::try_from(u128::from(of) * u128::from(ratio.0) / 1000).unwrap_or(u64::MAX);
     let mut nominal = retry.initial.0.min(retry.max.0);
-    // A factor of 1 never gets there, but 100 steps are all there are.
+    // The loop is short, because a policy allows at most 100 attempts.
     for _ in 1..attempt {
         nominal = scale(nominal, retry.factor).min(retry.max.0);
     }
@@ -125,6 +132,7 @@ fn range(retry: &Retry, attempt: u32) -> (u64, u64) {
     (nominal - spread.min(nominal), nominal.saturating_add(spread))
 }
 
+/// Checks that the run's next row follows soon after its wait ends.
 fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<&RunRow>>, report: &mut Report) {
     let Some(retry_at) = waiting.value.retry_at else { return };
     let due = facts.since_start(retry_at).max(waiting.t).saturating_add(facts.clock_error());
@@ -140,7 +148,7 @@ fn check_retries_on_time(facts: &Facts, waiting: &At<&RunRow>, next: Option<&At<
     });
 }
 
-/// When a request to retry a run now is answered, the wait that it found is over.
+/// Checks that an acknowledged retry-now request has ended the wait that it found.
 fn check_retry_now(
     facts: &Facts,
     run: &RunFacts,
@@ -150,7 +158,7 @@ fn check_retry_now(
 ) {
     let Some(retry_at) = waiting.value.retry_at else { return };
     let wait_ended = |t: u64| next.is_some_and(|next| next.t <= t);
-    // What has come to its deadline, by the log, is given up instead.
+    // A run past its deadline, by the log's time, is abandoned instead of retried.
     let may_begin = |t: u64| {
         let seen = facts.entries.partition_point(|entry| entry.t <= t);
         let (spec, now) =
@@ -168,7 +176,7 @@ fn check_retry_now(
     }
 }
 
-/// Draws fall neither all on one point of their ranges nor all into one half.
+/// Checks that the waits fall neither all on one point of their ranges, nor all into one half.
 fn check_jitter_spread(draws: &mut [Draw], report: &mut Report) {
     draws.sort_by_key(|draw| draw.t);
     let Some(last) = draws.last().copied() else { return };
@@ -204,7 +212,7 @@ mod tests {
         Script::new().invoke(1, put_with(|spec| spec.retry = retry)).wrote(1, Change::Created, 1)
     }
 
-    /// A first attempt that fails at second 11 and waits so long.
+    /// Returns the rows of a first attempt that fails at second 11 and then waits `ms`.
     fn waiting(nth: u64, ms: i64, status: Option<u16>) -> (RunRow, RunRow) {
         let run = changed(&fired(2 * nth + 5, 10), |row| row.due_at = millis(10_000 + nth as i64));
         let waits = changed(&retrying(&run, 2 * nth + 6, 0), |row| {
@@ -242,20 +250,20 @@ mod tests {
         }
         refuses(NAME, with_header(7000, 500, "7"));
         accepts(NAME, with_header(1000, 500, "7"));
-        // Less than the back-off changes nothing, and nonsense neither.
+        // A value below the backoff, or an invalid one, changes nothing.
         accepts(NAME, with_header(900, 503, "0"));
         accepts(NAME, with_header(900, 503, "soon"));
         accepts(NAME, with_header(86_400_000, 503, "999999"));
         refuses(NAME, with_header(999_999_000, 503, "999999"));
         accepts(NAME, with_header(86_400_000, 503, "99999999999999999999"));
         refuses(NAME, with_header(900, 503, "99999999999999999999"));
-        // Second 31 of the epoch.
+        // 31 seconds after the start of the history.
         let date = "Mon, 05 Jan 2026 00:00:31 GMT";
         accepts(NAME, with_header(20_000, 503, date));
         accepts(NAME, with_header(20_010, 503, date));
         refuses(NAME, with_header(19_000, 503, date));
         refuses(NAME, with_header(21_000, 503, date));
-        // By the clock of the node that was answered.
+        // The date is read with the clock of the node that got the response.
         let jump = || Fault::ClockJump { node: crate::plan::NodeSelector::Node(NodeId(1)), by_ms: 2000 };
         let ahead = |node| failed(with_policy(Retry::default()).begin_at(node, 0, jump()), 18_000, 503, Some(date));
         accepts(NAME, ahead(1));

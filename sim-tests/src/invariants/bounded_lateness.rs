@@ -1,9 +1,11 @@
-//! Invariant 8. What is due fires within the bound that the history declares: once the faults have ended for good, and
-//! before that wherever nothing was wrong for as long as the bound. Faults of receivers are no excuse: they must not
-//! delay fires. What is still due when the history ends must not be overdue by more.
+//! Checks that every due occurrence fires within the lateness bound that the history declares.
 //!
-//! That bound has to leave room for elections and catching up. In simulated time a calm cluster needs milliseconds, so
-//! what becomes due while nothing is wrong has a bound of its own ([`CALM_LATENESS`]).
+//! The bound applies after the faults have ended, and earlier wherever the cluster was undisturbed for a whole bound.
+//! Receiver faults must not delay fires. The checker compares each scheduled run's fire time, and each active task's
+//! next occurrence at the end of the history, with this deadline.
+//!
+//! The declared bound allows for elections and catch-up. A calm simulated cluster needs only milliseconds, so it gets a
+//! tighter bound ([`CALM_LATENESS`]).
 
 use std::collections::BTreeMap;
 
@@ -14,15 +16,15 @@ use super::report::Report;
 use crate::history::Source;
 use crate::verdict::Finding;
 
-/// What is due while nothing is wrong fires within this: the wheel's beat, and the way through a log that a quorum syncs.
-/// Before the closing round, in which all clocks are right, a leader's clock may be off beside that.
+/// The lateness allowed in a calm cluster, in microseconds: one tick of the timing wheel plus a quorum commit. Before
+/// the final phase, in which all clocks are right, the clock error is added.
 const CALM_LATENESS: u64 = 30_000;
-/// Occurrences of a task that jitter held back may all be due when it is updated. They fire one after the other, each by an entry of its
-/// own that takes up to this.
+/// The extra lateness for each earlier fire of the same task and due time, in microseconds. An update can make several
+/// jittered occurrences due at once, and each fires in its own entry.
 const PER_EXTRA_FIRE: u64 = 10_000;
 
-/// Since when nothing keeps a task from being on time in the closing round. Its occurrences are decided in order, so those
-/// that it had yet to catch up on when the round began hold up the next ones.
+/// Returns when, in the final phase, the task had no backlog left. Occurrences are decided in order, so a backlog
+/// delays later ones.
 fn caught_up_at(facts: &Facts, task: TaskId) -> Option<u64> {
     let phase_start = facts.final_phase?;
     let Some(rows) = facts.tasks.get(&task).map(|task| &task.rows) else { return Some(phase_start) };
@@ -31,7 +33,7 @@ fn caught_up_at(facts: &Facts, task: TaskId) -> Option<u64> {
     since.find(|(t, next)| next.is_none_or(|next| facts.since_start(next.due_at) >= *t)).map(|(t, _)| t)
 }
 
-/// By when what is due of a task at `due` has been fired.
+/// Returns the latest time at which an occurrence of `task` that is due at `due` may fire.
 fn deadline(facts: &Facts, task: TaskId, due: u64) -> u64 {
     let usual = facts.deadline(due);
     let is_caught_up = caught_up_at(facts, task).is_some_and(|since| due >= since);
@@ -53,7 +55,7 @@ pub fn check(facts: &Facts) -> Finding {
             (None, Some(view)) => (facts.since_start(view.value.fired_at), view.value.due_at, view.value.occurrence_id),
             (None, None) => continue,
         };
-        // What a client triggers is due when it is written.
+        // A manual run is due when it is written, so it cannot be late.
         if occurrence.origin == Origin::Schedule {
             let before = same_due.entry((occurrence.task, due_at)).or_insert(0);
             let deadline = deadline(facts, occurrence.task, facts.since_start(due_at)) + *before * PER_EXTRA_FIRE;
@@ -98,14 +100,14 @@ mod tests {
     fn late_fire_in_a_calm_cluster_is_a_violation() {
         accepts(NAME, Script::new().at(10_030).row(&fired(5, 10)));
         refuses(NAME, Script::new().at(10_031).row(&fired(5, 10)));
-        // Whatever was wrong before: in the closing round nothing is.
+        // Earlier faults are no excuse in the final phase.
         let closing = || Script::new().at(8_000).begin(0, cut()).at(9_500).end(0).event(Event::FinalPhase);
         accepts(NAME, closing().at(10_030).row(&fired(5, 10)));
         refuses(NAME, closing().at(10_031).row(&fired(5, 10)));
         let before = |at| Script::new().at(7_900).begin(0, cut()).at(7_950).end(0).at(at).row(&fired(5, 10));
         accepts(NAME, before(10_030));
         refuses(NAME, before(10_031));
-        // Real machines are not that punctual, and have benchmarks.
+        // Real processes get only the declared bound; benchmarks cover their latency.
         let late = changed(&fired(5, 10), |row| row.fired_at = millis(12_000));
         accepts(NAME, Script::new().real().at(20_000).final_run(&late));
         let late = changed(&fired(5, 10), |row| row.fired_at = second(13));

@@ -1,6 +1,8 @@
-//! Invariant 14. Attempts are numbered from 1 without gaps and are no more than the policy allows, repeats of lost ones
-//! counted; a retry waits for as long as its back-off says, give or take jitter, and starts not before, unless somebody
-//! wants it now.
+//! Checks that retries stay within the retry policy.
+//!
+//! Attempts are numbered from 1 without gaps, and do not exceed the policy's maximum, counting repeats of lost
+//! attempts. A retry waits for its backoff, plus or minus jitter, unless a retry-now request ends the wait. The checker
+//! uses the log's rows where it has them, and also the attempt records of the final state.
 
 use campanile_model::{AttemptResult, Delivery, Millis, Ratio, Retry, TaskId, Timestamp, limits};
 use campanile_seam::sim::Bound;
@@ -10,9 +12,9 @@ use super::report::Report;
 use crate::history::RunRow;
 use crate::verdict::Finding;
 
-/// The longest that a receiver may ask to wait (`Retry-After`).
+/// The longest `Retry-After` that is honoured.
 const MAX_RETRY_AFTER: Millis = Millis::from_hours(24);
-/// Instants are told in whole milliseconds, and by real clocks a rounding apart.
+/// Tolerance in microseconds: timestamps are whole milliseconds, and real clocks may round differently.
 const ROUNDING: u64 = 2_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -54,7 +56,7 @@ fn check_attempt_count(facts: &Facts, t: u64, row: &RunRow, report: &mut Report)
     });
 }
 
-/// The wait that entry `row` decided on.
+/// Checks that the wait set by `row` is within the policy's range.
 fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Report) {
     let (Some(retry_at), Some(entry)) = (row.value.retry_at, facts.entry(row.value.index)) else { return };
     let Some(spec) = facts.spec(row.value.occurrence.task, row.value.version) else { return };
@@ -62,7 +64,7 @@ fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Rep
         return;
     }
     let (shortest, mut longest) = delay(&spec.retry, row.value.attempt);
-    // Only these answers may ask for more.
+    // Only these statuses may lengthen the wait with `Retry-After`.
     let answer = run.delivery(row.value.token).and_then(|delivered| delivered.answer);
     if matches!(answer, Some((_, 429 | 503))) {
         longest = longest.max(MAX_RETRY_AFTER);
@@ -74,7 +76,8 @@ fn check_wait(facts: &Facts, run: &RunFacts, row: &At<&RunRow>, report: &mut Rep
     });
 }
 
-/// `hurried` are the requests to retry this run now, without those that explain an earlier attempt.
+/// Checks that an attempt does not start before it is due. `retry_now` holds the run's retry-now requests that do not
+/// already explain an earlier attempt.
 fn check_not_early(facts: &Facts, pair: &[At<&RunRow>], retry_now: &mut Vec<Operation>, report: &mut Report) {
     let (before, after) = (pair[0].value, pair[1].value);
     let (Some(retry_at), true) = (before.retry_at, after.attempt > before.attempt) else { return };
@@ -85,8 +88,9 @@ fn check_not_early(facts: &Facts, pair: &[At<&RunRow>], retry_now: &mut Vec<Oper
     });
 }
 
-/// Takes a request that may have had its effect at this time; each has one at most. Of several it takes the one that
-/// was over first: a request without an answer may have its effect at any time, and is left for later attempts.
+/// Removes a request that may have taken effect at `t`, and returns whether there was one. Each request takes effect at
+/// most once. The one that ended first is taken: an unanswered request may take effect at any time, so it is saved for
+/// later attempts.
 fn consume_request(retry_now: &mut Vec<Operation>, t: u64) -> bool {
     let candidates =
         retry_now.iter().enumerate().filter(|(_, request)| (request.invoked..=request.latest_effect()).contains(&t));
@@ -94,14 +98,15 @@ fn consume_request(retry_now: &mut Vec<Operation>, t: u64) -> bool {
     earliest.map(|index| retry_now.remove(index)).is_some()
 }
 
-/// What the final state says of attempts, and what receivers saw: all there is of real processes.
+/// Checks the attempt records of the final state against the deliveries and the policy. Histories of real processes
+/// have no other evidence.
 fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
     let Some(At { t, value: view }) = run.final_view else { return };
     let allowed = max_attempts(facts, view.task_id, view.version);
     report.check(view.attempt <= allowed, t, || {
         format!("run {} took {} attempts, its policy allows {allowed}", view.id, view.attempt)
     });
-    // What came later the reading need not have known.
+    // The final read need not reflect later deliveries.
     for delivered in run.deliveries.iter().filter(|delivered| delivered.t <= t) {
         report.check((1..=view.attempt).contains(&delivered.event.attempt), delivered.t, || {
             format!("attempt {} of run {} arrived, which took {}", delivered.event.attempt, view.id, view.attempt)
@@ -120,7 +125,8 @@ fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
         });
         let must_wait = matches!(pair[0].result, AttemptResult::Failed | AttemptResult::TimedOut);
         let (from, to) = (facts.earliest(pair[0].ended_at), facts.since_start(pair[1].ended_at));
-        // The log's time stands still with a clock that does, or that was set back: the attempt ended when its row came.
+        // Log time stops while the leader's clock is frozen or set back, so also use the time at which the row was
+        // seen.
         let row = run.rows.iter().find(|row| row.value.last.as_ref().is_some_and(|last| last.number == pair[1].number));
         let until = to.saturating_add(facts.clock_error() + ROUNDING).max(row.map_or(0, |row| row.t));
         let retried_now =
@@ -136,7 +142,7 @@ fn check_records(facts: &Facts, run: &RunFacts, report: &mut Report) {
     }
 }
 
-/// The shortest and the longest wait after attempt number `attempt`, whichever way fractions of milliseconds go.
+/// Returns the shortest and longest wait after attempt number `attempt`, allowing for rounding in either direction.
 fn delay(retry: &Retry, attempt: u32) -> (Millis, Millis) {
     let (mut low, mut high) = (retry.initial.0.min(retry.max.0), retry.initial.0.min(retry.max.0));
     for _ in 1..attempt {
@@ -164,7 +170,7 @@ mod tests {
 
     const NAME: &str = "bounded_retries";
 
-    /// Task 1 by its default policy: 4 attempts, after 1 s, 2 s, 4 s, each ± 20 %.
+    /// Creates task 1 with the default policy: 4 attempts, with waits of 1 s, 2 s and 4 s, each ± 20 %.
     fn with_task() -> Script {
         Script::new().invoke(1, put()).wrote(1, Change::Created, 1)
     }
@@ -201,7 +207,7 @@ mod tests {
         for (until, fits) in [(11_799, true), (12_201, true), (11_790, false), (12_210, false)] {
             if fits { accepts(NAME, waits(until)) } else { refuses(NAME, waits(until)) }
         }
-        // A receiver may ask for more.
+        // A 503 may lengthen the wait.
         let answered_with = |status| {
             let row = retrying(&run, 6, 60);
             with_task().at(10_000).row(&run).deliver(1, &run).answer(1, status).at(11_000).entry(6).row(&row)
@@ -239,7 +245,7 @@ mod tests {
         let begins = |script: Script| script.at(13_000).entry(7).row(&second);
         let once_more =
             |script: Script| script.row(&retrying(&second, 8, 20)).at(14_000).entry(9).row(&attempt(&run, 3, 9));
-        // What gets no answer may be done at any time, and once.
+        // An unanswered request may take effect at any time, but only once.
         refuses(NAME, once_more(begins(waits().invoke(2, now()))));
         accepts(NAME, once_more(begins(waits().invoke(2, now()).invoke(3, now())).read_run(3, &second)));
     }
@@ -259,7 +265,7 @@ mod tests {
         accepts(NAME, with(second(19), 1));
         refuses(NAME, with(millis(19_500), 1));
         refuses(NAME, with(second(19), 0));
-        // Somebody wanted the second one now, or one that came later.
+        // A retry-now request explains the second attempt only if its time fits.
         let retry_now_at = |at: u64| {
             let script = with_task().real().at(at).invoke(2, Action::RetryNow { run: run.run });
             script.at(at + 100).read_run(2, &again).final_view(&end, |view| {
@@ -270,7 +276,7 @@ mod tests {
         accepts(NAME, retry_now_at(10_200));
         refuses(NAME, retry_now_at(9_800));
         refuses(NAME, retry_now_at(10_600));
-        // The clock stood still, and the second one ended much later than its record says.
+        // The clock was frozen, so the second attempt ended much later than its record says.
         let row = RunRow { last: Some(record(&again, AttemptResult::Succeeded)), ..end.clone() };
         let frozen = |script: Script| {
             script.at(15_000).row(&again).row(&row).final_view(&end, |view| {

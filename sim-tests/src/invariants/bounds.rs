@@ -1,4 +1,5 @@
-//! Invariant 17. No queue, window or buffer was ever fuller than its declared limit.
+//! Checks that no queue, window or buffer ever exceeds its declared limit, using the high-water marks that nodes
+//! report.
 
 use super::index::Facts;
 use super::report::Report;

@@ -1,5 +1,8 @@
-//! What is overdue fires only as its task's catch-up policy allows: within the grace always, within the window if the
-//! policy fires at all, beyond it never; and under `fire_once` only the latest of those beyond the grace.
+//! Checks that overdue occurrences fire only as the task's catch-up policy allows.
+//!
+//! An occurrence may always fire within the grace period, and within the window unless the policy is `skip`. Under
+//! `fire_once`, only the latest of those beyond the grace period fires. The checker compares each run's fire time with
+//! its due time, allowing for the delay between the leader's decision and the entry.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +14,16 @@ use super::report::Report;
 use crate::history::RunRow;
 use crate::verdict::Finding;
 
-/// Between the decision to fire and the stamp of its entry: a second, after which it is decided anew, and two at most in
-/// a lane, after which it is withdrawn.
+/// The longest delay between a decision to fire and its entry's timestamp. After one second the leader decides again,
+/// and after at most two more in a lane the proposal is withdrawn.
 const MAX_DECISION_AGE_MS: i64 = 3_500;
-/// Nodes are looked at at least so often within the bound on lateness: so late it may be seen that one leads.
+/// Nodes are sampled at least this many times per lateness bound, so a new leader may be seen one interval late.
 const SAMPLES_PER_BOUND: u64 = 50;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("catch_up");
     let leader_since = leadership_starts(facts);
-    // The fire before, by task and version.
+    // The previous fire of each task and version.
     let mut earlier: BTreeMap<(TaskId, u32), &RunRow> = BTreeMap::new();
     for (id, run) in &facts.runs {
         let Some(fire) = run.rows.first().filter(|fire| fire.value.is_scheduled()) else { continue };
@@ -48,7 +51,8 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("fires of definitions that clients saw")
 }
 
-/// Since when the leader of each term has led, at the latest. One that is elected again may have decided before.
+/// Returns, for each term, when its leader was first seen to lead. A re-elected leader keeps the earlier time, because
+/// it may have decided then.
 fn leadership_starts(facts: &Facts) -> BTreeMap<u64, u64> {
     let mut last: Option<(u64, NodeId)> = None;
     let of_term = elections(facts).into_iter().map(|(term, (seen, leader))| {
@@ -59,7 +63,8 @@ fn leadership_starts(facts: &Facts) -> BTreeMap<u64, u64> {
     of_term.collect()
 }
 
-/// How many milliseconds before the stamp of an entry its fires were decided, at most: its leader has decided them.
+/// Returns how many milliseconds before the entry's timestamp its fires may have been decided. No decision predates its
+/// leader's election.
 fn max_decision_age(facts: &Facts, leader_since: &BTreeMap<u64, u64>, index: u64) -> i64 {
     let Some(entry) = facts.entry(index) else { return MAX_DECISION_AGE_MS };
     let Some(seen) = leader_since.get(&entry.term) else { return MAX_DECISION_AGE_MS };
@@ -87,7 +92,7 @@ mod tests {
         refuses(NAME, with_task().row(&late(window + super::MAX_DECISION_AGE_MS + 1)));
     }
 
-    /// What is due in seconds 10 and 20 fires in one entry of that term, then.
+    /// Fires the occurrences of seconds 10 and 20 in one entry of `term`, at `at_ms`.
     fn fire_both(script: Script, policy: CatchUpPolicy, term: u64, at_ms: u64) -> Script {
         let put = put_with(|spec| {
             spec.catch_up = CatchUp { grace: Millis::from_secs(2), window: Millis::from_secs(60), policy };
@@ -109,7 +114,7 @@ mod tests {
     #[test]
     fn decision_does_not_predate_the_election() {
         let leads = |script: Script, node, term, at_ms| script.at(at_ms).raft(node, term, |state| state.leads = true);
-        // It is seen up to 40 ms late.
+        // A new leader is seen up to 40 ms late.
         let seen = |at_ms| fire_both(leads(Script::new(), 1, 1, at_ms), CatchUpPolicy::FireOnce, 1, 23_000);
         accepts(NAME, seen(22_040));
         refuses(NAME, seen(22_041));

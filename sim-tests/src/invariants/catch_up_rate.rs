@@ -1,7 +1,9 @@
-//! What is overdue is decided at a bounded rate (`catch_up_rate`), so that it never crowds out what is on time.
+//! Checks that the leader decides overdue occurrences at no more than `catch_up_rate`, so that a backlog never delays
+//! punctual ones.
 //!
-//! A task that is decided late, in one entry, counts once, however many of its occurrences that takes. Two batches may
-//! show at once when the first was slow to commit; more than that may not.
+//! The checker replays the late decisions of each term through a token bucket. A task counts once per entry, however
+//! many of its occurrences the entry decides. The bucket holds two batches, because both appear at once if the first
+//! was slow to commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +15,9 @@ use super::report::Report;
 use crate::history::{CATCH_UP_RATE, Event, Source};
 use crate::verdict::Finding;
 
-/// Overdue by more than this is the backlog's, usually.
+/// By default, an occurrence overdue by more than this belongs to the backlog.
 const LATE_AFTER: Millis = Millis::from_secs(10);
-/// A decision that was on time may be committed so much later.
+/// A punctual decision may be committed this much later.
 const COMMIT_DELAY: Millis = Millis::from_secs(2);
 
 pub fn check(facts: &Facts) -> Finding {
@@ -25,11 +27,11 @@ pub fn check(facts: &Facts) -> Finding {
     }
     let late = header.time(Bound::LateAfter, LATE_AFTER).0 + COMMIT_DELAY.0;
     let mut report = Report::new("catch_up_rate");
-    // Tasks of which an entry decided something that was overdue for long, by their leaders' terms.
+    // By log index: the tasks for which the entry decided a long-overdue occurrence.
     let mut decided: BTreeMap<u64, BTreeSet<TaskId>> = BTreeMap::new();
     for timed in &facts.history.events {
         let (index, task, due_at) = match &timed.event {
-            // The row that its fire wrote.
+            // Only the row written by the fire itself.
             Event::Run(row)
                 if row.occurrence.origin == Origin::Schedule && facts.entry_time(row.index) == Some(row.fired_at) =>
             {
@@ -38,14 +40,14 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Skipped { index, task, first, reason, .. } if *reason != Reason::Paused => (*index, *task, *first),
             _ => continue,
         };
-        // An update, a pause and the like decide what is due themselves, in the same entry.
+        // An update, a pause or a similar command decides the due occurrences in its own entry, outside the rate.
         let is_late = facts.entry_time(index).is_some_and(|time| time.since(due_at).0 > late);
         if is_late && !is_changed(facts, task, index) {
             decided.entry(index).or_default().insert(task);
         }
     }
     let rate = header.bound(Bound::CatchUpRate, CATCH_UP_RATE);
-    // In thousandths: a quarter of a second's worth is saved up, and twice that may show at once.
+    // Tokens are in thousandths. The leader saves up a quarter of a second's worth, and twice that may appear at once.
     let capacity = (rate * 1000 / 2 + 2000) as i64;
     let (mut tokens, mut last, mut term) = (capacity, 0, 0);
     for (index, tasks) in decided {
@@ -64,7 +66,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("occurrences that were overdue for long")
 }
 
-/// Whether an entry changed the task otherwise than by deciding what is due.
+/// Returns whether the entry changed the task in some way other than deciding its due occurrences.
 fn is_changed(facts: &Facts, task: TaskId, index: u64) -> bool {
     let Some(task_facts) = facts.tasks.get(&task) else { return false };
     let Some((before, after)) = task_facts.before(index).zip(task_facts.after(index)) else { return true };
@@ -78,7 +80,7 @@ mod tests {
 
     const NAME: &str = "catch_up_rate";
 
-    /// So many tasks, due at second one, fire at second thirty, so many milliseconds apart.
+    /// Fires `count` tasks that were due at second 1, starting at second 30 and `apart` milliseconds apart.
     fn late(count: u64, apart: u64) -> Script {
         (0..count).fold(Script::new().with_bound(Bound::CatchUpRate, 10), |script, nth| {
             let index = 10 + nth;

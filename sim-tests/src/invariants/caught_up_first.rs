@@ -1,5 +1,9 @@
-//! A node gets shards when it has caught up: what comes due in them would wait for it. So one that joins is not up
-//! before it has applied all that others had when its process began; one that comes back, what was old by then.
+//! Checks that a node is marked up, and so gets shards, only after it has caught up. Otherwise deliveries in those
+//! shards would wait for it.
+//!
+//! A joining node must have applied the entries that existed when its process started. A returning node must have
+//! applied those that were already old then. The checker looks for such an entry being applied after the node was
+//! marked up.
 
 use campanile_model::NodeId;
 
@@ -7,9 +11,10 @@ use super::index::{At, Facts, FenceFact, ReplicaEvent};
 use super::report::Report;
 use crate::verdict::Finding;
 
-/// The parts of a node run for a moment before it is said to have started.
+/// A node's components may run for this many microseconds before its start is recorded.
 const STARTUP_SLACK: u64 = 1_000_000;
-/// Old is what a node had missed for ten seconds, by its clock, when it began to start. That may take some more.
+/// The age, in microseconds, of entries that a returning node must have applied: ten seconds by its own clock, plus
+/// time to start.
 const OLD_ENTRY_AGE: u64 = 16_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -18,7 +23,7 @@ pub fn check(facts: &Facts) -> Finding {
         let Some(events) = facts.replicas.get(node) else { continue };
         let mut is_up = false;
         for (position, row) in rows.iter().enumerate() {
-            // One that starts again while it is up goes on with what it had.
+            // A node that restarts while still marked up keeps its shards.
             let was_up = std::mem::replace(&mut is_up, row.up);
             if was_up || !row.up {
                 continue;
@@ -42,14 +47,15 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("nodes that come to a cluster with a log")
 }
 
-/// Whether the node had started again when the entry came that says that it is up: the next one is about that life.
+/// Returns whether `row` marks an earlier process as up: the node had already restarted, and the next row is about the
+/// new process.
 fn is_for_previous_process(row: &FenceFact, next: Option<&FenceFact>, after: &[At<ReplicaEvent>]) -> bool {
     let ends =
         after.iter().find(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map_or(u64::MAX, |event| event.t);
     next.is_some_and(|next| next.up && next.incarnation != row.incarnation && next.t < ends)
 }
 
-/// Of what there was when the node's process began, the last entry that it has to have applied before it is up.
+/// Returns the last entry that the node must have applied before it is marked up.
 fn required_index(facts: &Facts, node: NodeId, before: &[At<ReplicaEvent>]) -> Option<u64> {
     let mut boundaries =
         before.iter().filter(|event| matches!(event.value, ReplicaEvent::StartOrStop)).map(|event| event.t);
@@ -70,7 +76,7 @@ mod tests {
 
     const NAME: &str = "caught_up_first";
 
-    /// Node 4 joins when there are five entries, applies up to one of them, and is up after that.
+    /// Node 4 joins a log of five entries, applies entry `applied`, and is then marked up.
     fn joined(applied: u64) -> Script {
         let begun = Script::new().started(1).at(1_000).entry(5).at(2_000).started(4).at(3_000).entry(6);
         begun.apply(4, applied, 0).at(4_000).entry(7).node_row(7, 4, 9, 7, true).at(4_001)
@@ -80,9 +86,9 @@ mod tests {
     fn joining_node_applies_existing_entries_first() {
         accepts(NAME, joined(5).apply(4, 6, 0));
         refuses(NAME, joined(4).apply(4, 5, 0));
-        // A snapshot takes the place of entries.
+        // A snapshot replaces the entries.
         accepts(NAME, joined(4).snapshot(4, 6).apply(4, 7, 0));
-        // After a power failure it applies them again.
+        // After a crash the node applies them again.
         accepts(NAME, joined(5).killed(4).started(4).apply(4, 5, 0));
     }
 
@@ -100,7 +106,7 @@ mod tests {
 
     #[test]
     fn entry_for_a_previous_process_is_ignored() {
-        // It starts, is to be up, and starts again before that is committed.
+        // The node restarts again before the entry that marks it up is committed.
         let late = || {
             let lost = joined(5).apply(4, 7, 0).killed(4).at(5_000).entry(8).node_row(8, 4, 9, 8, false).entry(9);
             lost.at(21_000).started(4).killed(4).started(4).entry(10).node_row(10, 4, 10, 10, true)

@@ -1,24 +1,28 @@
-//! The label-blind oracle, in the manner of Jepsen's checker for Chronos: it does not believe what the product writes on
-//! a run, and asks only whether the runs that arrived can be those that the definitions asked for.
+//! Checks that the runs that reached receivers match the task definitions, like Jepsen's checker for Chronos. It
+//! ignores which occurrence a run claims to be for, and uses only arrival times.
 //!
-//! Every occurrence is a *window*, from when it is due to when its run must have arrived at the latest. Every run is a
-//! *point*, the time of its first delivery; repeats of it by higher attempts are none. A fire that was lost leaves a
-//! window without a point, one too many a point without a window.
+//! Each occurrence is a *window*, from its due time to the latest time at which its run may arrive. Each run is a
+//! *point*, the time of its first delivery; later attempts do not count. A lost fire leaves a window without a point,
+//! and an extra fire leaves a point without a window.
 //!
-//! Some windows are *owed* a run and some only *allow* one (jitter held it back, its run was cancelled, it may come
-//! after the end). What the ledger says has lapsed is no window. So two things are to be shown: each point has a window
-//! of its own, and each owed window a point of its own. They can be shown apart: if there is a matching of points into
-//! all windows that leaves no point over, and one of the owed windows into points that leaves none of those over, then
-//! there is one that does both (Mendelsohn and Dulmage, 1958).
+//! Some windows are *owed* a run. Others only *allow* one: jitter delayed it, its run was cancelled, or it may come
+//! after the history ends. An occurrence that the ledger records as not fired has no window. So each point needs its
+//! own window, and each owed window its own point. These can be checked separately: if one matching covers all points,
+//! and another covers all owed windows, then some matching does both (Mendelsohn and Dulmage, 1958).
 //!
-//! Each is a matching of points to intervals, and the greedy one is a largest: go through the points in time, and give
-//! each the open window that closes first. Proof: take a largest matching M that agrees with the greedy one on as many
-//! first points as any. At the first point p where they differ greedy takes w, the earliest to close of those open and
-//! free. If M leaves both p and w alone it is not largest. If M gives p nothing, and w to a later q, let p have w in
-//! place of q: as large. If M gives p another window v, and w to nobody, let p have w: as large. If M gives p v and w to
-//! a later q: v was open at p, before q, and closes no sooner than w, so q may have v, and p w. (If greedy gives p
-//! nothing, no window is open and free, so M gives it nothing either.) In each case M agrees on one point more: there is
-//! a largest that is the greedy one.
+//! Both are matchings of points to intervals, where the greedy one is maximum: take the points in time order, and give
+//! each the free open window that closes first.
+//!
+//! Proof: take the maximum matching M that agrees with the greedy one on the longest prefix of points. At the first
+//! point p where they differ, greedy takes window w. (If greedy takes none, no window is open and free, so M takes none
+//! either.)
+//!
+//! - If M leaves both p and w unmatched, it is not maximum.
+//! - If M leaves p unmatched and gives w to a later point q, give w to p instead.
+//! - If M gives p another window v and leaves w free, give p w instead.
+//! - If M gives p v and gives w to a later q, swap them: v was open before q and closes no sooner than w.
+//!
+//! Each change keeps the size of M and agrees on one more point, so the greedy matching is maximum.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -36,7 +40,7 @@ use crate::verdict::{Finding, Violation};
 
 pub const NAME: &str = "chronos";
 
-/// When a run may arrive, in microseconds of the history, both ends included.
+/// When a run may arrive, in microseconds since the start of the history, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Window {
     opens: i64,
@@ -44,7 +48,7 @@ struct Window {
     owed: bool,
 }
 
-/// A run may arrive whenever it likes.
+/// The end of a window whose run may arrive arbitrarily late.
 const NEVER_CLOSES: i64 = i64::MAX;
 
 pub fn check(history: &History) -> Finding {
@@ -59,7 +63,7 @@ pub fn check(history: &History) -> Finding {
     for timeline in &timelines {
         let points = arrivals.points.get(&timeline.id).map_or(&[][..], Vec::as_slice);
         checked += points.len() as u64;
-        // Of definitions that may have been written, one must fit.
+        // Skip a task whose definitions are not known for certain.
         let Some(windows) = windows(history, timeline, &arrivals, connection_wait_ms) else { continue };
         checked += windows.len() as u64;
         check_task(history, timeline, &windows, points, &mut violations);
@@ -93,7 +97,7 @@ fn instant(history: &History, t: i64) -> Timestamp {
     Timestamp::from_millis(history.header.epoch_ms + t / 1000)
 }
 
-/// Windows and points that a largest matching leaves over. Points ascend.
+/// Returns the indexes of the windows and points that a maximum matching leaves unmatched. `points` must be ascending.
 fn unmatched(windows: &[Window], points: &[i64]) -> (Vec<usize>, Vec<usize>) {
     let mut by_opening: Vec<usize> = (0..windows.len()).collect();
     by_opening.sort_by_key(|index| windows[*index].opens);
@@ -121,16 +125,16 @@ fn unmatched(windows: &[Window], points: &[i64]) -> (Vec<usize>, Vec<usize>) {
     (windows_left, points_left)
 }
 
-/// What arrived, and what became of runs.
+/// The deliveries, triggers and run outcomes of a history.
 #[derive(Default)]
 struct Arrivals {
-    /// First deliveries of runs, by task, ascending.
+    /// The time of each run's first delivery, by task, ascending.
     points: BTreeMap<TaskId, Vec<i64>>,
-    /// An attempt that arrived twice.
+    /// Violations for attempts that arrived twice.
     duplicates: Vec<Violation>,
-    /// When a request to trigger a task was sent, by name.
+    /// When trigger requests were sent, by task name.
     triggers: BTreeMap<String, Vec<i64>>,
-    /// Runs that did not succeed, or have not yet: nothing needs to have arrived.
+    /// Runs that have not succeeded, and so need not have arrived.
     excused: BTreeSet<RunId>,
 }
 
@@ -180,8 +184,8 @@ impl Arrivals {
     }
 }
 
-/// How long an attempt may wait for its turn when receivers are well again, in milliseconds: where a node has few
-/// connections, until those that they hold open have timed out.
+/// Returns how long an attempt may wait for a connection after receivers recover, in milliseconds. With small
+/// connection limits that is the longest timeout; otherwise it is zero.
 fn connection_wait(history: &History, timelines: &[TaskTimeline]) -> i64 {
     let limits = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
     if !limits.iter().any(|name| history.header.bounds.contains_key(*name)) {
@@ -191,7 +195,7 @@ fn connection_wait(history: &History, timelines: &[TaskTimeline]) -> i64 {
     specs.map(|spec| spec.timeout.0.cast_signed()).max().unwrap_or_default()
 }
 
-/// The windows of a task. `None` if its definitions are not known for sure.
+/// Returns a task's windows, or `None` if its definitions are not known for certain.
 fn windows(
     history: &History,
     timeline: &TaskTimeline,
@@ -199,7 +203,7 @@ fn windows(
     connection_wait_ms: i64,
 ) -> Option<Vec<Window>> {
     if timeline.checkable_after > Timestamp::MIN {
-        // Runs of before arrived too, and nothing says what they were for.
+        // Earlier runs arrived too, and their occurrences are unknown.
         return None;
     }
     let header = &history.header;
@@ -207,7 +211,7 @@ fn windows(
     let faults = history.events.iter().any(|timed| matches!(timed.event, Event::FaultBegins { .. }));
     let end = Timestamp::from_millis(history.wall_ms(history.end()));
     let to_t = |at: Timestamp| at.as_millis().saturating_sub(header.epoch_ms).saturating_mul(1000);
-    // What a paused task lets lapse is entered late, in time as `no_lost_fire` has it.
+    // A paused task records its skipped occurrences late; `no_lost_fire` checks how late.
     let is_paused_at = |at: Timestamp| timeline.last.status == TaskStatus::Paused && at > timeline.last.decided_until;
     let mut windows = Vec::new();
     for (index, version) in timeline.versions.iter().enumerate() {
@@ -215,7 +219,7 @@ fn windows(
         let decisions = timeline.decisions_of(version.number);
         let slack = header.lateness_bound_ms + if faults { max_retry_time(spec) } else { 0 } + connection_wait_ms;
         for expected in coverage::expected(timeline, index, spec, end).ok()? {
-            // What is written about this instant, if it can be anything but a fire in time.
+            // The ledger entry that covers this occurrence, if any.
             let upto = decisions.partition_point(|decision| decision.first <= expected.at);
             let entry = decisions[..upto].last().filter(|decision| expected.at <= decision.last);
             let excused = match entry.map(|entry| entry.kind) {
@@ -246,7 +250,7 @@ fn at_most_once(spec: &TaskSpec) -> bool {
     spec.delivery == campanile_model::Delivery::AtMostOnce
 }
 
-/// How long the first attempts may fail unseen, in milliseconds: all the back-offs and time-outs together.
+/// Returns how long early attempts may fail without arriving, in milliseconds: the sum of all backoffs and timeouts.
 fn max_retry_time(spec: &TaskSpec) -> i64 {
     let retry = &spec.retry;
     let mut total = 0u64;
@@ -302,7 +306,7 @@ mod tests {
         assert!(violation_text(&check(&minutely(|script| script.repeat = Some((3, 1))))).contains("arrived twice"));
     }
 
-    /// The size of a largest matching, by trying all.
+    /// Returns the size of a maximum matching, by brute force.
     fn largest(windows: &[Window], points: &[i64]) -> usize {
         let Some((point, rest)) = points.split_first() else { return 0 };
         let mut best = largest(windows, rest);

@@ -1,7 +1,9 @@
-//! No node has more requests open at one time than it may (`--http-connections`), nor more of them to one host
-//! (`--http-connections-per-host`); what is beyond that waits. Receivers tell: a request is open from when it arrives
-//! until it is answered. One that is not answered is open for sure until shortly before its time-out, unless its run goes
-//! on, or its node is fenced or ends: each of these may have made the node give it up.
+//! Checks that no node has more webhook requests open than `--http-connections`, or more to one host than
+//! `--http-connections-per-host`.
+//!
+//! The checker counts open requests as receivers see them, from arrival to response. An unanswered request counts until
+//! shortly before its timeout, or until its run changes or its node is fenced or stops, because the node may then have
+//! dropped it.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +15,10 @@ use super::report::Report;
 use crate::history::{CONNECTIONS, CONNECTIONS_PER_HOST, Source};
 use crate::verdict::Finding;
 
-/// A time-out begins so much before the request has arrived, at most.
+/// A request's timeout starts at most this many microseconds before it arrives.
 const MAX_TRANSIT: u64 = 100_000;
 
-/// When a request began to be open, or was so no longer.
+/// The times at which a request opened (`true`) or closed (`false`).
 type Changes = Vec<(u64, bool)>;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -28,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     let host_limit = header.bound(Bound::ConnectionsPerHost, CONNECTIONS_PER_HOST);
     let mut report = Report::new("connections");
     let restarts = Restarts::new(facts);
-    // By node, and by host or for all of them.
+    // By node and host; `None` stands for all hosts together.
     let mut changes: BTreeMap<(NodeId, Option<&str>), Changes> = BTreeMap::new();
     for run in facts.runs.values() {
         for delivered in &run.deliveries {
@@ -42,7 +44,7 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for ((node, host), mut changes) in changes {
         let limit = if host.is_some() { host_limit } else { total_limit };
-        // What ends at an instant has ended when another begins at it.
+        // At equal times, closes sort before opens.
         changes.sort_unstable();
         let (mut open, mut peak) = (0u64, (0, 0));
         for (t, opens) in changes {
@@ -59,13 +61,14 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("deliveries")
 }
 
-/// The host by which connections are bounded.
+/// Returns the host that the per-host limit applies to.
 fn host(spec: &TaskSpec) -> &str {
     let Target::Http(http) = &spec.target else { return "" };
     http.url.split('/').nth(2).unwrap_or_default()
 }
 
-/// Until when a request is surely open, if it is at all, and the definition that it is of.
+/// Returns the request's task definition, and until when the request was certainly open. Returns `None` if that is not
+/// known.
 fn open_until<'h>(
     facts: &Facts<'h>,
     run: &RunFacts,
@@ -90,7 +93,7 @@ fn open_until<'h>(
     (from < until && facts.is_link_healthy(from, until)).then_some((spec, until))
 }
 
-/// When processes began and ended.
+/// When each node's processes started and stopped.
 struct Restarts(BTreeMap<NodeId, Vec<u64>>);
 
 impl Restarts {
@@ -119,7 +122,7 @@ mod tests {
 
     const NAME: &str = "connections";
 
-    /// Two places to a host; attempts may last five seconds.
+    /// Allows two connections per host, with a timeout of five seconds.
     fn limited() -> Script {
         let put = put_with(|spec| spec.timeout = Millis::from_secs(5));
         Script::new().with_bound(Bound::ConnectionsPerHost, 2).invoke(1, put).wrote(1, Change::Created, 1)

@@ -1,25 +1,25 @@
-//! Whether what was decided of a task's occurrences is what its definitions have: nothing left out, nothing invented,
-//! nothing twice.
+//! Compares a task's decided occurrences with those that its definitions produce, and finds missing, invented and
+//! duplicate ones. Several checkers share this; it is not a checker itself.
 
 use campanile_model::{Millis, Schedule, TaskSpec, Timestamp};
 
 use super::task_timeline::{Decision, Since, TaskTimeline, Version};
 use crate::oracle::{self, Anchors};
 
-/// Where the ledger and the definition differ.
+/// A difference between the ledger and the definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gap {
-    /// Occurrences of the definition that are in no line.
+    /// Occurrences of the definition that no ledger entry covers.
     Missing { version: u32, first: Timestamp, last: Timestamp, count: u64, t: u64 },
-    /// A line that begins or ends where the definition has no occurrence.
+    /// A ledger entry that starts or ends where the definition has no occurrence.
     Invented { version: u32, at: Timestamp, t: u64 },
-    /// A line that counts others than the definition has.
+    /// A ledger entry whose count differs from the definition's.
     Miscounted { version: u32, first: Timestamp, last: Timestamp, count: u64, expected: u64, t: u64 },
-    /// An occurrence in two lines.
+    /// An occurrence in two ledger entries.
     Twice { at: Timestamp, t: u64 },
-    /// A run that was due at another time than its occurrence.
+    /// A run whose due time differs from its occurrence's.
     Due { at: Timestamp, due_at: Timestamp, expected: Timestamp, t: u64 },
-    /// The definition is not known, or not understood.
+    /// The definition is unknown, or the oracle cannot read it.
     Unknown { version: u32, why: String, t: u64 },
 }
 
@@ -35,7 +35,7 @@ impl Gap {
         }
     }
 
-    /// One sentence.
+    /// Describes the gap for a violation message.
     pub fn describe(&self, timeline: &TaskTimeline) -> String {
         let task = format!("task {} ({})", timeline.id, timeline.name);
         match self {
@@ -60,15 +60,15 @@ impl Gap {
     }
 }
 
-/// An occurrence that a version has, and whether it must have been decided.
+/// An occurrence of a task version, and whether it must have been decided by the end of the history.
 pub struct Expected {
     pub at: Timestamp,
-    /// When it is due, jitter included: at the earliest and at the latest, which differ where the task's hash is not known.
+    /// The earliest and latest due time, including jitter. They differ when the task's hash is not known.
     pub due: (Timestamp, Timestamp),
     pub required: bool,
 }
 
-/// When an occurrence is due.
+/// Returns the earliest and latest due time of an occurrence.
 fn due(timeline: &TaskTimeline, version: &Version, spec: &TaskSpec, at: Timestamp) -> (Timestamp, Timestamp) {
     let anchors = timeline.anchors(version, spec);
     if timeline.is_named() {
@@ -80,8 +80,8 @@ fn due(timeline: &TaskTimeline, version: &Version, spec: &TaskSpec, at: Timestam
     (from.max(version.at), from.saturating_add(max_jitter).max(version.at))
 }
 
-/// From when on a version has occurrences: its writing, or before, where it left the schedules as they were, and a delay was running or
-/// jitter still held some back.
+/// Returns when a version's occurrences begin. That is when it was written, or earlier if it kept the schedules while a
+/// delay was running or jitter was delaying an occurrence.
 pub fn since(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> Since {
     let version = &timeline.versions[position];
     let written = Since { at: version.at, certain: true };
@@ -106,12 +106,13 @@ pub fn since(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> Since
     }
 }
 
-/// A delay does not begin anew because of a label.
+/// Returns when the delay of a version began. An update that keeps the schedules, such as a new label, does not restart
+/// a delay.
 fn delays_since(timeline: &TaskTimeline, position: usize, old: &TaskSpec, spec: &TaskSpec) -> Since {
     let (version, before) = (&timeline.versions[position], &timeline.versions[position - 1]);
     let began = timeline.anchors(before, old).since;
     let is_known = before.specs.iter().all(|old| keeps_schedule(old, spec));
-    // Where it is not known which definition was there before, the log knows.
+    // If the previous definition is uncertain, the next occurrence in the log shows whether the delay continued.
     let anchors = Anchors { since: began, ..timeline.anchors(version, spec) };
     let is_occurrence = |next: Timestamp| {
         let just_before = next.saturating_sub(Millis(1));
@@ -122,17 +123,18 @@ fn delays_since(timeline: &TaskTimeline, position: usize, old: &TaskSpec, spec: 
     Since { at: if continues { began } else { version.at }, certain }
 }
 
-/// Whether a new definition leaves it alone when a task is due.
+/// Returns whether the new definition keeps the schedules, start and end of the old one.
 pub fn keeps_schedule(old: &TaskSpec, new: &TaskSpec) -> bool {
     old.schedules == new.schedules && old.start_at == new.start_at && old.end_at == new.end_at
 }
 
-/// Whether a new definition leaves it at what the one before had to do once, as soon as that has come.
+/// Returns whether the new definition keeps a one-time schedule, so that an occurrence that has passed does not come
+/// again.
 pub fn keeps_one_time_schedule(old: &TaskSpec, new: &TaskSpec) -> bool {
     keeps_schedule(old, new) && old.has_only_one_time_schedules()
 }
 
-/// The same of a version, of which it is known whether all had come.
+/// Returns whether the version at `position` keeps a one-time schedule whose occurrences have all passed.
 pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
     let Some(previous) = position.checked_sub(1) else { return false };
     let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);
@@ -143,12 +145,12 @@ pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
     };
     let inherits =
         |new: &TaskSpec| before.specs.iter().copied().any(|old| keeps_one_time_schedule(old, new) && is_exhausted(old));
-    // Where it is not known which definition was written, the log knows.
+    // If the definitions are uncertain, the log shows whether a next occurrence exists.
     let is_known = version.specs.len() == 1 && before.specs.len() == 1;
     (is_known || version.next.is_none()) && version.specs.iter().copied().any(inherits)
 }
 
-/// The occurrences of one version of a task. `open_until`: how far to look in a version that nothing has ended.
+/// Returns the occurrences of one version of a task. `open_until` limits them for a version that has not ended.
 pub fn expected(
     timeline: &TaskTimeline,
     position: usize,
@@ -169,22 +171,22 @@ pub fn expected(
     let certain = version.since.iter().all(|since| since.certain);
     let expected = |at: Timestamp| {
         let mut due = due(timeline, version, spec, at);
-        // A paused one-shot is held: it is due when it is resumed, or passes to the next version.
+        // A paused one-time task is held: it is due when it is resumed, or passes to the next version.
         let is_held = spec.is_one_shot() && version.is_paused;
         if let Some(resumed_at) = version.resumed_at.filter(|at| spec.is_one_shot() && *at < Timestamp::LAST) {
             due.1 = due.1.max(resumed_at);
         } else if spec.is_one_shot() && version.resumed_at.is_some() {
             due.1 = due.1.max(timeline.decisions.iter().filter_map(|decision| decision.due_at).max().unwrap_or(due.1));
         }
-        // What is due is decided before a definition changes; what jitter still holds back is the next one's, if that has
-        // the same schedules, and gone with the definition otherwise.
+        // Due occurrences are decided before a definition changes. One that jitter still delays passes to the next
+        // version if the schedules are the same, and is dropped otherwise.
         let is_past = at <= version.decided_until || (!is_held && version.ended_at.is_some_and(|end| due.1 <= end));
         Expected { at, due, required: is_past && (certain || at > version.at) }
     };
     Ok(found.into_iter().map(expected).collect())
 }
 
-/// Where the version before stopped: nothing at or before it belongs to this one.
+/// Returns the last instant that the previous version decided. Nothing at or before it belongs to this version.
 fn decided_before(timeline: &TaskTimeline, position: usize) -> Timestamp {
     let Some(before) = position.checked_sub(1).map(|position| &timeline.versions[position]) else {
         return Timestamp::MIN;
@@ -193,7 +195,7 @@ fn decided_before(timeline: &TaskTimeline, position: usize) -> Timestamp {
     before.decided_until.max(last_decided.unwrap_or(Timestamp::MIN))
 }
 
-/// All gaps of a task, and how many occurrences were compared.
+/// Returns all gaps of a task, and the number of occurrences compared.
 pub fn gaps(timeline: &TaskTimeline) -> (Vec<Gap>, u64) {
     let mut gaps = Vec::new();
     let mut compared = 0;
@@ -205,7 +207,7 @@ pub fn gaps(timeline: &TaskTimeline) -> (Vec<Gap>, u64) {
             Ok(expected) => (compare(timeline, version, &expected), expected.len() as u64),
             Err(error) => (vec![unknown(error.to_string())], 0),
         });
-        // Of definitions that may have been written, one must fit.
+        // If several definitions may have been written, one of them must match.
         let best = candidates.min_by_key(|(gaps, _)| gaps.len());
         let (found, count) = best.unwrap_or_else(|| (vec![unknown("no request wrote this definition".into())], 0));
         gaps.extend(found);

@@ -1,5 +1,7 @@
-//! Every occurrence of a schedule at or before a task's `decided_until` stands in the ledger, so none is ever added
-//! there; and `decided_until` never goes back, nor does the task's version.
+//! Checks that no occurrence is decided twice.
+//!
+//! The ledger already covers every scheduled occurrence up to a task's `decided_until`, so each new fire or skip in the
+//! log must lie after it. Neither `decided_until` nor the task's version may decrease from one row to the next.
 
 use campanile_model::Timestamp;
 

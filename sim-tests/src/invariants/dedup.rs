@@ -1,9 +1,11 @@
-//! Dedup (RELIABILITY 15): within its window an idempotency key stands for one request. The same request gets the same
-//! answer and has one effect, no matter who leads; another request is refused (422). When the window is over the key counts as
-//! new, whether its row has been removed or not.
+//! Checks idempotency keys: within its window, a key stands for one request.
 //!
-//! The window begins when the leader accepts the first request, which is between its sending and its answer; only what
-//! is certainly inside is judged.
+//! A repeated request gets the same response and has one effect, whichever node leads. A different request with the
+//! same key is rejected with 422. After the window the key counts as new, even if its row still exists.
+//!
+//! The checker compares the responses for each key, and counts the tasks and runs in the log. The window starts when
+//! the leader accepts the first request, at some time between sending and response, so it judges only requests that are
+//! certainly inside or outside.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ use crate::verdict::{Finding, Violation};
 
 pub const NAME: &str = "dedup";
 
-/// Refusals that depend on the state: a key that is remembered is answered before it is looked at.
+/// Error codes that depend on the task's state. A request with a remembered key is answered before the state is read.
 const STATE_ERRORS: [&str; 4] = ["task_exists", "task_not_found", "version_mismatch", "task_finished"];
 const MISMATCH: &str = "idempotency_mismatch";
 
@@ -44,7 +46,7 @@ pub fn check(history: &History) -> Finding {
     finding(checked, violations)
 }
 
-/// How long a key is remembered, in microseconds, for sure and at most.
+/// The least and the most time for which a key is remembered, in microseconds.
 struct Window {
     at_least: u64,
     at_most: u64,
@@ -53,18 +55,18 @@ struct Window {
 impl Window {
     fn of(history: &History) -> Self {
         let ttl = history.header.time(Bound::IdempotencyTtl, limits::IDEMPOTENCY_TTL).0 * 1000;
-        // Two leaders' clocks may be off to different sides.
+        // Two leaders' clocks may be off in opposite directions.
         let error = history.header.clock_error_ms.unsigned_abs() * 2000;
         Self { at_least: ttl.saturating_sub(error), at_most: ttl + error }
     }
 
-    /// Whether `later` came, for sure, when the key of `first`, which was accepted, was remembered no longer.
+    /// Returns whether the key of the accepted request `first` had certainly expired when `later` was sent.
     fn has_expired(&self, first: &Operation, later: &Operation) -> bool {
         first.returned.is_some_and(|returned| later.invoked > returned.saturating_add(self.at_most))
     }
 
-    /// Whether one window held both for sure. Where the two overlap either may have been accepted first, and for the
-    /// same request it is all the same.
+    /// Returns whether both requests certainly fell into one window. If they overlap, either may have been accepted
+    /// first, which makes no difference for equal requests.
     fn contains_both(&self, uses: &[Operation], first: &Operation, later: &Operation) -> bool {
         let start = self.earliest_start(uses, first).min(self.earliest_start(uses, later));
         let is_inside =
@@ -72,8 +74,8 @@ impl Window {
         is_inside(first) && is_inside(later)
     }
 
-    /// When the window that held a request may have begun: with it, or with the same one sent before, which was
-    /// answered alike or whose answer was lost.
+    /// Returns the earliest start of the window that contains a request: its own send time, or that of an equal earlier
+    /// request whose response was the same or was lost.
     fn earliest_start(&self, uses: &[Operation], operation: &Operation) -> u64 {
         let may_begin = |other: &&Operation| {
             let answers = other.outcome.zip(operation.outcome);
@@ -82,13 +84,13 @@ impl Window {
                 && !self.has_expired(other, operation)
                 && answers.is_none_or(|(before, again)| same_response(before, again))
         };
-        // They are in the order in which they were sent.
+        // `uses` is sorted by send time.
         uses.iter().find(may_begin).map_or(operation.invoked, |first| first.invoked.min(operation.invoked))
     }
 }
 
 fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
-    // The acceptance that is remembered: after it has surely gone, the next one takes its place.
+    // The accepted request that the key stands for. A later one replaces it unless both certainly share a window.
     let mut accepted: Option<Operation> = None;
     for operation in uses {
         let t = operation.returned.unwrap_or(operation.invoked);
@@ -109,7 +111,7 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
             }
             Some(Outcome::Refused { code, .. }) => {
                 let first = accepted.as_ref().filter(|first| window.contains_both(uses, first, operation));
-                // What was sent before the first was answered may have been refused before it.
+                // A request sent before the first was answered may have been refused before the key was stored.
                 let first = first.filter(|first| first.returned.is_some_and(|at| at <= operation.invoked));
                 if let Some(first) = first.filter(|_| STATE_ERRORS.contains(&code.as_str())) {
                     let message =
@@ -143,7 +145,7 @@ fn check_key(key: &str, uses: &[Operation], window: &Window, violations: &mut Ve
     }
 }
 
-/// Whether an answer is an earlier one given again: it tells of what can only have been made once.
+/// Returns whether `again` is a replay of `first`: both report the creation of the same run or task.
 fn is_replay(first: Option<&Outcome>, again: &Outcome) -> bool {
     match (first, again) {
         (Some(Outcome::Triggered { triggered: a }), Outcome::Triggered { triggered: b }) => a.run == b.run,
@@ -162,24 +164,24 @@ fn same_request(a: &Operation, b: &Operation) -> bool {
     }
 }
 
-/// No name has more runs by hand, and no more tasks created, than requests that can have made them, a key counting once
-/// in each of its windows.
+/// Checks that no task name has more manual runs or creations than requests that could have caused them. A key counts
+/// once per window.
 fn check_effect_counts(history: &History, operations: &[Operation], window: &Window, violations: &mut Vec<Violation>) {
     let end = history.end();
     let mut requests: BTreeMap<&str, RequestCounts> = BTreeMap::new();
     let mut key_until: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| operation.refusal_code().is_none()) {
-        // Those without a name count together: whose answer was lost created one too.
+        // Unnamed tasks are counted together, because a request whose response was lost may have created one too.
         let created_unnamed = operation.action.task_name() == Some("");
         let Some(name) = operation.name().or(created_unnamed.then_some("")) else { continue };
         if let Some(key) = operation.key() {
             let until = key_until.entry((name, key)).or_default();
-            // Without an answer it may have been accepted until the end.
+            // An unanswered request may have been accepted at any time until the end.
             let returned = operation.returned.unwrap_or(end);
             if returned < *until {
                 continue;
             }
-            // One that took longer may have been accepted when those after it were forgotten.
+            // A request slower than the window may have been accepted after the keys of later ones expired.
             let window_end = operation.invoked + window.at_least;
             if returned < window_end {
                 *until = window_end;
@@ -285,11 +287,11 @@ mod tests {
         let run = |number| triggered(1, number);
         let at = |minutes: u64| minutes * MINUTE;
         let cases = [
-            // Its answer was lost.
+            // The first response was lost.
             vec![(1, 2, unknown()), (at(9), at(9) + 1, run(1)), (at(11), at(11) + 1, run(2))],
-            // It was about to be forgotten when its answer was given again.
+            // The key was about to expire when the response was replayed.
             vec![(1, 2, run(1)), (at(10) - 9, at(10) + 9, run(1)), (at(11), at(11) + 1, run(2))],
-            // It took longer than the other one was remembered.
+            // The first request took longer than the second one's window.
             vec![(1, at(11), run(2)), (3, 4, run(1))],
         ];
         for operations in cases {
@@ -302,7 +304,7 @@ mod tests {
 
     #[test]
     fn more_runs_than_requests_is_a_violation() {
-        // The second request got no answer, but both made a run.
+        // The second request is unanswered, so only the log shows whether it created a run.
         let operations = [(1, 2, trigger("k"), triggered(1, 1)), (3, 4, trigger("k"), unknown())];
         let one = with_manual_runs(history_of(&operations), 1);
         assert!(matches!(check(&one), Finding::Held { .. }), "{:?}", check(&one));

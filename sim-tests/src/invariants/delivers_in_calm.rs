@@ -1,9 +1,9 @@
-//! While nothing is wrong, webhooks leave at once, and what receivers answer is in the log at once. A part that forgets
-//! to send, or to report, and does so at its next look, loses nothing: it is only slower, with every run.
+//! Checks that a calm cluster sends webhooks, and commits their responses, without delay. A component that misses a
+//! wake-up and catches up at its next poll loses nothing, so only a latency check finds it.
 //!
-//! Judged strictly in the closing round only, each attempt and the middle one of all: a single one may meet a longer
-//! queue. Where a node has few connections an attempt may have to wait for one, so there only answers are judged. Before
-//! the round, or without one, attempts are given more time, and judged where nothing has been wrong for long.
+//! In the final phase, the checker limits both each attempt's latency and the median; a single attempt may meet a
+//! longer queue. Outside that phase it checks only arrivals, with a looser limit, and only after a long calm. With
+//! small connection limits an attempt may wait for a connection, so arrivals are not checked.
 
 use campanile_model::RunState;
 
@@ -14,16 +14,16 @@ use crate::plan::Fault;
 use crate::verdict::Finding;
 
 const NAME: &str = "delivers_in_calm";
-/// No attempt takes longer than this to arrive, and no answer to be written, even if many tasks fire at one instant and
-/// few fit in a queue or an entry.
+/// The longest that any attempt may take to arrive, or any response to be committed, in microseconds. It holds even for
+/// a burst with small queues and entries.
 const MAX_LATENCY: u64 = 500_000;
-/// In the span an attempt may take this part of the bound on lateness: a second and a half at the product's own pace.
+/// Before the final phase, an attempt may take the lateness bound divided by this: 1.5 s at the normal time scale.
 const BOUND_DIVISOR: u64 = 10;
-/// The middle one has arrived by now: the log tells its node, which connects.
+/// The limit on the median time to arrive, in microseconds: the node applies the entry and connects.
 const MEDIAN_ARRIVAL: u64 = 15_000;
-/// The middle one is written by now: it waits for the batch before it, and a quorum syncs.
+/// The limit on the median time to commit a response, in microseconds: one batch ahead of it, and a quorum sync.
 const MEDIAN_COMMIT: u64 = 30_000;
-/// Of fewer there is no middle to speak of.
+/// The fewest samples for which the median is checked.
 const MIN_SAMPLES: usize = 20;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -39,7 +39,7 @@ pub fn check(facts: &Facts) -> Finding {
             }
             let in_final_phase = row.t >= final_phase;
             let is_checked = has_connections && (in_final_phase || answers_always && is_quiet(facts, row.t));
-            // One that never arrives may have nobody to arrive at, and is for other checkers.
+            // An attempt that never arrives may have no receiver; other checkers cover it.
             if let Some(first) = run.delivery(row.value.token).filter(|_| is_checked) {
                 let took = first.t.saturating_sub(row.t);
                 let limit = if in_final_phase { MAX_LATENCY } else { facts.lateness_bound() / BOUND_DIVISOR };
@@ -51,7 +51,7 @@ pub fn check(facts: &Facts) -> Finding {
             if !in_final_phase {
                 continue;
             }
-            // What is redirected arrives again.
+            // A redirected attempt arrives more than once.
             let last = run.deliveries.iter().rev().find(|delivered| delivered.event.token == row.value.token);
             if let Some((answered, _)) = last.and_then(|last| last.answer) {
                 let next = run.rows.get(position + 1).map_or(facts.history.end(), |next| next.t);
@@ -81,13 +81,14 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("attempts while nothing is wrong")
 }
 
-/// A receiver that answers late or never now and then has connections for as long, and no span is free of that.
+/// Returns whether the event makes a receiver flaky. Such a receiver may hold connections at any time, so no period
+/// before the final phase is quiet.
 fn is_flaky_receiver(event: &Event) -> bool {
     matches!(event, Event::FaultBegins { planned, .. } if matches!(planned.fault, Fault::ReceiverMoody { .. }))
 }
 
-/// Whether nothing is wrong, nor has been for long: receivers that did not answer may have had all connections until the
-/// last time-out.
+/// Returns whether the cluster is calm around `t`, and receivers have been healthy for the longest timeout. Until then,
+/// hung requests may hold all connections.
 fn is_quiet(facts: &Facts, t: u64) -> bool {
     let (since, until) = (
         t.saturating_sub(facts.lateness_bound() + facts.longest_timeout()),
@@ -103,7 +104,8 @@ mod tests {
     use super::super::testing::*;
     use super::*;
 
-    /// So many runs, one a second, whose attempts arrive and whose answers are written after so many milliseconds.
+    /// Fires `count` runs, one a second. Each arrives after `arrives` ms, and its response is committed `written` ms
+    /// later.
     fn runs(count: u64, arrives: u64, written: u64) -> Script {
         let final_phase = Script::new().at(5_000).event(Event::FinalPhase);
         (0..count).fold(final_phase, |script, nth| {
@@ -118,7 +120,7 @@ mod tests {
         accepts(NAME, runs(1, 500, 500));
         refuses(NAME, runs(1, 501, 0));
         refuses(NAME, runs(1, 0, 501));
-        // Its end is never written.
+        // The outcome is never committed.
         let answered =
             Script::new().event(Event::FinalPhase).row(&fired(5, 10)).deliver(1, &fired(5, 10)).answer(1, 200);
         refuses(NAME, answered.at(501).converged());

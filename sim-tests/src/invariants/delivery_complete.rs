@@ -1,6 +1,8 @@
-//! A run that is recorded as succeeded has arrived and was answered so; what arrives is of an attempt that was
-//! committed before; and no run is forgotten: in a converged history one that has not finished is still within its
-//! time, or waits for another of its task.
+//! Checks that deliveries and runs agree, and that no run gets stuck.
+//!
+//! A succeeded run has a delivery that was answered with 2xx. Every delivery belongs to an attempt that was committed
+//! earlier. At the end of a converged history, an unfinished run is either within its time limit or waits for another
+//! run of its task.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ pub fn check(facts: &Facts) -> Finding {
             check_committed(facts, *id, run, delivered, &mut report);
         }
         if let Some(last) = LastState::of(run).filter(|last| last.state == RunState::Succeeded) {
-            // What only the final state tells may have come about while that was read: its time is when the reading began.
+            // Without a log, `last.t` is when the final read began, and the run may have succeeded during that read.
             let by = if run.rows.is_empty() { u64::MAX } else { last.t };
             let arrived = run.deliveries.iter().any(|delivered| {
                 delivered.event.token == last.token && delivered.t <= by && delivered.answered_success()
@@ -33,7 +35,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("deliveries, or runs")
 }
 
-/// A run as it was last seen.
+/// The last known state of a run.
 struct LastState {
     t: u64,
     task: TaskId,
@@ -41,7 +43,7 @@ struct LastState {
     state: RunState,
     token: Token,
     retry_at: Option<Timestamp>,
-    /// When its last step was taken, as far as is known.
+    /// When the run last made progress, as far as is known.
     since: u64,
 }
 
@@ -56,7 +58,7 @@ impl LastState {
             retry_at: row.retry_at,
             since: *t,
         });
-        // Without a log the time of a step is not known; then only what arrived last is.
+        // Without a log, the last delivery is the only evidence of progress.
         by_the_log.or_else(|| {
             run.final_view.map(|At { t, value: view }| Self {
                 t,
@@ -105,15 +107,16 @@ fn check_no_stuck_runs(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// A run as it was last seen.
+/// The state of a run at the end of the history.
 pub struct RunAtEnd {
     pub run: RunId,
     pub t: u64,
     pub state: RunState,
-    /// It has not ended, and its time is over.
+    /// The run is unfinished and past its time limit.
     pub is_stuck: bool,
 }
 
+/// Returns the last known state of every run.
 pub fn runs_at_end(facts: &Facts) -> Vec<RunAtEnd> {
     let end = facts.history.end();
     let lasts = || facts.runs.iter().filter_map(|(id, run)| Some((id, LastState::of(run)?)));
@@ -138,9 +141,8 @@ pub fn runs_at_end(facts: &Facts) -> Vec<RunAtEnd> {
     runs.collect()
 }
 
-/// By when something is over that began at `from` and takes so long: sooner or later than that by the bound on
-/// lateness, and by as long again as receivers were in trouble. With few connections its turn comes first, and that is
-/// sure only of well receivers.
+/// Returns when a step that starts at `from` and lasts `takes` must be over. Allows for the lateness bound, for
+/// receiver faults and, with small connection limits, for the wait for a connection after healing.
 fn step_deadline(facts: &Facts, from: u64, takes: Millis) -> u64 {
     let connection_wait = facts.connection_wait();
     let from = if connection_wait > 0 {

@@ -1,8 +1,9 @@
-//! What a receiver gets is what the run's version says: method, path and query, the target's own headers, the body, its
-//! type, and nothing else but the headers that are documented, none of which is missing; those say of the attempt what
-//! the row says that handed it out; `webhook-timestamp` is when it was sent; and the signature is Standard Webhooks',
-//! with the version's secret, else the nodes'. To a receiver that has moved to another host go none of the target's own
-//! headers.
+//! Checks the content of each webhook request against the task version and the run row that started the attempt.
+//!
+//! The method, path, query, custom headers, body and content type match the definition. The documented headers describe
+//! the attempt, and no others are sent. `webhook-timestamp` is the time of sending. The signature follows Standard
+//! Webhooks, with the version's secret or else the nodes' default. After a redirect to another host, the request has no
+//! custom headers and no signature.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::history::{Action, Event, Outcome, Request, RunRow, Source};
 use crate::verdict::Finding;
 use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
-/// What reads show in place of a secret.
+/// The placeholder that reads return instead of a secret.
 const REDACTED: &str = "whsec_***";
 
 pub fn check(facts: &Facts) -> Finding {
@@ -49,7 +50,7 @@ pub fn check(facts: &Facts) -> Finding {
             let version = row.map(|row| row.value.version).or(run.final_view.map(|view| view.value.version));
             let Some(version) = version else { continue };
             check_identity_headers(delivered, request, &mut report);
-            // An attempt that is not in the log was sent at some time before.
+            // Without a row, the attempt may have been sent at any earlier time.
             let from = row.map_or(0, |row| row.t);
             let is_skewed = clocks.get(&delivered.event.node).is_some_and(|skewed| skewed.overlaps(from, delivered.t));
             if !is_skewed {
@@ -57,9 +58,9 @@ pub fn check(facts: &Facts) -> Finding {
             }
             let Some(spec) = facts.spec(delivered.event.task, version) else { continue };
             let secret = match (secrets.of(delivered.event.task, version), &facts.history.header.webhook_secret) {
-                // What nodes sign with by themselves.
+                // The nodes' default signing secret.
                 (Secret::None, Some(secret)) => Secret::Known(secret),
-                // Of real ones it is not known.
+                // The default secret of real processes is not known.
                 (Secret::None, None) if facts.history.header.source == Source::RealProcesses => Secret::Unknown,
                 (secret, _) => secret,
             };
@@ -71,6 +72,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("requests as they came")
 }
 
+/// Checks that a delivery names the same attempt and occurrence as the row that issued its token.
 fn check_matches_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
     let delivery = delivered.event;
     let same = (delivery.attempt, delivery.occurrence, delivery.task, delivery.scheduled_at)
@@ -83,10 +85,10 @@ fn check_matches_row(delivered: &Delivered, row: &RunRow, report: &mut Report) {
     });
 }
 
-/// What the headers repeat they repeat alike.
+/// Checks that the headers that identify the attempt agree with each other.
 fn check_identity_headers(delivered: &Delivered, request: &Request, report: &mut Report) {
     let delivery = delivered.event;
-    // Clusters that were formed at an older level send no tag.
+    // A cluster formed at an older feature level adds no cluster tag to `webhook-id`.
     let is_tagged = request.headers.get("webhook-id").is_some_and(|id| id.contains('_'));
     let tag = request.headers.get("campanile-cluster-id").and_then(|id| id.get(..8)).filter(|_| is_tagged);
     let expected = [
@@ -110,7 +112,8 @@ fn check_identity_headers(delivered: &Delivered, request: &Request, report: &mut
     }
 }
 
-/// When nodes' clocks were wrong: the history's bound is for those that lead, which others need not keep.
+/// Returns the periods of clock faults by node. The history's clock error covers only leaders; other nodes may exceed
+/// it.
 fn clock_fault_spans(facts: &Facts) -> BTreeMap<NodeId, Spans> {
     let mut begun: BTreeMap<usize, (u64, &[NodeId])> = BTreeMap::new();
     let mut skewed: BTreeMap<NodeId, Spans> = BTreeMap::new();
@@ -139,6 +142,7 @@ fn clock_fault_spans(facts: &Facts) -> BTreeMap<NodeId, Spans> {
     skewed
 }
 
+/// Checks that `webhook-timestamp` lies between `from` and the request's arrival.
 fn check_timestamp(facts: &Facts, delivered: &Delivered, from: u64, request: &Request, report: &mut Report) {
     let text = request.headers.get("webhook-timestamp");
     let timestamp: Option<i64> = text.and_then(|text| text.parse().ok());
@@ -151,6 +155,7 @@ fn check_timestamp(facts: &Facts, delivered: &Delivered, from: u64, request: &Re
     });
 }
 
+/// Checks the request line, body, headers and signature against the definition.
 fn check_matches_spec(
     delivered: &Delivered,
     request: &Request,
@@ -178,7 +183,7 @@ fn check_matches_spec(
         custom.filter(|(name, _)| away.is_none() || name == "content-type").collect();
     for (name, value) in &custom {
         let actual = request.headers.get(name);
-        // What is hidden is sent as it was written, and nobody here knows how.
+        // The real value of a redacted header is unknown here, but it must not be the placeholder.
         let fits =
             if *value == REDACTED { actual.is_some_and(|actual| actual != REDACTED) } else { actual == Some(*value) };
         report.check(fits, delivered.t, || {
@@ -203,7 +208,7 @@ fn check_matches_spec(
     });
     let signature = request.headers.get("webhook-signature").map(String::as_str);
     let fits = match secret {
-        // Another host could pass it on, as if it were the cluster.
+        // Another host could replay a signed request as if it came from the cluster.
         _ if away.is_some() => signature.is_none(),
         Secret::None => signature.is_none(),
         Secret::Unknown => true,
@@ -230,14 +235,14 @@ const DOCUMENTED_HEADERS: [&str; 13] = [
     "campanile-scheduled-at",
 ];
 
-/// Path and query of an address, as HTTP sends them.
+/// Returns the path and query of a URL, as HTTP sends them.
 fn path(url: &str) -> &str {
     let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
     let whole = after_scheme.find(['/', '?']).map_or("/", |from| &after_scheme[from..]);
     whole.split('#').next().unwrap_or(whole)
 }
 
-/// `v1,` and the base64 of HMAC-SHA256 over `id.timestamp.body`.
+/// Returns the expected signature: `v1,` and the base64 of HMAC-SHA256 over `id.timestamp.body`.
 fn sign(secret: &str, request: &Request) -> Option<String> {
     let base64 = base64::engine::general_purpose::STANDARD;
     let key = base64.decode(secret.strip_prefix("whsec_")?).ok()?;
@@ -247,7 +252,7 @@ fn sign(secret: &str, request: &Request) -> Option<String> {
     Some(format!("v1,{}", base64.encode(mac.finalize().into_bytes())))
 }
 
-/// An unnamed task has its id for a name.
+/// Returns a task's name, or its id if it has none.
 fn name_of(facts: &Facts, task: TaskId) -> Option<String> {
     let task_facts = facts.tasks.get(&task)?;
     if let Some(row) = task_facts.rows.first() {
@@ -260,11 +265,11 @@ fn name_of(facts: &Facts, task: TaskId) -> Option<String> {
 enum Secret<'h> {
     None,
     Known(&'h str),
-    /// It is not told, or nobody saw the definition written.
+    /// The secret is redacted, or no client saw the definition.
     Unknown,
 }
 
-/// The secrets that clients gave, by version.
+/// The signing secrets that clients set, by task and version.
 struct Secrets<'h>(BTreeMap<(TaskId, u32), Secret<'h>>);
 
 impl<'h> Secrets<'h> {
@@ -300,7 +305,7 @@ impl<'h> Secret<'h> {
         let Target::Http(target) = &spec.target else { return Self::None };
         match target.signing_secret.as_deref() {
             None => Self::None,
-            // "As it is."
+            // In a write, the placeholder means "keep the current secret".
             Some(REDACTED) => Self::Unknown,
             Some(secret) => Self::Known(secret),
         }
@@ -320,7 +325,7 @@ mod tests {
     const NAME: &str = "delivery_content";
     const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-    /// A delivery at second 10 that is as it should be, but for a change.
+    /// Builds a correct delivery at second 10, and applies `change` to it.
     fn delivered(change: impl FnOnce(&mut crate::history::Delivery)) -> Script {
         delivered_of(|_| {}, change)
     }

@@ -1,5 +1,7 @@
-//! Invariant 11. What was acknowledged, or shown by a linearizable read, is there: in the log by then, and in the final
-//! state unless something later took it away. A write that was refused or whose answer was lost requires nothing.
+//! Checks that acknowledged writes, and the results of linearizable reads, are never lost.
+//!
+//! For each response, the checker finds the task version or run in the log by the time of the response, and in the
+//! final state unless a delete or retention may have removed it. A refused or unanswered write requires nothing.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +45,7 @@ pub fn check(facts: &Facts) -> Finding {
                     check_state_kept(facts, t, run.id, run.state, &mut report);
                 }
             }
-            // What is stale may show what has been deleted.
+            // A stale read may show deleted tasks.
             Outcome::Tasks { items, .. } if !operation.is_stale() => {
                 for task in items {
                     let acked = AckedVersion { task: task.id, name: &task.name, version: task.version };
@@ -58,7 +60,7 @@ pub fn check(facts: &Facts) -> Finding {
                     }
                 }
             }
-            // The lines of a batch are operations of their own; lines of a ledger are `reads`' to judge.
+            // Batch items are separate operations, and the `reads` checker covers ledger entries.
             Outcome::Batch { .. }
             | Outcome::Tasks { .. }
             | Outcome::Ledger { .. }
@@ -70,7 +72,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("acknowledged writes")
 }
 
-/// A task at a version, as a client was told.
+/// A task version that a response reported.
 struct AckedVersion<'s> {
     task: TaskId,
     name: &'s str,
@@ -82,7 +84,7 @@ impl AckedVersion<'_> {
         let AckedVersion { task: id, version, .. } = *self;
         let task = facts.tasks.get(&id);
         if facts.has_log() {
-            // Versions rise along the log, so the first row from this version on is the earliest that has it.
+            // Versions increase along the log, so this finds the earliest row with at least this version.
             let row = task.and_then(|task| task.rows.get(task.rows.partition_point(|row| row.value.version < version)));
             report.check(row.is_some_and(|row| row.t <= t), t, || {
                 format!("version {version} of task {id} was acknowledged and is not in the log")
@@ -102,8 +104,8 @@ impl AckedVersion<'_> {
     }
 }
 
-/// Since when what an operation was answered may have been so: a put that repeats one under its idempotency key gets
-/// the answer of before, also when the task has been deleted since.
+/// Returns the earliest time at which the operation may have taken effect. A put repeated under its idempotency key
+/// gets the original response, even if the task was deleted in between.
 fn first_invoked(facts: &Facts, operation: &Operation) -> u64 {
     if !matches!(operation.action, Action::Put { idempotency_key: Some(_), .. }) {
         return operation.invoked;
@@ -118,19 +120,20 @@ fn first_invoked(facts: &Facts, operation: &Operation) -> u64 {
     invoked.fold(operation.invoked, u64::min)
 }
 
-/// Finished tasks of some kinds go by themselves after a day.
+/// Returns whether the task finished long enough ago for garbage collection to have removed it (a day by default).
 fn may_be_gone(facts: &Facts, task: Option<&TaskFacts>) -> bool {
-    // It is written again while it goes in parts: when it finished is told by the first row from which on it was so.
+    // Incremental removal rewrites the row, so the finish time is that of the first of the trailing `Finished` rows.
     let finished_rows =
         task.map(|task| task.rows.iter().rev().take_while(|row| row.value.status == TaskStatus::Finished));
     let finished = if facts.has_log() { finished_rows.and_then(|rows| rows.last()).map(|row| row.t) } else { Some(0) };
-    // The clock that made it finished may have been ahead of the one that removed it, or the other way round.
+    // The clocks that finished and removed the task may be off in opposite directions.
     let retention = facts.history.header.time(Bound::FinishedKept, FINISHED_KEPT).0 * 1000;
     let min_retention = retention.saturating_sub(2 * facts.clock_error());
     finished.is_some_and(|t| facts.history.end() - t >= min_retention)
 }
 
-/// A change that was acknowledged was made between question and answer; one with a key may be the answer of before.
+/// Checks that an entry wrote the task between the request and its acknowledgement. Skips puts with an idempotency key,
+/// whose response may be a replay.
 fn check_written(facts: &Facts, t: u64, operation: &Operation, id: TaskId, report: &mut Report) {
     if !facts.has_log() || matches!(operation.action, Action::Put { idempotency_key: Some(_), .. }) {
         return;
@@ -164,7 +167,7 @@ fn check_run_present(facts: &Facts, t: u64, id: RunId, task: TaskId, report: &mu
             format!("run {id} was acknowledged and is not in the log")
         });
     }
-    // Runs go with their task, and when retention folds their ledger lines.
+    // Runs are removed with their task, and when retention compacts their ledger entries.
     let kept = facts.tasks.get(&task).is_some_and(|task| task.final_view.is_some() && !task.is_compacted());
     if facts.has_final && kept {
         report.check(run.is_some_and(|run| run.final_view.is_some()), t, || {
@@ -173,7 +176,7 @@ fn check_run_present(facts: &Facts, t: u64, id: RunId, task: TaskId, report: &mu
     }
 }
 
-/// How a run has finished, as a client was told.
+/// Checks that a run keeps the finished state that a response reported.
 fn check_state_kept(facts: &Facts, t: u64, id: RunId, reported: RunState, report: &mut Report) {
     let Some(run) = facts.runs.get(&id) else { return };
     let final_state = run.final_view.map(|end| end.value.state).or(run.rows.last().map(|row| row.value.state));
@@ -183,7 +186,7 @@ fn check_state_kept(facts: &Facts, t: u64, id: RunId, reported: RunState, report
     });
 }
 
-/// Until when deletes may have taken a task away, by what they name.
+/// The latest time at which a delete may have taken effect, by the task name or id in the request.
 struct Deletes<'f>(BTreeMap<&'f str, u64>);
 
 impl<'f> Deletes<'f> {
@@ -198,7 +201,7 @@ impl<'f> Deletes<'f> {
         Self(deletes)
     }
 
-    /// Whether one may have come after a write that was asked for at `invoked`.
+    /// Returns whether a delete may have taken effect after a write that was sent at `invoked`.
     fn may_have_removed(&self, acked: &AckedVersion, invoked: u64) -> bool {
         let by_id = acked.task.to_string();
         [acked.name, &by_id].into_iter().any(|name| self.0.get(name).is_some_and(|until| *until >= invoked))
@@ -245,7 +248,7 @@ mod tests {
         let updated = || written().entry(4).invoke(2, put()).task(4, 2, 0).wrote(2, Change::Updated, 2);
         refuses(NAME, updated().final_task(1, |_| {}));
         accepts(NAME, updated().final_task(1, |task| task.version = 3));
-        // A delete whose answer was lost explains it, one before the write does not.
+        // An unanswered delete explains the loss; a refused earlier one does not.
         accepts(NAME, written().invoke(2, delete()).final_task(2, |_| {}));
         let before = Script::new().invoke(2, delete()).at(50).refused(2);
         refuses(NAME, before.real().at(100).invoke(1, put()).wrote(1, Change::Created, 1).final_task(2, |_| {}));

@@ -1,14 +1,17 @@
-//! A limit holds until it is changed, also when the task's other limit is not there any more. And one that is raised or taken away
-//! holds for the runs that wait, too: in calm they have all gone a moment later, whatever their key is made of (docs/guide/flow.md).
+//! Checks that a limit holds until it is changed, and that raising or removing it releases the waiting runs.
+//!
+//! The workload puts runs behind a limit that admits one (a "gate"), raises or removes the limit, and counts the
+//! admitted runs. Before the change at most one is admitted, even if the task's other limit is gone. Shortly after it,
+//! a calm cluster has admitted all of them, whatever their limit key is built from.
 
 use super::index::Facts;
 use super::report::Report;
 use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
-/// So long after a gate was opened, in microseconds, all are through in calm.
+/// A calm cluster admits all waiting runs within this many microseconds of raising a limit.
 const RELEASED_WITHIN: u64 = 500_000;
-/// Clocks that are wrong by so much, in microseconds, may let the next one through a gate that has a rate of one in an hour.
+/// A clock error this large, in microseconds, may admit a second run under a rate of one per hour.
 const HALF_AN_HOUR: u64 = 1_800_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -49,7 +52,7 @@ mod tests {
 
     const NAME: &str = "eased_limits";
 
-    /// At second 10, of three runs.
+    /// Records at second 10 that `through` of three runs were admitted.
     fn counted(script: Script, through: u64, open_since: Option<u64>) -> Script {
         script.at(10_000).work(WorkEvent::AdmittedCount {
             task: "gate".into(),

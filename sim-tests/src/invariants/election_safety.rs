@@ -1,4 +1,5 @@
-//! Raft: a term has at most one leader.
+//! Checks Raft's election safety: a term has at most one leader. Compares every claim to lead with the first one seen
+//! for that term.
 
 use std::collections::BTreeMap;
 

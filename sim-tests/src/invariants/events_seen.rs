@@ -1,6 +1,9 @@
-//! Who follows the events of runs sees each of them once, in the order of the log, whichever nodes it asks; or is told that it
-//! has missed some. Each run that begins meanwhile is seen from its beginning on, which its id names. No node answers
-//! before it has come as far as the one that was asked before.
+//! Checks the stream of run events: a subscriber gets each event once, in log order, whichever nodes it asks, or is
+//! notified of a gap.
+//!
+//! The checker replays what the workload's subscriber received. The first event of each new run must come from the
+//! entry in the run's id, and the last must match the run's final state. No node may answer while it is behind the
+//! subscriber's position.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("events_seen");
     let mut last: Option<(u64, u32)> = None;
     let mut states: BTreeMap<RunId, RunState> = BTreeMap::new();
-    // Since when somebody has watched, and missed nothing; and the first entry of which it saw something.
+    // Since when the subscriber has had no gap, and the first log index from which it got an event.
     let mut gapless_since = None;
     let mut first = None;
     for timed in &facts.history.events {
@@ -48,10 +51,10 @@ pub fn check(facts: &Facts) -> Finding {
         }
     }
     let work_log = WorkerRuns::new(facts);
-    // Where few ledger lines are kept, tasks may go before their last event has been asked for.
+    // With a small ledger limit, a task may be removed before its last event is read.
     let runs_are_kept = !facts.history.header.bounds.contains_key(Bound::LedgerEntries.name());
     if let (Some(closed), Some(since)) = (work_log.closed.filter(|_| runs_are_kept), gapless_since) {
-        // The node that was asked first may have begun after a run had ended.
+        // The subscription may have started after a run had ended.
         let since = since.saturating_add(facts.clock_error());
         let ended_earlier = |run: &RunId| work_log.ended.get(run).is_some_and(|at| facts.since_start(*at) < since);
         for (run, state) in work_log.final_states.iter().filter(|(run, _)| !ended_earlier(run)) {
@@ -95,7 +98,7 @@ mod tests {
         let of = |index, begun, state| WorkEvent::EventReceived { index, number: 0, run: run(begun), state };
         accepts(NAME, script_of(&[of(5, 3, Succeeded), of(7, 7, Running), of(9, 7, Succeeded)]));
         refuses(NAME, script_of(&[of(5, 3, Succeeded), of(9, 7, Succeeded)]));
-        // It began before anybody watched, or while some were missed.
+        // The run began before the subscription, or during a gap.
         accepts(NAME, script_of(&[of(5, 3, Succeeded), of(6, 4, Succeeded)]));
         accepts(NAME, script_of(&[of(5, 3, Succeeded), WorkEvent::EventsMissed, of(9, 7, Succeeded)]));
     }

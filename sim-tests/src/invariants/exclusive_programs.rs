@@ -1,5 +1,7 @@
-//! What nodes do themselves, commands and handlers, runs on one node at a time, whatever becomes of nodes and networks; and
-//! what has succeeded has been run, to its end. What a handler has refused for good is not tried again. (P5)
+//! Checks that a command or handler runs on one node at a time, under any node or network fault.
+//!
+//! The test programs record when they start and end, and the checker compares these intervals for each run. It also
+//! checks that a succeeded run was executed to completion, and that a handler's permanent failure is not retried.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ pub fn check(facts: &Facts) -> Finding {
     let work_log = WorkerRuns::new(facts);
     for (run, by_token) in &work_log.node_executions {
         for ((first_token, before), (next_token, after)) in by_token.iter().zip(by_token.iter().skip(1)) {
-            // However wrong wall clocks are: nodes go by how much time has passed.
+            // No allowance for clock error: nodes measure leases in elapsed time.
             report.check(before.to <= after.from, after.from, || {
                 format!(
                     "run {run} began with token {next_token} while it still ran with {first_token}, until {} µs",
@@ -28,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (t, run) in &work_log.collided {
         report.check(false, *t, || format!("two programs did run {run} at one time"));
     }
-    // Somebody has webhooks sent to the first node. It is let alone only while it is one of them.
+    // Some runs are webhooks sent to node 1, which are blocked only while that node is a member.
     let has_left = facts.history.events.iter().any(|timed| match &timed.event {
         Event::FaultBegins { planned, nodes, .. } => planned.fault.changes_members() && nodes.contains(&NodeId(1)),
         _ => false,
@@ -43,12 +45,12 @@ pub fn check(facts: &Facts) -> Finding {
         report.check(is_expected, closed, || format!("run {run} has succeeded, and nobody has done it"));
         let spans = work_log.node_executions.get(run).into_iter().flat_map(BTreeMap::values);
         let longest = spans.map(|span| span.to.saturating_sub(span.from)).max();
-        // By a node's clock, which may be a little fast.
+        // Allow 10 %, because a node's clock may run slightly fast.
         let is_complete = *state != RunState::Succeeded || longest.is_none_or(|longest| longest >= takes_ms * 900);
         report
             .check(is_complete, closed, || format!("run {run} has succeeded, and was always ended before it was done"));
     }
-    // Where nodes are processes, commands are ordered all the time: if none ran, nothing was tried.
+    // Runs with real processes request commands all the time. If none ran, nothing was tested.
     if facts.history.header.source == Source::RealProcesses && !work_log.triggered.is_empty() {
         report.check(!work_log.node_executions.is_empty(), facts.history.end(), || "no node has run a command");
     }
@@ -111,7 +113,7 @@ mod tests {
         refuses(NAME, made(Script::new(), RunState::Succeeded));
         accepts(NAME, made(Script::new(), RunState::Cancelled));
         refuses(NAME, made(ran(Script::new(), 4, None), RunState::Running));
-        // It began at second 1.
+        // The execution starts at second 1.
         let until = |second| ran(ran(Script::new().at(1000), 4, None).at(9000), 4, Some(second));
         accepts(NAME, made(until(6), RunState::Succeeded));
         refuses(NAME, made(until(5), RunState::Succeeded));

@@ -1,5 +1,7 @@
-//! A run is with one worker at a time, for as long as the worker was told; with no more workers than its queue allows; and with
-//! none that is silent for longer than its queue says. (P5)
+//! Checks that at most one worker holds a run at a time, and keeps it for the lease that it was granted.
+//!
+//! The checker rebuilds the lease intervals from the responses that workers got. It also checks each queue's
+//! concurrency limit, and that no heartbeat extends a lease beyond the queue's `lost_after`.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +48,8 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("workers")
 }
 
-/// Workers that are processes of their own do nothing for an attempt any more when the next one has begun, although they are
-/// killed and stand still.
+/// Checks that a worker process has stopped working on an attempt before the next attempt starts, even if it was killed
+/// or paused.
 fn check_worker_processes(facts: &Facts, work_log: &WorkerRuns, report: &mut Report) {
     for (run, served) in &work_log.process_executions {
         for pair in served.windows(2) {
@@ -67,7 +69,7 @@ fn check_worker_processes(facts: &Facts, work_log: &WorkerRuns, report: &mut Rep
     }
 }
 
-/// Whatever lease a worker asks for, a beat gives it no more time than its run's queue says.
+/// Checks that a heartbeat never extends a lease beyond the queue's `lost_after`, whatever lease the worker requested.
 fn check_lease_lengths(work_log: &WorkerRuns, report: &mut Report) {
     for (run, _, lease) in work_log.all() {
         let claimed = lease.first();
@@ -83,12 +85,12 @@ fn check_lease_lengths(work_log: &WorkerRuns, report: &mut Report) {
     }
 }
 
-/// No more runs of a queue are with workers than it allows.
+/// Checks that workers never hold more runs of a queue than its concurrency limit.
 fn check_queue_limits(work_log: &WorkerRuns, report: &mut Report) {
-    // What begins and what ends, in the order of time; at one instant ends come first.
+    // Lease starts (+1) and ends (-1) by queue. At equal times, ends sort first.
     let mut changes: BTreeMap<&str, Vec<(u64, i64)>> = BTreeMap::new();
     for (run, _, lease) in work_log.all() {
-        // One that is cancelled makes room before its worker hears of it.
+        // A cancelled run frees its slot before its worker learns of the cancellation.
         let revoked = work_log.cancel_requested.get(&run).copied().unwrap_or(u64::MAX);
         let of_queue = changes.entry(&lease.first().value.queue).or_default();
         for span in &lease.spans {

@@ -1,8 +1,8 @@
-//! A node never goes on after its disk has failed: it cannot keep what it says it has. Whatever else it is about, its
-//! process ends.
+//! Checks that a node stops when its disk fails, because it can no longer store what it acknowledges.
 //!
-//! Seen is that entries which others applied while the disk failed do not reach it: it could not write them. One that is
-//! cut off or stands still at that time, or is no member, cannot be told from it.
+//! The checker picks an entry that other nodes applied during the disk fault. Within ten seconds the node must either
+//! apply that entry or stop. Nodes that are partitioned, paused or not members in that time are skipped, because they
+//! would lack the entry anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ use crate::history::{Event, Members, NodeEvent};
 use crate::plan::Fault;
 use crate::verdict::Finding;
 
-/// It ends within so long.
+/// The node must stop within this many microseconds.
 const STOPS_WITHIN: u64 = 10_000_000;
-/// What was applied so soon may have been written before.
+/// An entry applied within this many microseconds of the fault's start may have been written before it.
 const WRITTEN_BEFORE: u64 = 100_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -26,7 +26,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut members: Vec<(u64, &Members)> = Vec::new();
     for timed in &facts.history.events {
         outages.update(timed.t, &timed.event);
-        // Nodes know of nobody until they have formed a cluster: that has members from its very first entry.
+        // A node reports no voters until the cluster has formed.
         if let Event::Members(seen) = &timed.event
             && !seen.voters.is_empty()
             && members.last().is_none_or(|(_, last)| (last.term, last.index) < (seen.term, seen.index))
@@ -67,14 +67,14 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("disks that failed under writes")
 }
 
-/// When nodes could not be reached, or stood still.
+/// The periods in which nodes were partitioned or paused.
 #[derive(Default)]
 struct Outages {
     cut_off: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
-    /// Since when those that are hidden now are.
+    /// The start of each ongoing outage.
     since: BTreeMap<NodeId, u64>,
-    /// The others' times, from and to.
+    /// Past outages: node, start and end.
     past: Vec<(NodeId, u64, u64)>,
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     const NAME: &str = "failed_disk_stops";
 
-    /// The disk of node 2 fails at second one, and others go on.
+    /// The disk of node 2 fails at second 1, and the other nodes continue.
     fn failing() -> Script {
         let fault = Fault::DiskErrors { node: NodeSelector::Role(NodeRole::Any) };
         Script::new().apply(2, 3, 3).at(1000).begin_at(2, 0, fault).at(1500).entry(7).apply(1, 7, 7).at(2000)
@@ -133,13 +133,13 @@ mod tests {
     fn non_member_is_not_checked() {
         refuses(NAME, later(failing().members(1, 7, &[1, 2, 3])));
         not_applicable(NAME, later(failing().members(1, 7, &[1, 3])));
-        // Before there was a cluster nobody was one.
+        // The empty membership before bootstrap is ignored.
         let founded = |voters: &[u64]| {
             let (voters, joint, learners) = (voters.iter().copied().map(NodeId).collect(), false, Vec::new());
             Event::Members(Members { node: NodeId(1), term: 0, index: 0, joint, voters, learners })
         };
         refuses(NAME, later(failing().event(founded(&[])).event(founded(&[1, 2, 3]))));
-        // What an earlier entry made does not count any more.
+        // A membership from an earlier entry is ignored.
         refuses(NAME, later(failing().members(1, 7, &[1, 2, 3]).members(3, 6, &[1, 3])));
     }
 

@@ -1,6 +1,9 @@
-//! Those who stand in line for a key go by their priority and by how long they have stood there, as soon as there is a place,
-//! and no sooner. By the log, entry for entry. Who waits for a rate goes in the same order: see [`super::paced_lines`]. One that
-//! has to have a place as well holds none meanwhile.
+//! Checks the wait queues of limit keys: runs are admitted by priority and waiting time, as soon as a permit is free
+//! and no sooner.
+//!
+//! The checker replays each wait queue from the log, entry by entry. Runs that wait for a rate are admitted in the same
+//! order; [`super::paced_lines`] checks the rate itself. A run that needs both a rate slot and a permit holds no permit
+//! while it waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +14,14 @@ use super::report::Report;
 use crate::history::{Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 
-/// So long a wait is worth one point of priority (docs/guide/flow.md).
+/// Waiting this long is worth one point of priority.
 const WAIT_PER_PRIORITY_POINT: Millis = Millis::from_secs(5);
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("fair_lines");
     let mut wait_queues: BTreeMap<&str, WaitQueue> = BTreeMap::new();
     for entry in facts.history.events.split_inclusive(|timed| matches!(timed.event, Event::Entry { .. })) {
-        // Who leaves a line may let in the next one before the log says that it has left.
+        // Within an entry, the next run may be admitted before the departure of its predecessor is recorded.
         let leaving: BTreeSet<RunId> = entry.iter().filter_map(|timed| leaving_run(&timed.event)).collect();
         for timed in entry {
             match &timed.event {
@@ -50,17 +53,17 @@ fn leaving_run(event: &Event) -> Option<RunId> {
     }
 }
 
-/// Who stands in a line, and who has left it and is under way.
+/// The runs that wait for one limit key, and those that were admitted.
 #[derive(Default)]
 struct WaitQueue {
-    /// Of each task whose runs stand there. Where they differ, each run goes by its own.
+    /// The concurrency limit of each task that uses the key. If they differ, each run obeys its own task's.
     limits: BTreeMap<TaskId, u32>,
-    /// The largest limit that this entry has changed after a run had gone by it.
+    /// The largest limit that the current entry replaced after admitting a run.
     replaced: Option<u32>,
-    /// With their priorities, and since when.
+    /// The waiting runs, with their priority and the start of their wait.
     waiting: BTreeMap<RunId, (i8, Timestamp)>,
     admitted: BTreeSet<RunId>,
-    /// Since the last entry: anything, and that somebody went.
+    /// Whether the current entry changed anything, and whether it admitted a run.
     has_changed: bool,
     has_admitted: bool,
 }
@@ -71,9 +74,9 @@ impl WaitQueue {
         self.has_changed = true;
         match moved.to {
             RunStage::Queue | RunStage::Worker => {
-                // One that its worker gives back has kept its place.
+                // A run that its worker released still holds its permit.
                 let is_new = self.admitted.insert(moved.run);
-                // Where there is only a rate, builds before a feature level have given some a time of their own.
+                // With only a rate limit, older feature levels gave some runs a reserved slot outside the queue.
                 if is_new && (!self.limits.is_empty() || waited.is_some()) {
                     self.has_admitted = true;
                     let first = self.run_ahead_of(moved.run, waited.map(|(_, since)| (moved.priority, since)));
@@ -93,10 +96,11 @@ impl WaitQueue {
         }
     }
 
-    /// Somebody who should have gone before this run, which has stood in line like that, or not at all.
+    /// Returns a waiting run that should be admitted before `run`. `waited` is the priority and wait start of `run`, or
+    /// `None` if it did not wait.
     fn run_ahead_of(&self, run: RunId, waited: Option<(i8, Timestamp)>) -> Option<RunId> {
         let Some((priority, since)) = waited else { return self.waiting.keys().next().copied() };
-        // Of one priority the oldest goes first. Of several, the first of each are compared.
+        // Within a priority the oldest run goes first. Across priorities, only the first run of each is compared.
         let mut heads: BTreeMap<i8, (RunId, Timestamp)> = BTreeMap::new();
         for (other, (other_priority, since)) in &self.waiting {
             heads.entry(*other_priority).or_insert((*other, *since));
@@ -114,7 +118,7 @@ impl WaitQueue {
             .map(|(_, (other, _))| other)
     }
 
-    /// An entry is over.
+    /// Checks, at the end of an entry, that no permit is idle and that no limit is exceeded.
     fn check_entry(&mut self, t: u64, report: &mut Report) {
         let (has_changed, has_admitted) = (self.has_changed, self.has_admitted);
         (self.has_changed, self.has_admitted) = (false, false);
@@ -130,7 +134,8 @@ impl WaitQueue {
     }
 }
 
-/// Since when a run without a priority would have waited that is as urgent, in milliseconds.
+/// Returns a run's sort key in milliseconds: when a run of priority 0 would have had to start waiting to be equally
+/// urgent.
 pub fn effective_since(priority: i8, since: Timestamp) -> i64 {
     since.as_millis() - i64::from(priority) * WAIT_PER_PRIORITY_POINT.0.cast_signed()
 }
@@ -146,14 +151,14 @@ mod tests {
         script.work(WorkEvent::TaskLimit { task: TASK, queue: "mail".into(), limit })
     }
 
-    /// One goes at a time. Run 3 is under way, and 4 stands in line.
+    /// The limit is one. Run 3 is admitted, and run 4 waits.
     fn one_waiting() -> Script {
         with_limit(Script::new(), 1).moved(3, 0, RunStage::Queue).moved(4, 0, RunStage::WaitQueue)
     }
 
     #[test]
     fn five_seconds_are_worth_a_point() {
-        // Run 5 is more urgent and comes then, run 6 is as urgent as the first.
+        // Run 5 has a higher priority and arrives at `came_ms`. Run 6 has the priority of run 4.
         let admits = |came_ms, next, priority| {
             let script = one_waiting()
                 .moved(6, 0, RunStage::WaitQueue)
@@ -189,7 +194,7 @@ mod tests {
 
     #[test]
     fn rate_waiters_are_ordered_by_current_priority() {
-        // Without a limit.
+        // No concurrency limit.
         let two_waiting = || {
             Script::new().moved(3, 0, RunStage::Queue).moved(4, 0, RunStage::WaitQueue).moved(5, 0, RunStage::WaitQueue)
         };
@@ -199,7 +204,7 @@ mod tests {
         accepts(NAME, two_waiting().moved(5, 9, RunStage::Queue));
         refuses(NAME, two_waiting().moved(5, 9, RunStage::WaitQueue).moved(4, 0, RunStage::Queue));
         accepts(NAME, two_waiting().moved(4, 0, RunStage::Queue).moved(6, 0, RunStage::Queue));
-        // One that is given up lets in the next.
+        // An abandoned run lets the next one in.
         accepts(NAME, two_waiting().entry(7).moved(5, 0, RunStage::Queue).moved(4, 0, RunStage::Inactive).entry(8));
         refuses(NAME, two_waiting().entry(7).moved(5, 0, RunStage::Queue).entry(8).moved(4, 0, RunStage::Inactive));
     }
@@ -209,7 +214,7 @@ mod tests {
         let slowed = || with_limit(Script::new(), 1).moved(3, 0, RunStage::RateWait);
         accepts(NAME, slowed().moved(4, 0, RunStage::Queue).entry(7));
         refuses(NAME, slowed().moved(4, 0, RunStage::WaitQueue).entry(7));
-        // It was its turn, and it leaves the place to the next.
+        // Run 4 is next, but waits for its rate slot and leaves the permit to run 5.
         let two = || one_waiting().moved(5, 0, RunStage::WaitQueue).entry(7).moved(3, 0, RunStage::Inactive);
         accepts(NAME, two().moved(5, 0, RunStage::Queue).moved(4, 0, RunStage::RateWait).entry(8));
         refuses(NAME, two().moved(5, 0, RunStage::Queue).entry(8));
@@ -219,7 +224,7 @@ mod tests {
     fn changed_limit_applies_to_waiting_runs() {
         refuses(NAME, with_limit(one_waiting(), 2).entry(7));
         accepts(NAME, with_limit(one_waiting(), 2).moved(4, 0, RunStage::Queue).entry(7));
-        // The run that went before goes on.
+        // Runs that were already admitted continue.
         let two =
             || with_limit(one_waiting(), 2).moved(4, 0, RunStage::Queue).moved(5, 0, RunStage::WaitQueue).entry(7);
         accepts(NAME, with_limit(two(), 1).entry(8));

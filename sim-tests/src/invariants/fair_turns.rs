@@ -1,7 +1,8 @@
-//! Tasks of one queue with fair keys of their own take turns: of each other one at most one run goes before the next one,
-//! however many there are.
+//! Checks that tasks with different fair keys take turns in a queue: while a task's next run waits, at most one run of
+//! each other task is claimed.
 //!
-//! By what workers were told, so only where no answer is lost.
+//! The checker orders claims by the tokens that workers received, so it covers only calm periods, in which no response
+//! is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use super::report::Report;
 use crate::verdict::Finding;
 use crate::workload::workers::LABELED_TASK;
 
-/// Places in the log at which runs were claimed, and which.
+/// The log position of each claim, with the id of the claimed run.
 type Claims = Vec<(u64, u64)>;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -21,7 +22,7 @@ pub fn check(facts: &Facts) -> Finding {
     let work_log = WorkerRuns::new(facts);
     // By queue and task.
     let mut claims: BTreeMap<&str, BTreeMap<&str, Claims>> = BTreeMap::new();
-    // Turns are taken among runs of one priority.
+    // Fairness applies only among runs of one priority.
     for (run, token, lease) in work_log.all().filter(|(run, ..)| !work_log.prioritized.contains(run)) {
         let claim = lease.first().value;
         claims.entry(&claim.queue).or_default().entry(&claim.task).or_default().push((token.0, run.0));
@@ -30,7 +31,8 @@ pub fn check(facts: &Facts) -> Finding {
     for (run, by_token) in &work_log.runs {
         let Some((token, lease)) = by_token.first_key_value() else { continue };
         let claimed = lease.first();
-        // Not every worker can do those, and they have no key of their own; nor have the parts of a run, which have no names.
+        // Skip `LABELED_TASK`, which only some workers can run, and unnamed tasks and child runs, which have no fair
+        // key.
         if claimed.value.task == LABELED_TASK
             || claimed.value.part_of.is_some()
             || claimed.value.task.parse::<TaskId>().is_ok()
@@ -45,7 +47,7 @@ pub fn check(facts: &Facts) -> Finding {
         else {
             continue;
         };
-        // Of a run that is cancelled while it is claimed no worker is told.
+        // No worker sees the claim of a run that is cancelled at the same time.
         let span = fired.t..=taken.t.max(claimed.t);
         if !facts.is_calm(*span.start(), *span.end()) || work_log.cancel_requested.values().any(|t| span.contains(t)) {
             continue;
@@ -53,14 +55,14 @@ pub fn check(facts: &Facts) -> Finding {
         let of_queue = &claims[claimed.value.queue.as_str()];
         let own = &of_queue[claimed.value.task.as_str()];
         let before = own.partition_point(|claim| claim.0 < token.0).checked_sub(1).map_or(0, |last| own[last].0);
-        // Since then it was the first of its task in the queue.
+        // From this position on, the run was the first of its task in the queue.
         let since = before.max(run.0);
         for (other, task_claims) in of_queue.iter().filter(|(task, _)| {
             ![claimed.value.task.as_str(), LABELED_TASK, crate::workload::workers::WORKER_BROADCAST_TASK].contains(task)
         }) {
             let overtaking = task_claims.partition_point(|claim| claim.0 <= since)
                 ..task_claims.partition_point(|claim| claim.0 < token.0);
-            // One that is given back keeps its place, and may go again.
+            // A released run keeps its position and may be claimed again, so count distinct runs.
             let overtaking: BTreeSet<u64> = task_claims[overtaking].iter().map(|(_, run)| *run).collect();
             report.check(overtaking.len() <= 1, claimed.t, || {
                 format!(
@@ -81,7 +83,7 @@ mod tests {
 
     const NAME: &str = "fair_turns";
 
-    /// Runs of `many` at entries 3 to 5 and one of `few` at entry 6, claimed in this order.
+    /// Fires runs of `many` in entries 3 to 5 and one of `few` in entry 6, and claims them in the order of `runs`.
     fn claimed(script: Script, runs: [u64; 4]) -> Script {
         let script = (3..30).fold(script, Script::entry);
         runs.into_iter().zip(20..).fold(script, |script, (run, token)| {

@@ -1,5 +1,7 @@
-//! A node is counted as lost only when its lease has ended: no entry fences a node that is still there while a lease
-//! that it was given, by whichever leader, or its own as a leader, can last on its clock.
+//! Checks that a node is fenced only after its delivery lease has ended.
+//!
+//! For each entry that fences a running process, the checker finds the latest time at which any of its leases could
+//! still be valid on its own clock. That includes leases from any leader, and its own as a leader.
 
 use super::index::Facts;
 use super::leases::Leases;
@@ -15,7 +17,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (node, rows) in &facts.fences {
         for pair in rows.windows(2) {
             let (before, row) = (&pair[0], &pair[1]);
-            // A row of another incarnation: the process that had the leases is gone.
+            // With a new incarnation, the process that held the leases is gone.
             if row.fence <= before.fence || row.incarnation != before.incarnation {
                 continue;
             }
@@ -41,7 +43,7 @@ mod tests {
 
     const NAME: &str = "fence_after_lease";
 
-    /// Node 2 of incarnation 7 has been given a lease until second 10, and is fenced then.
+    /// Node 2, incarnation 7, gets a lease until second 10 and is fenced at `ms`.
     fn fenced_at(ms: u64, script: Script) -> Script {
         script.node_row(4, 2, 7, 4, true).at(8500).lease(2, 7, 1, 1500).at(ms).node_row(9, 2, 7, 9, false)
     }
@@ -50,7 +52,7 @@ mod tests {
     fn fencing_waits_for_the_lease_to_end() {
         accepts(NAME, fenced_at(10_000, Script::new()));
         refuses(NAME, fenced_at(9_999, Script::new()));
-        // It was never given one, or it is a later process.
+        // The node never had a lease, or has restarted since.
         accepts(NAME, Script::new().lease(3, 7, 1, 1500).node_row(4, 2, 7, 4, true).node_row(5, 2, 7, 5, false));
         permits(NAME, Script::new().lease(2, 7, 1, 1500).node_row(4, 2, 7, 4, true).node_row(5, 2, 8, 5, true));
         not_applicable(NAME, Script::new().node_row(4, 2, 7, 4, true).node_row(9, 2, 7, 9, false));
@@ -73,10 +75,10 @@ mod tests {
         };
         accepts(NAME, leads(2));
         refuses(NAME, leads(1));
-        // It leads, and is cut off before it knows the tables by which it may deliver.
+        // The node leads, but is partitioned before it grants itself a lease.
         let seen = Script::new().node_row(4, 2, 7, 4, true).at(8500).lease(2, 7, 1, 1500).at(8600);
         accepts(NAME, seen.raft(2, 2, |state| state.leads = true).at(9500).node_row(9, 2, 7, 9, false));
-        // The leader before stood still, and gives a lease when its holder has led already.
+        // The old leader was paused, and grants a lease after the holder has led a later term.
         let led = Script::new().node_row(4, 2, 7, 4, true).at(8000).lease_of_term(2, 7, 2, 2, 400);
         accepts(NAME, led.at(8500).lease(2, 7, 1, 1500).at(9500).node_row(9, 2, 7, 9, false));
     }

@@ -1,7 +1,10 @@
-//! Invariant 4. Fencing tokens rise: each is the place of the entry that gave it out and given once; a later attempt of
-//! a run has a bigger one; a node's fence never falls. What receivers get carries a token that was given to that
-//! attempt. A smaller one may still arrive after a bigger one, since networks delay: what counts is that the outcome
-//! recorded is of the biggest.
+//! Checks that fencing tokens only increase.
+//!
+//! Each token is the log position that issued it, and is issued once. A later attempt of a run has a larger token, and
+//! a node's fence never decreases. The checker verifies this in the log's rows, in deliveries and in the final state.
+//!
+//! The network may deliver a smaller token after a larger one. That is allowed, but the recorded outcome must belong to
+//! the largest.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +20,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (id, run) in &facts.runs {
         let (mut attempt, mut token, mut is_unowned) = (0, Token::default(), false);
         for row in &run.rows {
-            // What nobody had begins anew under its number.
+            // An attempt that had no owner restarts under the same number, with a new token.
             let new = row.value.attempt > attempt || (is_unowned && row.value.token != token);
             let fits = if new { row.value.token > token } else { row.value.token == token };
             report.check(fits, row.t, || {
@@ -51,7 +54,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("tokens")
 }
 
-/// The bigger the attempt's number, the bigger its token, in whatever order they arrive.
+/// Checks that deliveries with higher attempt numbers have larger tokens, in whatever order they arrive.
 fn check_deliveries(run: &RunFacts, report: &mut Report) {
     let mut by_attempt: Vec<_> = run.deliveries.iter().collect();
     by_attempt.sort_by_key(|delivered| delivered.event.attempt);
@@ -68,9 +71,10 @@ fn check_deliveries(run: &RunFacts, report: &mut Report) {
     }
 }
 
+/// Checks the tokens of the final state's attempt records.
 fn check_records(run: &RunFacts, report: &mut Report) {
     let Some(At { t, value: view }) = run.final_view else { return };
-    // What came later the reading need not have known.
+    // The final read need not reflect later deliveries.
     for delivered in run.deliveries.iter().filter(|delivered| delivered.t <= t) {
         report.check(delivered.event.token <= view.fencing_token, delivered.t, || {
             format!("run {} ended under token {}, but {} arrived", view.id, view.fencing_token, delivered.event.token)

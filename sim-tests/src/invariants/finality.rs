@@ -1,8 +1,8 @@
-//! Invariant 6. Once a pause, a delete or an update is acknowledged, nothing fires under the old definition.
+//! Checks that nothing fires under the old definition after a pause, delete or update is acknowledged.
 //!
-//! By the log: an occurrence fires only of a task that was active, and under its version then. By what clients saw:
-//! nothing is stamped after such an acknowledgement unless something was asked for that allows it. Manual triggers go
-//! before a pause and are left out; finished runs are no concern here.
+//! In the log, an occurrence fires only while its task is active, and under the current version. As clients see it, no
+//! fire follows the acknowledgement unless a later request, such as a resume, allows it. Manual triggers override a
+//! pause and are not checked.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ pub fn check(facts: &Facts) -> Finding {
         match written.change {
             Change::Paused => {
                 let released = resumes.earliest_resume(written, operation.invoked);
-                // A task that finishes while it is paused may be given a new version, which is as good as a new task; that
-                // a paused one is not let go by its new version, the log tells.
+                // A task that finishes while paused may get a new version, which fires like a new task. The log check
+                // covers a new version of a task that is still paused.
                 let old = fires[after..].iter().find(|fire| fire.version <= written.version);
                 if let Some(fire) = old.filter(|fire| fire.at < released) {
                     report_late_fire(&mut report, fire, written, "paused", acknowledged);
@@ -48,11 +48,12 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("fires, or acknowledged writes")
 }
 
+/// Checks that a fire's task was active, and that the fire has the task's current version.
 fn check_in_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
     let (run, index, version) = (fire.value.run, fire.value.index, fire.value.version);
     let task = fire.value.occurrence.task;
     let Some(fact) = facts.tasks.get(&task) else { return };
-    // Created or updated by the same entry, just before it fired.
+    // The same entry may create or update the task just before the fire.
     let version_now = fact.after(index).map_or(0, |row| row.version);
     let Some(before) = fact.before(index) else {
         return report.check(version <= version_now, fire.t, || {
@@ -72,20 +73,20 @@ fn check_in_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
     });
 }
 
-/// A scheduled fire, as far as its time can be known from outside.
+/// A scheduled fire, with a lower bound on its time.
 struct Fire {
-    /// It was not committed before this.
+    /// The fire was not committed before this time.
     at: u64,
     run: RunId,
     version: u32,
 }
 
-/// By task, in the order of time.
+/// Returns the scheduled fires of each task, in time order.
 fn fires(facts: &Facts) -> BTreeMap<TaskId, Vec<Fire>> {
     let mut fires: BTreeMap<TaskId, Vec<Fire>> = BTreeMap::new();
     for (run, fact) in &facts.runs {
         let (task, fire) = match (fact.rows.first(), fact.final_view) {
-            // A node that acknowledges a later entry has applied this one before.
+            // A node applies this entry before it acknowledges a later one.
             (Some(fire), _) if fire.value.is_scheduled() => {
                 (fire.value.occurrence.task, Fire { at: fire.t, run: *run, version: fire.value.version })
             }
@@ -103,6 +104,7 @@ fn fires(facts: &Facts) -> BTreeMap<TaskId, Vec<Fire>> {
     fires
 }
 
+/// Returns each acknowledged task write, with its operation and the time of the acknowledgement.
 fn acknowledged_writes<'f>(facts: &'f Facts) -> impl Iterator<Item = (&'f TaskWritten, &'f Operation<'f>, u64)> {
     facts.operations.iter().filter_map(|operation| match operation.acknowledged()? {
         (t, Outcome::Written { task }) => Some((task, operation, t)),
@@ -110,7 +112,8 @@ fn acknowledged_writes<'f>(facts: &'f Facts) -> impl Iterator<Item = (&'f TaskWr
     })
 }
 
-/// Resumes by what they name, each with when it was asked for and the latest that any up to it may have had an effect.
+/// Resume requests by task name or id. Each has its send time, and the latest time at which it or an earlier one may
+/// have taken effect.
 struct Resumes<'f>(BTreeMap<&'f str, Vec<(u64, u64)>>);
 
 impl<'f> Resumes<'f> {
@@ -126,7 +129,8 @@ impl<'f> Resumes<'f> {
         Self(resumes)
     }
 
-    /// The earliest that a resume may have let a paused task go on: before the pause if one was under way then.
+    /// Returns the earliest time at which a resume may have undone a pause sent at `paused`. That is before the pause
+    /// if a resume was in flight then.
     fn earliest_resume(&self, written: &TaskWritten, paused: u64) -> u64 {
         let earliest = |name: &str| {
             let of_name = self.0.get(name)?;
@@ -138,7 +142,7 @@ impl<'f> Resumes<'f> {
     }
 }
 
-/// Versions never go back, so every fire is of the latest acknowledged version or of a later one.
+/// Checks that every fire has the latest acknowledged version or a later one.
 fn check_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &mut Report) {
     let mut acknowledged: BTreeMap<TaskId, Vec<(u64, u32)>> = BTreeMap::new();
     for (written, _, t) in acknowledged_writes(facts) {
@@ -213,7 +217,7 @@ mod tests {
         permits(NAME, paused().at(10_000).row(&triggered(5)));
         accepts(NAME, Script::new().at(10_000).row(&fired(5, 10)).invoke(1, pause()).wrote(1, Change::Paused, 1));
         accepts(NAME, paused().at(9_900).invoke(2, resume()).at(10_000).row(&fired(5, 10)));
-        // The resume was over before the pause began, or may have come after it.
+        // A resume that completed before the pause is no excuse; an unanswered one is.
         let resumed_first = || Script::new().at(8_000).invoke(2, resume()).at(8_500).wrote(2, Change::Resumed, 1);
         let then_paused = |script: Script| script.at(9_000).invoke(1, pause()).at(9_500).wrote(1, Change::Paused, 1);
         refuses(NAME, then_paused(resumed_first()).at(10_000).row(&fired(5, 10)));

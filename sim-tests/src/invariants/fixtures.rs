@@ -1,4 +1,5 @@
-//! Histories for the checkers' tests: one good run of a task that is due every minute, and scripted harm to it.
+//! Test histories for the checkers that use the schedule oracle: a task that is due every minute, with optional
+//! scripted defects.
 
 use campanile_model::api::{Change, LedgerLineView, LedgerView, OriginView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
@@ -50,7 +51,7 @@ pub fn empty() -> History {
     History { header, events: Vec::new() }
 }
 
-/// All that a checker objects to, as one text; empty if it held.
+/// Returns a finding's violation messages as one string, which is empty if there are none.
 pub fn violation_text(finding: &Finding) -> String {
     match finding {
         Finding::Violated(violations) => {
@@ -60,34 +61,34 @@ pub fn violation_text(finding: &Finding) -> String {
     }
 }
 
-/// What happens otherwise than it should. Occurrences are counted from 1, a minute each.
+/// The defects and settings of a generated history. Occurrences are numbered from 1, one a minute.
 #[derive(Default)]
 pub struct Options {
-    /// It is in no line.
+    /// This occurrence is in no ledger entry.
     pub skip: Option<i64>,
-    /// Fires at another instant, so many milliseconds later.
+    /// This occurrence fires with its scheduled time shifted by this many milliseconds.
     pub shift: Option<(i64, i64)>,
-    /// Fires twice.
+    /// This occurrence fires twice.
     pub twice: Option<i64>,
-    /// From the first on so many lapse, in a line that counts so many.
+    /// Occurrences that are not fired: the first, how many, the count in their ledger entry, and the reason.
     pub lapse: Option<(i64, i64, u64, Reason)>,
-    /// How long after the last of them was due that was decided.
+    /// How long after the last skipped occurrence was due the skip is decided.
     pub late_ms: i64,
     pub tally_off: u64,
-    /// Nothing happens for so long at the end.
+    /// Idle time at the end of the history, in seconds.
     pub idle_s: i64,
     /// A fault begins and never ends.
     pub broken: bool,
     pub policy: CatchUpPolicy,
     pub overlap: Overlap,
-    /// Runs do not end.
+    /// Runs never finish.
     pub keep_live: bool,
-    /// Its run says that it succeeded, and never arrived.
+    /// This occurrence's run is recorded as succeeded, but never arrives.
     pub undelivered: Option<i64>,
     pub delivery_late_ms: i64,
-    /// How long it goes on; ten minutes if less.
+    /// The length of the history; at least ten minutes are generated.
     pub minutes: i64,
-    /// Its run arrives again as this attempt.
+    /// This occurrence's run arrives again, with this attempt number.
     pub repeat: Option<(i64, u32)>,
 }
 
@@ -156,7 +157,7 @@ impl Recorder {
         run
     }
 
-    /// The run that was fired last was due then.
+    /// Sets the due time of the latest run.
     fn set_due(&mut self, ms: i64) {
         let rows = self.history.events.iter_mut().rev().filter_map(|timed| match &mut timed.event {
             Event::Run(row) => Some(row),
@@ -202,7 +203,7 @@ impl Recorder {
     }
 }
 
-/// A task that is due every minute, for ten minutes or as long as what lapses takes.
+/// Builds the history of a task that is due every minute, for ten minutes or until the skipped occurrences are decided.
 pub fn minutely(configure: impl FnOnce(&mut Options)) -> History {
     let mut options = Options::default();
     configure(&mut options);
@@ -261,7 +262,7 @@ pub fn minutely(configure: impl FnOnce(&mut Options)) -> History {
     recorder.finish()
 }
 
-/// A second version is acknowledged at the end, and no entry writes it.
+/// Appends the acknowledgement of a second version that no entry writes.
 pub fn with_second_version(history: History) -> History {
     let mut recorder = Recorder { history, ..Recorder::new() };
     let ms = (recorder.history.end() / 1000).cast_signed();
@@ -269,8 +270,8 @@ pub fn with_second_version(history: History) -> History {
     recorder.finish()
 }
 
-/// An update while jitter, of 21,194 ms for this task, holds back the occurrence before it; then that one fires as the
-/// new version's, or is lost.
+/// Builds a history with an update while jitter (21,194 ms for this task) delays an occurrence. The occurrence then
+/// fires under the new version if `fires_held`, and is lost otherwise.
 pub fn jittered_update(fires_held: bool) -> History {
     let mut spec = spec_every("1m");
     spec.jitter = Millis::from_secs(30);
@@ -291,7 +292,8 @@ pub fn jittered_update(fires_held: bool) -> History {
     recorder.finish()
 }
 
-/// Final state alone: decided for five minutes, with so many lines or counters.
+/// Builds a history with only a final state, decided for five minutes. The first `folded` occurrences are compacted,
+/// and the third is missing unless `entered` is 5.
 pub fn final_only(entered: i64, folded: i64) -> History {
     let lines = (folded + 1..=5).filter(|k| entered == 5 || *k != 3).collect();
     final_state(lines, folded.unsigned_abs())
@@ -340,7 +342,7 @@ fn final_state(lines: Vec<i64>, folded: u64) -> History {
     recorder.finish()
 }
 
-/// Requests with their times in microseconds.
+/// Builds a history from requests: send time and response time in microseconds, action, and outcome.
 pub fn history_of(operations: &[(u64, u64, Action, Outcome)]) -> History {
     let mut history = empty();
     for (op, (invoked, returned, action, outcome)) in (1..).zip(operations) {
@@ -386,7 +388,7 @@ pub fn unknown() -> Outcome {
     Outcome::Unknown { reason: "no answer".into() }
 }
 
-/// A created task, and so many runs of it by hand.
+/// Adds a task and `runs` manual runs of it to a history.
 pub fn with_manual_runs(history: History, runs: u32) -> History {
     let mut recorder = Recorder { history, ..Recorder::new() };
     recorder.entry(0);

@@ -1,4 +1,7 @@
-//! What is to follow a run follows it, once, and is told which run that was and how it has ended.
+//! Checks that a run that should have a successor gets exactly one, and that no other run gets any.
+//!
+//! The checker counts successors in the workload's final listing of runs. Each successor must also receive its parent's
+//! id and final state.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ pub fn check(facts: &Facts) -> Finding {
     for timed in &facts.history.events {
         let Event::Work(WorkEvent::SuccessorClaimed { run, outcome }) = &timed.event else { continue };
         let Some(parent) = work_log.predecessors.get(run) else { continue };
-        // One that has gone is not told of, and one that was read too early had yet to end.
+        // The parent's state is unknown if it was removed, or was read before it finished.
         let ended = work_log.final_states.get(parent).filter(|state| state.is_finished());
         let is_correct = outcome.is_some_and(|(of, state)| of == *parent && ended.is_none_or(|ended| *ended == state));
         report.check(is_correct, timed.t, || {
@@ -31,7 +34,7 @@ pub fn check(facts: &Facts) -> Finding {
             format!("run {run} follows run {parent}, which is {ended:?}, and nothing was to follow it")
         });
     }
-    // Where few ledger lines are kept, runs go with the others.
+    // With a small ledger limit, runs may have been removed, so successors cannot be counted.
     if facts.history.header.bounds.contains_key(Bound::LedgerEntries.name()) {
         return report.finish_if_any("errands");
     }
@@ -87,7 +90,7 @@ mod tests {
         };
         accepts(NAME, few(final_run(3, true, None)));
         refuses(NAME, few(final_run(3, false, None)));
-        // It had yet to end when it was looked at.
+        // The parent had not finished when it was read.
         let (state, is_followed) = (RunState::Running, false);
         accepts(
             NAME,

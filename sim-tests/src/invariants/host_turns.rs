@@ -1,6 +1,8 @@
-//! Of what waits at a node for a host, the most urgent leaves first: by its priority, and by how long it has waited.
+//! Checks that a node sends the most urgent waiting webhook first, by priority and waiting time.
 //!
-//! Judged in calm, whatever receivers do, and where all that waits has room in memory.
+//! The checker rebuilds each node's waiting attempts from the log and the arrivals, and compares each arrival with
+//! those still waiting. It applies in a calm cluster, whatever receivers do, and only while all waiting attempts fit in
+//! memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +14,15 @@ use super::report::Report;
 use crate::verdict::Finding;
 use crate::workload::generate::DISPATCHER_BOUNDS;
 
-/// A node knows of an attempt so long after it was handed out, and the receiver so long after the node has sent it.
+/// A node learns of an attempt, and a receiver gets a sent request, within this many microseconds.
 const PROPAGATION: u64 = 500_000;
-/// Of more than this some may be left in the tables.
+/// With this many attempts waiting, some may be only in the tables and not in memory.
 const MAX_IN_MEMORY: usize = 5000;
 
-/// The lower the first, the more urgent it is; its run, and which one of that.
+/// An attempt's sort key (lower is more urgent), run and attempt number.
 type Attempt = (i64, RunId, u32);
 
-/// What becomes of an attempt at a node.
+/// A step in an attempt's way from a node to the receiver.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Waits,
@@ -67,7 +69,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("attempts that wait for a host")
 }
 
-/// Since when an attempt was its node's, and how urgent it was.
+/// Returns when an attempt was assigned to its node, and its sort key.
 fn wait_start_and_urgency(facts: &Facts, run: &RunFacts, delivered: &Delivered) -> Option<(u64, i64)> {
     let row = run.row_for_token(delivered.event.token)?;
     let spec = facts.spec(row.value.occurrence.task, row.value.version)?;
@@ -85,7 +87,8 @@ mod tests {
 
     const NAME: &str = "host_turns";
 
-    /// A run waits from second 10 to 22. One that is more urgent by a point fires then, and leaves in second 20.
+    /// One run waits from second 10 to 22. A run with one more point of priority fires at `fired_s` and arrives at
+    /// second 20.
     fn overtaken(script: Script, fired_s: u64) -> Script {
         let urgent = put_with(|spec| spec.priority = 1);
         let script = script.invoke(1, put()).wrote(1, Change::Created, 1);
@@ -108,7 +111,7 @@ mod tests {
         not_applicable(NAME, overtaken(Script::new().begin(0, Fault::LeaderInMinority), 16));
         refuses(NAME, overtaken(Script::new().begin(0, Fault::ReceiverHangs), 16));
         not_applicable(NAME, overtaken(Script::new().with_bound(Bound::DispatcherQueue, 2), 16));
-        // Nobody has waited.
+        // No attempt waited.
         let run = fired(4, 10);
         not_applicable(NAME, Script::new().at(10_000).row(&run).deliver(1, &run));
     }

@@ -1,9 +1,9 @@
-//! Nothing grows in a steady state: what may go is gone within [`REMOVED_WITHIN`] of undisturbed time, and what may not go is
-//! there. Deleted and finished tasks, idempotency keys, rows of the time index, ledger lines beyond retention with their
-//! runs, definitions that no line is of.
+//! Checks garbage collection: expired data is removed within [`REMOVED_WITHIN`] of undisturbed time, and live data
+//! stays.
 //!
-//! By the rows that a leader had now and then, and what the history says should be among them. What the state on a
-//! node's disk covers goes from its log, too.
+//! This covers deleted and finished tasks, idempotency keys, time index rows, ledger entries beyond retention with
+//! their runs, and unused task versions. The checker compares periodic row counts of the leader with what the history
+//! implies. It also checks that nodes purge the log entries that a snapshot covers.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +18,29 @@ use super::tables::Tables;
 use crate::history::{CATCH_UP_RATE, Event, NodeEvent, Rows, RunRow, TaskRow, TaskRows};
 use crate::verdict::Finding;
 
-/// What may go is gone within so long, if nothing disturbs: a new leader reads its tables first, and removes after all
-/// else.
+/// How soon expired data is removed when nothing disturbs the cluster. A new leader first reads its tables, and
+/// collects garbage last.
 const REMOVED_WITHIN: Millis = Millis::from_secs(8);
-/// Between two looks of housekeeping, usually; and ledger lines between two reminders.
+/// The default interval of garbage collection, and the default number of ledger entries between a task's trim requests.
 const GC_INTERVAL: Millis = Millis::from_secs(10);
 const TRIM_EVERY: u64 = 64;
-/// Of the leases that the simulator's workers ask for: what they get who ask for none.
+/// The longest lease that the simulator's workers get, which is the default.
 const LONGEST_LEASE: Millis = Millis::from_secs(30);
-/// A second of the time index costs a new leader as much as so many decisions: it reads the rows that are decided, too.
+/// Reading one second of the time index costs a new leader this many decisions, because it also reads decided rows.
 const DECISIONS_PER_SECOND: u64 = 10;
-/// So many lines may come while others are removed.
+/// This many ledger entries may be added while a trim is in progress.
 const ADDED_DURING_TRIM: usize = 8;
-/// Between two snapshots, usually; and how long it takes at most to see that one is due, and that something may go.
+/// The default snapshot interval, and the longest delay in taking a due snapshot and purging the log.
 const SNAPSHOT_EVERY: Millis = Millis::from_secs(20);
 const PURGED_WITHIN: Millis = Millis::from_secs(10);
-/// So many entries are more than what is kept of a log that a snapshot covers.
+/// More entries than a node keeps of the log that a snapshot covers.
 const LOG_KEPT: u64 = 300;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("housekeeping");
     let expected = Expectations::new(facts);
-    // One that was taken out while it stood still leads its old term for ever, and can commit nothing.
+    // A leader that was removed while paused leads its old term forever and commits nothing, so only the newest leader
+    // is checked.
     let mut newest: Option<(u64, NodeId)> = None;
     for timed in &facts.history.events {
         match &timed.event {
@@ -60,8 +61,8 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("counts of a leader's rows")
 }
 
-/// Judged at the end of a closing round, if it has been calm for long enough: what a node had applied that long ago has
-/// gone from its log if much has followed. A leader may have to wait until nobody is being sent it, and is not judged.
+/// Checks, after a long enough final phase, that each follower has purged the entries that it applied long ago, if many
+/// have followed. Leaders are skipped, because they may keep entries that they are still replicating.
 fn check_logs_purged(facts: &Facts, report: &mut Report) {
     let (Some(healed), Some(_)) = (facts.healed, facts.final_phase) else { return };
     let end = facts.history.end();
@@ -71,7 +72,7 @@ fn check_logs_purged(facts: &Facts, report: &mut Report) {
         return;
     }
     for (node, events) in &facts.replicas {
-        // A process that has begun since knows nothing of how long the log before it is.
+        // A process that started since then does not know how old the earlier log is.
         if events.iter().any(|event| event.t > long_ago && matches!(event.value, ReplicaEvent::StartOrStop)) {
             continue;
         }
@@ -91,7 +92,7 @@ fn check_logs_purged(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// What is owed of a history's tasks.
+/// Works out from a history which rows must be present and which must be gone.
 struct Expectations<'f> {
     facts: &'f Facts<'f>,
     tables: Tables<'f, 'f>,
@@ -112,9 +113,10 @@ impl<'f> Expectations<'f> {
         Self { facts, tables: Tables::new(facts), runs }
     }
 
+    /// Checks one sample of the leader's rows, taken at `t`.
     fn check_rows(&self, t: u64, rows: &Rows, report: &mut Report) {
         let quiet = self.facts.disruptions.quiet_since(t);
-        // What may go since `due` must be gone.
+        // Whether data that expired at `due` must be gone by now.
         let is_overdue = |due: u64, extra: Millis| {
             let allowed = (REMOVED_WITHIN.0 + extra.0) * 1000 + self.facts.clock_error();
             quiet.is_some_and(|quiet| due.max(quiet).saturating_add(allowed) < t)
@@ -127,7 +129,8 @@ impl<'f> Expectations<'f> {
         }
         if let Some(first) = rows.first_timer {
             let is_held = rows.is_lease_first && self.may_hold_a_lease(t, every);
-            // Nothing goes from it before the leader has read on, at its rate, to where the troubles ended.
+            // The time index shrinks only after the leader has read it, at the catch-up rate, up to the end of the
+            // faults.
             let due = self.facts.since_start(first);
             let behind_ms = quiet.map_or(0, |quiet| quiet.saturating_sub(due) / 1000);
             let rate = self.facts.history.header.bound(Bound::CatchUpRate, CATCH_UP_RATE).max(1);
@@ -171,13 +174,14 @@ impl<'f> Expectations<'f> {
         });
     }
 
-    /// A leader whose clock has jumped ends no lease for as long as its worker may be silent, and the lease's timer stays.
+    /// Returns whether a recent clock fault may be keeping a lease's timer in the index. After a clock jump, a leader
+    /// expires no lease for a full lease period.
     fn may_hold_a_lease(&self, t: u64, every: Millis) -> bool {
         let since = t.saturating_sub((LONGEST_LEASE.0 + REMOVED_WITHIN.0 + every.0) * 1000);
         self.facts.replicas.keys().any(|node| self.facts.clock_skew_ms(*node, since, t) > 0)
     }
 
-    /// From when on a task that is deleted or finished need not be there; `None` if it stays, or is not known to go.
+    /// Returns when a deleted or finished task may be removed, or `None` if it stays or that is not known.
     fn expires_at(&self, id: TaskId, last: &At<&TaskRow>, index: u64) -> Option<u64> {
         let header = &self.facts.history.header;
         let kept = match last.value.status {
@@ -191,7 +195,7 @@ impl<'f> Expectations<'f> {
             }
             TaskStatus::Active | TaskStatus::Paused => return None,
         };
-        // Its runs hold it. While one is live it is looked at again after as long as it is kept.
+        // A live run keeps its task. The retention period starts again with the last change of any run.
         let mut since = last.t;
         for (_, rows) in self.runs.get(&id).into_iter().flatten() {
             let run = rows.iter().rev().find(|row| row.value.index <= index);
@@ -203,9 +207,9 @@ impl<'f> Expectations<'f> {
         Some(since.saturating_add(kept.0 * 1000))
     }
 
-    /// The ledger of a task that goes on, and the definitions that its lines are of.
+    /// Checks how many versions and ledger entries a stored task has.
     fn check_task_rows(&self, t: u64, id: TaskId, last: &TaskRow, stored: &TaskRows, index: u64, report: &mut Report) {
-        // Its own, a one-shot's last one, and those of its lines.
+        // The current version, a one-time task's last one, and one for each ledger entry.
         let allowed = 2 + stored.fired + stored.ranges;
         report.check(stored.versions <= allowed, t, || {
             format!("task {id} has {} definitions at entry {index}, and {allowed} may be of use", stored.versions)
@@ -213,7 +217,8 @@ impl<'f> Expectations<'f> {
         self.check_compacted(t, id, last.version, index, stored.fired, report);
     }
 
-    /// Of what a task has fired by some entry it has so many lines.
+    /// Checks that a task with `entries` ledger entries for fires, at log index `index`, has compacted those beyond
+    /// retention.
     fn check_compacted(&self, t: u64, id: TaskId, version: u32, index: u64, entries: u64, report: &mut Report) {
         if let Some(gone) = self.min_compacted(t, id, version, index) {
             let fires = self.fires(id, index).count() as u64;
@@ -223,19 +228,20 @@ impl<'f> Expectations<'f> {
         }
     }
 
-    /// When the task's runs fired and when they were scheduled, in log order.
+    /// Returns the fire time, scheduled time and rows of the task's runs up to `index`, in log order.
     fn fires(&self, id: TaskId, index: u64) -> impl Iterator<Item = (u64, Timestamp, &'f [At<&'f RunRow>])> {
         let runs = self.runs.get(&id).into_iter().flatten();
         runs.filter(move |(_, rows)| rows[0].value.index <= index)
             .map(|(_, rows)| (rows[0].t, rows[0].value.occurrence.scheduled_at, *rows))
     }
 
-    /// How many lines have been folded for sure. A task says that it has too many every so many lines, so what was too
-    /// old before the latest of them is gone, if all was quiet since. One of them may come to nothing.
+    /// Returns how many ledger entries must have been compacted, if that is known. A task requests a trim at regular
+    /// counts of entries, and one request may have no effect. So entries that had expired two requests ago must be
+    /// gone, if the cluster has been undisturbed since.
     fn min_compacted(&self, t: u64, id: TaskId, version: u32, index: u64) -> Option<u64> {
         let spec = self.facts.spec(id, version)?;
         let header = &self.facts.history.header;
-        // A reminder is lost where effects are missed or too many tasks are remembered; then the next one counts.
+        // A request is lost if effects are dropped or the trim queue is full.
         let lossy = [Bound::SchedulerEffects, Bound::TrimQueue];
         if spec.is_one_shot() || lossy.iter().any(|bound| header.bounds.contains_key(bound.name())) {
             return None;
@@ -245,7 +251,7 @@ impl<'f> Expectations<'f> {
         let fires: Vec<_> = self.fires(id, index).collect();
         let then = fires.len().checked_sub(2 * every as usize + ADDED_DURING_TRIM)?;
         let (requested_at, _, rows) = fires[then];
-        // An update may have changed how much is kept.
+        // An update may have changed the retention.
         if rows[0].value.version != version {
             return None;
         }
@@ -258,8 +264,8 @@ impl<'f> Expectations<'f> {
         }
         let mut before: Vec<_> = fires[..then].to_vec();
         before.sort_by_key(|(_, scheduled_at, _)| *scheduled_at);
-        // A run that was live then holds its own line and those after it. So may one that was triggered: what was not fired
-        // before and after it is one line, as young as its end.
+        // A run that was live then keeps its ledger entry and all later ones. So may a manual run: the skips before and
+        // after it form one entry, whose age is that of its end.
         let live = |rows: &[At<&RunRow>]| {
             rows.iter().rev().find(|row| row.t <= requested_at).is_some_and(|row| !row.value.state.is_finished())
         };
@@ -276,7 +282,7 @@ impl<'f> Expectations<'f> {
     }
 }
 
-/// The row as the entries up to `index` left it.
+/// Returns the task's row after the entries up to `index`.
 fn latest<'t, 'h>(task: &'t TaskFacts<'h>, index: u64) -> Option<&'t At<&'h TaskRow>> {
     let later = task.rows.partition_point(|row| row.value.index <= index);
     task.rows.get(later.checked_sub(1)?)
@@ -345,7 +351,7 @@ mod tests {
         accepts(NAME, deleted().at(10_000).rows(3, |_| {}));
         refuses(NAME, deleted().at(10_001).rows(3, |_| {}));
         accepts(NAME, deleted().at(10_001).rows(3, |rows| rows.tasks.clear()));
-        // Not while a run is live.
+        // A live run keeps the task.
         let run = fired(4, 1);
         accepts(NAME, deleted().row(&run).at(60_000).rows(4, |rows| rows.tasks[0].fired = 1));
         let ended = ended(&run, 5, RunState::Succeeded);
@@ -356,7 +362,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_leader_is_checked() {
-        // The rows are of node 1. In the second case it leads its old term still, and nobody hears it.
+        // The rows are node 1's. In the second case it still leads its old term, cut off from the others.
         let led = |leader| {
             let leads = |script: Script, node, term| script.node(node, NodeEvent::Leads { term });
             let script = leads(leads(small(Script::new()), 1, 4), leader, 5);
@@ -383,7 +389,7 @@ mod tests {
             let put = put_with(|spec| spec.on_finish = OnFinish::Delete);
             let script = small(Script::new()).invoke(1, put).entry(3).task_is(3, 1, TaskStatus::Finished);
             let script = script.wrote(1, campanile_model::api::Change::Created, 1);
-            // It was triggered when it had finished, and ended at second 10.
+            // The finished task was triggered, and that run ended at second 10.
             let run = triggered(4);
             let script = script.at(10_000).entry(4).row(&run).row(&ended(&run, 4, RunState::Succeeded));
             script.at(at).entry(5).rows(5, |rows| rows.tasks.clear())
@@ -394,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_log_is_trimmed() {
-        // What was applied twelve seconds ago has gone.
+        // Entries applied twelve seconds ago must be purged.
         let begun = || Script::new().with_bound(Bound::SnapshotInterval, 2_000);
         let logs = |script: Script, applied, purged| {
             let script = script.event(Event::FinalPhase).at(10_000).raft(1, 1, |state| state.applied = 100);
@@ -402,7 +408,7 @@ mod tests {
         };
         accepts(NAME, logs(begun().healed(), 400, 100));
         refuses(NAME, logs(begun().healed(), 400, 99));
-        // So much may be kept.
+        // A node may keep this many entries.
         not_applicable(NAME, logs(begun().healed(), 399, 0));
         not_applicable(NAME, logs(begun(), 400, 0));
         not_applicable(NAME, logs(begun().healed(), 400, 0).started(1));
@@ -442,15 +448,15 @@ mod tests {
             script.at(48_000)
         };
         let kept = |script: Script, lines: u64| script.rows(100, |rows| rows.tasks[0].fired = lines);
-        // Twelve fires are too near to the end to be sure; of the eighteen before them two are kept.
+        // The last twelve fires are too recent to check; two of the eighteen before them are kept.
         accepts(NAME, kept(fires(false, |script| script), 14));
         refuses(NAME, kept(fires(false, |script| script), 15));
         accepts(NAME, kept(fires(true, |script| script), 30));
-        // When something was wrong just before, it may take longer, but for a closing round.
+        // After a recent fault compaction may take longer, except in the final phase.
         let faulty = |script: Script| script.begin(0, Fault::AddNode).end(0);
         accepts(NAME, kept(fires(false, faulty), 30));
         refuses(NAME, kept(fires(false, |script| script.begin(0, Fault::AddNode).end(0).event(Event::FinalPhase)), 15));
-        // It shows in the ledger, too.
+        // The final ledger is checked too.
         let read = |lines: u64| {
             let runs: Vec<RunRow> = (0..lines).map(|nth| fired(10 + 2 * nth, 10 + nth as i64)).collect();
             fires(false, |script| script).ledger(&runs)

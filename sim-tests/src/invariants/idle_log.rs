@@ -1,5 +1,8 @@
-//! A log at rest stays at rest. Entries that leave every row as it was are few: housekeeping looks now and then, a client
-//! is refused, a timer was stale. A part that proposes in a circle harms nobody and wears every disk.
+//! Checks that few log entries change nothing. A component that proposes in a loop breaks no other promise, but wears
+//! out every disk.
+//!
+//! For each calm ten-second window, the checker counts the entries that wrote no row. It compares that with a budget
+//! for garbage collection, refused requests and stale timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +14,20 @@ use super::report::Report;
 use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
-/// Judged is every stretch of so long in which nothing was wrong.
+/// The length of a window, in microseconds.
 const WINDOW: u64 = 10_000_000;
-/// Between two looks of housekeeping, usually.
+/// The default interval of garbage collection.
 const GC_INTERVAL: Millis = Millis::from_secs(10);
-/// What each look may come to: keys, timers, ledgers, each in a few steps.
+/// Entries allowed for each garbage collection pass: a few steps each for keys, timers and ledgers.
 const PER_GC_PASS: u64 = 6;
-/// Requests that it takes to delete a namespace with all that is in it: some find that it has gone already.
+/// Requests that it takes to delete a namespace with its contents; some find it already gone.
 const PER_NAMESPACE_DELETE: u64 = 10;
-/// Stale timers and the like.
+/// Entries allowed for stale timers and similar causes.
 const SLACK: u64 = 20;
-/// In a workshop one request of so many at most says again what was said, or is refused.
+/// With workers, at most one in this many requests is a duplicate or is refused.
 const WORKER_NOOP_RATIO: u64 = 20;
-/// For so long after a workshop has closed its namespace goes, in many small steps that no row shows.
+/// After the worker workload ends, deleting its namespace takes this many microseconds, in many small steps that write
+/// no recorded row.
 const TEARDOWN: u64 = 5_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -41,7 +45,7 @@ pub fn check(facts: &Facts) -> Finding {
             _ => {}
         }
     }
-    // By stretch: entries for nothing, requests, each of which may cause one, and entries for something.
+    // For each window: entries that wrote nothing, requests that may cause such entries, and entries that wrote a row.
     let mut windows: BTreeMap<u64, (u64, u64, u64)> = BTreeMap::new();
     for entry in &facts.entries {
         let window = windows.entry(entry.t / WINDOW).or_default();

@@ -1,4 +1,7 @@
-//! A history sorted by what it is about, built once, so that each checker is short and none is slow.
+//! An index of a history by run, task, node and operation. It is built once and shared, which keeps the checkers short
+//! and fast.
+//!
+//! Times of type `u64` are microseconds since the start of the history, unless a name says otherwise.
 
 mod builder;
 
@@ -14,35 +17,36 @@ use crate::history::{Action, Delivery, FinalRead, History, Outcome, RaftState, R
 use crate::plan::Fault;
 use builder::IndexBuilder;
 
-/// A fact and when it was seen.
+/// A value and the time at which it was observed.
 #[derive(Clone, Copy, Debug)]
 pub struct At<T> {
     pub t: u64,
     pub value: T,
 }
 
-/// Everything known of one run.
+/// Everything known about one run.
 #[derive(Debug, Default)]
 pub struct RunFacts<'h> {
     /// In log order.
     pub rows: Vec<At<&'h RunRow>>,
     /// In the order of arrival.
     pub deliveries: Vec<Delivered<'h>>,
-    /// As it was read in the end: since the reading began, at the earliest.
+    /// The run in the final state, dated to the start of the final read.
     pub final_view: Option<At<&'h RunView>>,
-    /// Requests that may have ended its wait for the next attempt.
+    /// Retry-now requests for this run that may have taken effect.
     pub retry_now_requests: Vec<Operation<'h>>,
 }
 
+/// A webhook request that reached a receiver, and the receiver's reaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivered<'h> {
     pub t: u64,
     pub event: &'h Delivery,
-    /// When the receiver answered, and what.
+    /// The time and status of the response.
     pub answer: Option<(u64, u16)>,
-    /// What that answer's `Retry-After` said.
+    /// The response's `Retry-After` header.
     pub retry_after: Option<&'h str>,
-    /// When the receiver gave no answer but an end of the connection.
+    /// When the receiver closed the connection without a response.
     pub reset: Option<u64>,
 }
 
@@ -53,7 +57,7 @@ impl Delivered<'_> {
 }
 
 impl<'h> RunFacts<'h> {
-    /// The row that says who holds an attempt from when on.
+    /// Returns the row that issued `token`, which names the attempt's owner.
     pub fn row_for_token(&self, token: Token) -> Option<At<&'h RunRow>> {
         self.rows.iter().find(|row| row.value.token == token).copied()
     }
@@ -62,51 +66,53 @@ impl<'h> RunFacts<'h> {
         self.deliveries.iter().find(|delivered| delivered.event.token == token)
     }
 
-    /// Whether somebody may have ended a wait for the next attempt in the entry that was seen then.
+    /// Returns whether a retry-now request may have taken effect in the entry observed at `t`.
     pub fn had_retry_now(&self, t: u64) -> bool {
         self.retry_now_requests.iter().any(|request| (request.invoked..=request.latest_effect()).contains(&t))
     }
 
-    /// Whether the receiver had forgotten the connection of an attempt, and was not heard: the next one goes at once.
+    /// Returns whether an attempt failed on a stale keep-alive connection, without a response. Such an attempt is
+    /// retried at once.
     pub fn hit_stale_connection(&self, record: &AttemptRecord) -> bool {
         let is_answered = self.delivery(record.token).is_some_and(|delivered| delivered.answer.is_some());
         record.error.contains("connection that was kept") && !is_answered
     }
 }
 
-/// Everything known of one task.
+/// Everything known about one task.
 #[derive(Debug, Default)]
 pub struct TaskFacts<'h> {
     /// In log order.
     pub rows: Vec<At<&'h TaskRow>>,
     pub final_view: Option<&'h TaskView>,
-    /// Its ledger in the end.
+    /// The task's ledger in the final state.
     pub ledger: Option<At<&'h LedgerView>>,
 }
 
 impl<'h> TaskFacts<'h> {
-    /// The row as the entries before `index` left it.
+    /// Returns the row after the entries before `index`.
     pub fn before(&self, index: u64) -> Option<&'h TaskRow> {
         let later = self.rows.partition_point(|row| row.value.index < index);
         Some(self.rows.get(later.checked_sub(1)?)?.value)
     }
 
-    /// Whether some of its runs are gone: retention has folded their ledger lines into counters.
+    /// Returns whether retention has compacted some ledger entries into counters, and so removed their runs.
     pub fn is_compacted(&self) -> bool {
         self.ledger.is_some_and(|ledger| ledger.value.folded.fired > 0)
     }
 
-    /// The row as the entries up to `index` left it.
+    /// Returns the row after the entries up to and including `index`.
     pub fn after(&self, index: u64) -> Option<&'h TaskRow> {
         self.before(index + 1)
     }
 }
 
+/// A client request, or one item of a batch, with its response.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'h> {
-    /// Its number; that of its batch, for a line of one.
+    /// The request's number. The items of a batch share it.
     pub id: u64,
-    /// Whom it was asked of.
+    /// The node that received the request.
     pub node: NodeId,
     pub action: &'h Action,
     pub invoked: u64,
@@ -114,17 +120,17 @@ pub struct Operation<'h> {
 }
 
 impl<'h> Operation<'h> {
-    /// What it was answered, if the answer says what happened, and when.
+    /// Returns the time and outcome of the response, unless it was a refusal or the outcome is unknown.
     pub fn acknowledged(&self) -> Option<(u64, &'h Outcome)> {
         self.returned.filter(|(_, outcome)| !matches!(outcome, Outcome::Refused { .. } | Outcome::Unknown { .. }))
     }
 
-    /// Whether it may have had an effect.
+    /// Returns whether the request may have had an effect.
     pub fn may_have_happened(&self) -> bool {
         !matches!(self.returned, Some((_, Outcome::Refused { .. })))
     }
 
-    /// As what it was refused, and when: status and code.
+    /// Returns the time, status and error code, if the request was refused.
     pub fn refused(&self) -> Option<(u64, u16, &'h str)> {
         match self.returned {
             Some((t, Outcome::Refused { status, code })) => Some((t, *status, code)),
@@ -132,12 +138,12 @@ impl<'h> Operation<'h> {
         }
     }
 
-    /// Whether it was content with whatever the node that it asked had.
+    /// Returns whether the request allowed a stale read.
     pub fn is_stale(&self) -> bool {
         matches!(self.action, Action::ListTasks { filter, .. } if filter.stale)
     }
 
-    /// After this it has no effect any more; an unknown outcome is open for ever.
+    /// Returns the latest time at which the request may take effect: `u64::MAX` if its outcome is unknown.
     pub fn latest_effect(&self) -> u64 {
         match self.returned {
             Some((_, Outcome::Unknown { .. })) | None => u64::MAX,
@@ -145,7 +151,7 @@ impl<'h> Operation<'h> {
         }
     }
 
-    /// The task's name, for what is about a task.
+    /// Returns the name of the task that the request is about, if any.
     pub fn name(&self) -> Option<&'h str> {
         operations::task_name_of(self.action, self.returned.map(|(_, outcome)| outcome))
     }
@@ -168,10 +174,10 @@ pub struct FenceFact {
     pub up: bool,
 }
 
-/// What a node showed of itself.
+/// An observation of one node.
 #[derive(Clone, Copy, Debug)]
 pub enum ReplicaEvent<'h> {
-    /// Its process began or ended: what it knew beside its disk is gone.
+    /// The node's process started or stopped, and lost its in-memory state.
     StartOrStop,
     Apply {
         index: u64,
@@ -184,18 +190,18 @@ pub enum ReplicaEvent<'h> {
     Raft(&'h RaftState),
 }
 
-/// A fault of some nodes' clocks.
+/// A clock fault on some nodes.
 #[derive(Clone, Copy, Debug)]
 struct ClockFault<'h> {
     nodes: &'h [NodeId],
     fault: &'h Fault,
     begun: u64,
-    /// Never, if it has no end in the history.
+    /// `u64::MAX` if the fault never ends.
     ended: u64,
 }
 
 impl ClockFault<'_> {
-    /// How far off it makes a wall clock in some time, at most.
+    /// Returns the largest wall clock error that the fault causes between `from` and `to`.
     fn error_ms(&self, from: u64, to: u64) -> u64 {
         if to < self.begun || from > self.ended {
             return 0;
@@ -217,32 +223,33 @@ pub struct Facts<'h> {
     entry_of: BTreeMap<u64, EntryFact>,
     pub runs: BTreeMap<RunId, RunFacts<'h>>,
     pub tasks: BTreeMap<TaskId, TaskFacts<'h>>,
-    /// In the order of invocation, each line of a batch as one.
+    /// In the order of invocation, with each batch item as its own operation.
     pub operations: Vec<Operation<'h>>,
     /// Rows of each node, in log order.
     pub fences: BTreeMap<NodeId, Vec<FenceFact>>,
-    /// What each node showed, in order.
+    /// The observations of each node, in order.
     pub replicas: BTreeMap<NodeId, Vec<At<ReplicaEvent<'h>>>>,
-    /// Definitions as far as clients knew them.
+    /// The task definitions that clients wrote or read, by task and version.
     specs: BTreeMap<(TaskId, u32), &'h TaskSpec>,
-    /// What may delay a fire.
+    /// Periods in which a fire may be delayed.
     pub disruptions: Spans,
-    /// The same without the changes that operators ask for.
+    /// Like `disruptions`, but without membership changes and leadership transfers.
     pub failures: Spans,
-    /// What may delay or hide a delivery: receivers that are not there or do not answer, and slow networks.
+    /// Periods in which a delivery may be delayed or lost: receivers are down or hang, or the network is slow.
     pub receiver_faults: Spans,
-    /// What may delay or lose what nodes and receivers send each other, or make a node's clock measure wrongly.
+    /// Periods in which traffic between nodes and receivers may be delayed or lost, or a node's clock mismeasures
+    /// durations.
     pub link_faults: Spans,
     clock_faults: Vec<ClockFault<'h>>,
     pub healed: Option<u64>,
     pub converged: Option<u64>,
-    /// When the closing round began: from then on nothing is wrong.
+    /// When the final phase began. It has no faults.
     pub final_phase: Option<u64>,
-    /// The final state was read.
+    /// Whether the final state was read.
     pub has_final: bool,
-    /// When the last reading of it began: what it tells is at least as new.
+    /// When the last read of the final state began. Its results are at least this recent.
     pub final_begun: Option<u64>,
-    /// How the last reading of it went, and when it ended.
+    /// When the last read of the final state ended, and its result.
     pub final_read: Option<(u64, &'h FinalRead)>,
 }
 
@@ -278,7 +285,7 @@ impl<'h> Facts<'h> {
         facts
     }
 
-    /// Whether the history has what the log did.
+    /// Returns whether the history records log entries.
     pub fn has_log(&self) -> bool {
         !self.entries.is_empty()
     }
@@ -291,23 +298,23 @@ impl<'h> Facts<'h> {
         self.specs.get(&(task, version)).copied()
     }
 
-    /// An instant as microseconds since the start; 0 for what lies before it.
+    /// Converts an instant to microseconds since the start of the history. Earlier instants give 0.
     pub fn since_start(&self, instant: Timestamp) -> u64 {
         let millis = instant.as_millis().saturating_sub(self.history.header.epoch_ms);
         u64::try_from(millis).unwrap_or(0).saturating_mul(1000)
     }
 
-    /// The latest that a node's clock may show at an event.
+    /// Returns the latest instant that a node's clock may show at time `t`.
     pub fn latest_clock(&self, t: u64) -> Timestamp {
         Timestamp::from_millis(self.history.wall_ms(t) + self.history.header.clock_error_ms + self.rounding_ms())
     }
 
-    /// The earliest that a node's clock may have shown an instant.
+    /// Returns the earliest time at which a node's clock may have shown `instant`.
     pub fn earliest(&self, instant: Timestamp) -> u64 {
         self.since_start(instant).saturating_sub(self.clock_error() + self.rounding_ms() as u64 * 1000)
     }
 
-    /// Real clocks are read a rounding apart from ours.
+    /// Returns the rounding error between real nodes' clocks and the history's.
     fn rounding_ms(&self) -> i64 {
         match self.history.header.source {
             Source::Simulated => 0,
@@ -315,37 +322,40 @@ impl<'h> Facts<'h> {
         }
     }
 
-    /// How far a node's wall clock may have been off in some time, in milliseconds, by what was done to it.
+    /// Returns the largest error, in milliseconds, that faults caused in a node's wall clock between `from` and `to`.
     pub fn clock_skew_ms(&self, node: NodeId, from: u64, to: u64) -> u64 {
         let of_node = self.clock_faults.iter().filter(|fault| fault.nodes.contains(&node));
         of_node.map(|fault| fault.error_ms(from, to)).sum()
     }
 
-    /// By when something is done that is due at `due`: within the bound, once a whole bound has passed undisturbed.
+    /// Returns when work that is due at `due` must be done: at the end of the first undisturbed lateness bound, plus
+    /// the clock error.
     pub fn deadline(&self, due: u64) -> u64 {
         let bound = self.lateness_bound();
         self.disruptions.first_quiet(due, bound).saturating_add(bound).saturating_add(self.clock_error())
     }
 
-    /// Whether nothing was wrong in that time, nor for a whole bound before it; receivers may do as they like.
+    /// Returns whether the cluster and its links were undisturbed in this period, and for one lateness bound before it.
+    /// Receiver faults do not count.
     pub fn is_calm(&self, from: u64, to: u64) -> bool {
         let from = from.saturating_sub(self.lateness_bound());
         !self.disruptions.overlaps(from, to) && !self.link_faults.overlaps(from, to)
     }
 
-    /// Whether in that time, and for a whole bound before it, nothing was wrong but what operators asked for.
+    /// Like [`Self::is_calm`], but allows membership changes and leadership transfers.
     pub fn is_healthy(&self, from: u64, to: u64) -> bool {
         let from = from.saturating_sub(self.lateness_bound());
         !self.failures.overlaps(from, to) && !self.link_faults.overlaps(from, to)
     }
 
-    /// Whether what a node and a receiver sent each other in that time arrived soon, and was timed by a right clock.
+    /// Returns whether traffic between nodes and receivers was prompt in this period, and clocks measured durations
+    /// correctly.
     pub fn is_link_healthy(&self, from: u64, to: u64) -> bool {
         !self.link_faults.overlaps(from.saturating_sub(self.lateness_bound()), to)
     }
 
-    /// How long an attempt may wait for its turn when nothing is wrong any more: where a node has few connections, until
-    /// those that receivers hold open without an answer have timed out, and not at all otherwise.
+    /// Returns how long an attempt may wait for a connection after the faults end. With small connection limits, hung
+    /// requests must time out first; otherwise there is no wait.
     pub fn connection_wait(&self) -> u64 {
         let limits = [Bound::Connections, Bound::ConnectionsPerHost].map(Bound::name);
         if !limits.iter().any(|name| self.history.header.bounds.contains_key(*name)) {
@@ -354,13 +364,13 @@ impl<'h> Facts<'h> {
         self.longest_timeout()
     }
 
-    /// For so long a receiver that does not answer has a connection, at most.
+    /// Returns the longest timeout of any task, which is how long a hung receiver can hold a connection.
     pub fn longest_timeout(&self) -> u64 {
         self.specs.values().map(|spec| spec.timeout.0).max().unwrap_or_default().saturating_mul(1000)
     }
 
-    /// When an attempt has taken as long as it may that is counted from `from` on: its time-out, or the run's deadline. At the earliest,
-    /// and at the latest, as far as clocks may be wrong.
+    /// Returns the earliest and latest time at which an attempt started at `from` ends by its timeout or its run's
+    /// deadline, allowing for clock error.
     pub fn timeout_range(&self, spec: &TaskSpec, run: &RunRow, from: u64) -> (u64, u64) {
         let attempt_end = from.saturating_add(spec.timeout.0.saturating_mul(1000));
         let Some(deadline) = spec.deadline else { return (attempt_end, attempt_end) };
@@ -369,12 +379,12 @@ impl<'h> Facts<'h> {
         (ends(run_end.saturating_sub(error)), ends(run_end.saturating_add(error)))
     }
 
-    /// The entry's own time.
+    /// Returns the timestamp that the leader wrote into the entry.
     pub fn entry_time(&self, index: u64) -> Option<Timestamp> {
         self.entry(index).map(|entry| entry.time)
     }
 
-    /// [`History`]'s bound on lateness, in microseconds.
+    /// Returns the [`History`]'s lateness bound, in microseconds.
     pub fn lateness_bound(&self) -> u64 {
         u64::try_from(self.history.header.lateness_bound_ms).unwrap_or(0).saturating_mul(1000)
     }
@@ -383,25 +393,25 @@ impl<'h> Facts<'h> {
         u64::try_from(self.history.header.clock_error_ms).unwrap_or(0).saturating_mul(1000)
     }
 
-    /// The fence that the entries before `index` had set for a node.
+    /// Returns a node's fence after the entries before `index`.
     pub fn fence_before(&self, node: NodeId, index: u64) -> Token {
         let Some(rows) = self.fences.get(&node) else { return Token::default() };
         let later = rows.partition_point(|row| row.index < index);
         later.checked_sub(1).map_or(Token::default(), |last| rows[last].fence)
     }
 
-    /// Whether an attempt was void for the entry at `index`: nobody had it, or its node was fenced in an entry up to it.
+    /// Returns whether an attempt was invalid at entry `index`: it had no owner, or its node was fenced by then.
     pub fn is_fenced_at(&self, node: NodeId, token: Token, index: u64) -> bool {
         node == NodeId::default() || token < self.fence_before(node, index + 1)
     }
 }
 
-/// The log index that gave a token out.
+/// Returns the log index that issued a token.
 pub fn index_of(token: Token) -> u64 {
     LogPosition(token.0).index()
 }
 
-/// Every place in a history that says which run an occurrence became.
+/// Returns every pairing of a run with an occurrence that the history contains, with its time.
 pub fn run_occurrences<'f>(facts: &'f Facts) -> impl Iterator<Item = (u64, RunId, OccurrenceId)> + 'f {
     let of_runs = facts.runs.iter().flat_map(|(id, run)| {
         let rows = run.rows.iter().map(|row| (row.t, *id, row.value.occurrence));

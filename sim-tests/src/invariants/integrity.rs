@@ -1,5 +1,8 @@
-//! A state never contradicts itself: counters equal what they count, names lead to their tasks, whatever is due has a
-//! timer, every run has a ledger line. The store computes each of these from scratch, on leaders, now and then.
+//! Checks that the stored state is consistent: counters equal what they count, names lead to their tasks, everything
+//! due has a timer, and every run has a ledger entry.
+//!
+//! The leader's store periodically recomputes these from scratch. This checker reports the contradictions that it
+//! found.
 
 use super::index::Facts;
 use super::report::Report;

@@ -1,5 +1,7 @@
-//! How long a request may have been on its way to the receiver: what the network takes when nothing is wrong, and what
-//! the faults in force add, each by its own size; and how long it stood in line behind others that came with it.
+//! Bounds how long a webhook request may have taken to reach the receiver.
+//!
+//! The bound is the normal network latency, plus the delay that each active fault adds, plus the time spent in the
+//! receiver's accept queue.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +11,27 @@ use super::spans::Span;
 use crate::history::{Event, History, NodeEvent, Source};
 use crate::plan::Fault;
 
-/// Messages until a request has arrived: to connect, the answer to that, and the request.
+/// The number of messages until a request arrives: the connect, its reply, and the request.
 const MESSAGES: u64 = 3;
-/// One takes up to 4 ms between machines; and a little to be written and read.
+/// The latency without faults, in microseconds: up to 4 ms for each message, and 1 ms to write and read.
 const BASE_LATENCY: u64 = MESSAGES * 4_000 + 1_000;
-/// A lost message is sent again after 1 ms, and each time after twice as long, up to this.
+/// The longest retransmission interval, in microseconds. The interval starts at 1 ms and doubles.
 const MAX_RETRANSMIT_INTERVAL: u64 = 10_000_000;
-/// A simulated listener takes in one connection in a little over 1 ms: of many that come at once the last wait in line.
-/// Between two that bring a request may be one that brings none.
+/// The longest gap between requests that waited in the same accept queue, in microseconds. A simulated listener accepts
+/// one connection in a little over 1 ms, and a connection without a request may come between two others.
 const ACCEPT_GAP: u64 = 2 * 1_100;
-/// So many messages of a million are lost more often than is allowed for.
+/// How many messages per million may be lost more often than the bound allows for.
 const UNLUCKY_PER_MILLION: f64 = 1.0;
 
-/// What may hold up a request.
+/// The causes of delay in a history.
 pub struct LatencyBounds {
-    /// When slow or lossy networks were in force, and what they add.
+    /// When the network was slow or lossy, and the delay that this adds.
     slow: Vec<(Span, u64)>,
-    /// When a process stood still: what it was about to send, it sends when it goes on.
+    /// When each node's process was paused. A request that it was about to send leaves when it resumes.
     pauses: BTreeMap<NodeId, Vec<Span>>,
-    /// When monotonic clocks may have been off, and by how many of a million.
+    /// When monotonic clocks may have drifted, and by how many parts per million.
     drifts: Vec<(Span, u64)>,
-    /// When requests arrived close behind each other.
+    /// The intervals in which requests arrived back to back.
     bursts: Vec<Span>,
 }
 
@@ -84,12 +86,12 @@ impl LatencyBounds {
         }
     }
 
-    /// The earliest that a request may have been begun by a node which arrived at `t`.
+    /// Returns the earliest time at which `node` may have started a request that arrived at `t`.
     pub fn earliest_start(&self, node: NodeId, t: u64) -> u64 {
         let burst = self.bursts[..self.bursts.partition_point(|burst| burst.from <= t)].last();
-        // A request that stood in line came no earlier than the first of the line.
+        // A request in the accept queue reached it no earlier than the first request of its burst.
         let arrived = burst.filter(|burst| t <= burst.to).map_or(t, |burst| burst.from);
-        // What a fault adds counts if it was in force while the request was on its way.
+        // A fault's delay counts if the fault was active while the request was in flight.
         let delay = |(span, delay): &(Span, u64)| {
             let from = arrived.saturating_sub(BASE_LATENCY + delay);
             if span.from <= t && span.to >= from { *delay } else { 0 }
@@ -99,7 +101,7 @@ impl LatencyBounds {
         pauses.map(|span| span.from.saturating_sub(BASE_LATENCY)).min().map_or(started, |before| started.min(before))
     }
 
-    /// How much longer than `span` a clock may take for it that runs for it at some time from `from` to `to`.
+    /// Returns how much longer than `span` a drifting clock may take to measure it, at any time in `from..=to`.
     pub fn drift_allowance(&self, span: u64, from: u64, to: u64) -> u64 {
         let overlaps = |at: &&(Span, u64)| at.0.from <= to && at.0.to >= from;
         let ppm = self.drifts.iter().filter(overlaps).map(|(_, ppm)| *ppm).max().unwrap_or(0).min(500_000);
@@ -107,7 +109,7 @@ impl LatencyBounds {
     }
 }
 
-/// How long a message is sent again and again until all but a few have arrived.
+/// Returns how long retransmission takes until all but `UNLUCKY_PER_MILLION` messages have arrived.
 fn retransmit_time(per_mille: u32) -> u64 {
     let lost = f64::from(per_mille.min(999)) / 1000.0;
     let (mut share, mut pause, mut sum) = (1_000_000.0 * lost, 1000, 0);

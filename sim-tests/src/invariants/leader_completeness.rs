@@ -1,4 +1,5 @@
-//! Raft: a new leader has everything that was committed before.
+//! Checks Raft's leader completeness: a new leader has every committed entry. Compares its last log index with the
+//! highest index known to be committed.
 
 use super::index::Facts;
 use super::report::Report;
@@ -7,7 +8,8 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("leader_completeness");
-    // A node that was paused when it won may say so when others have led since: then it need not have what they did.
+    // Only the newest term is checked. A node that was paused after winning may report its leadership after later
+    // leaders have committed more.
     let (mut newest, mut committed) = (0, 0);
     for timed in &facts.history.events {
         match &timed.event {
@@ -23,7 +25,7 @@ pub fn check(facts: &Facts) -> Finding {
                 }
                 committed = committed.max(state.committed);
             }
-            // What was applied was committed.
+            // An applied entry is committed.
             Event::Entry { index, term, .. } => (committed, newest) = (committed.max(*index), newest.max(*term)),
             _ => {}
         }

@@ -1,6 +1,8 @@
-//! A leader's own lease ends before another one leads: by the time that it counts from, or because it gives it up. Nobody
-//! has one by himself in a term in which another leads. What two deliver under leases of their own at one time, two nodes
-//! deliver.
+//! Checks that the delivery lease that a leader grants itself ends before another node leads. Otherwise two nodes could
+//! deliver the same attempt.
+//!
+//! The checker compares the end of each such lease, by expiry or resignation, with the start of every later term. It
+//! also checks that only the leader of a term grants itself a lease in it.
 
 use std::collections::BTreeMap;
 
@@ -38,10 +40,10 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("leases of leaders by themselves")
 }
 
-/// Nodes are looked at every so many microseconds, and some more: so late it may be seen that one follows.
+/// The sampling interval of nodes plus a margin, in microseconds. A leader may be seen to step down this late.
 const SAMPLING_DELAY: u64 = 60_000;
 
-/// When somebody was first seen to lead in each term.
+/// Returns when each term's leader was first seen, and which node it was.
 pub(super) fn elections(facts: &Facts) -> BTreeMap<u64, (u64, NodeId)> {
     let mut elections = BTreeMap::new();
     for timed in &facts.history.events {
@@ -63,7 +65,7 @@ mod tests {
 
     const NAME: &str = "leader_lease";
 
-    /// Node 1 leads, with a lease of 400 ms by itself, and node 2 some time later.
+    /// Node 1 leads and grants itself a lease of 400 ms. Node 2 leads `after` milliseconds later.
     fn another_leads(after: u64, between: impl FnOnce(Script) -> Script) -> Script {
         let first = Script::new().at(1000).raft(1, 1, |state| state.leads = true).lease(1, 7, 1, 400);
         between(first).at(1000 + after).raft(2, 2, |state| state.leads = true)
@@ -73,7 +75,7 @@ mod tests {
     fn lease_expires_before_the_next_leader() {
         accepts(NAME, another_leads(240, |script| script));
         refuses(NAME, another_leads(239, |script| script));
-        // Under its own lease it goes on for as long as it likes.
+        // A renewal extends the lease.
         let again = |script: Script| script.at(1100).lease(1, 7, 1, 400);
         accepts(NAME, another_leads(340, again));
         refuses(NAME, another_leads(339, again));

@@ -1,5 +1,7 @@
-//! Who had which run when, as the workers of a workshop may count it: from when a claim was answered until its time is up,
-//! the worker says how it ended, or it is told that the run is not its own.
+//! Reconstructs which worker held which run when, and indexes the other events of the worker workload.
+//!
+//! Leases are seen from the worker's side. A lease starts with the response to a claim, and ends when it expires, when
+//! the worker reports a result, or when the worker learns that it has lost the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +14,10 @@ use crate::history::{
     Claimed, CompletionOutcome, Event, FanOutResult, HeartbeatOutcome, LateCompletion, ProcessAttempt, WorkEvent,
 };
 
-/// The server holds every lease open for so much longer, because clocks differ.
+/// The server keeps every lease this many microseconds longer, to allow for clock skew.
 const SKEW_ALLOWANCE: u64 = 1_000_000;
 
-/// What a worker said of the end of a run.
+/// A worker's request to complete a run, and the response.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion<'h> {
     pub t: u64,
@@ -26,7 +28,7 @@ pub struct Completion<'h> {
 }
 
 impl Completion<'_> {
-    /// Whether it may have counted.
+    /// Returns whether the completion may have taken effect.
     pub fn may_have_applied(&self) -> bool {
         !matches!(self.response, CompletionOutcome::Refused { .. })
     }
@@ -35,23 +37,24 @@ impl Completion<'_> {
         *self.response == CompletionOutcome::Accepted
     }
 
+    /// Returns whether the worker released or declined the run instead of finishing it.
     pub fn is_release(&self) -> bool {
         matches!(self.result, WorkResult::Release | WorkResult::Decline)
     }
 }
 
-/// One worker's time with one run, under one token.
+/// One worker's lease on one run, under one fencing token.
 #[derive(Debug)]
 pub struct WorkerLease<'h> {
-    /// Every answer that told of it, the first one first.
+    /// Every claim response that included this lease, in order of arrival.
     pub claims: Vec<At<&'h Claimed>>,
-    /// When the worker had the run, the end exclusive.
+    /// The intervals in which the worker held the run. Their ends are exclusive.
     pub spans: Vec<Span>,
     pub heartbeats: Vec<HeartbeatOutcome>,
-    /// The checkpoints that it left, and what came of the beats that they went with.
+    /// The checkpoints that the worker sent, each with the response to its heartbeat.
     pub checkpoints: Vec<(u64, HeartbeatOutcome)>,
     pub completions: Vec<Completion<'h>>,
-    /// It was told that the run is not its own any more at the first of these times, and had it until the second.
+    /// If the worker lost the lease early: when it learned of that, and when the lease would have expired.
     pub cut_short: Option<(u64, u64)>,
 }
 
@@ -60,7 +63,8 @@ impl<'h> WorkerLease<'h> {
         self.claims[0]
     }
 
-    /// Whether the worker has surely begun: it was told that the run is its own, and has not said that it had yet to begin.
+    /// Returns whether the worker certainly started the run: a heartbeat was accepted, and the worker did not decline
+    /// the run.
     pub fn is_started(&self) -> bool {
         let has_declined = self
             .completions
@@ -69,7 +73,7 @@ impl<'h> WorkerLease<'h> {
         self.heartbeats.iter().any(|response| matches!(response, HeartbeatOutcome::Renewed { .. })) && !has_declined
     }
 
-    /// An answer at `t` gives the worker the run until then.
+    /// Extends the lease to `until`, for a response that arrived at `t`.
     fn renew(&mut self, t: u64, until: u64) {
         match self.spans.last_mut() {
             Some(last) if last.to >= t => last.to = until.max(t),
@@ -78,14 +82,14 @@ impl<'h> WorkerLease<'h> {
         }
     }
 
-    /// From `t` on it is not the worker's.
+    /// Ends the lease at `t`.
     fn end(&mut self, t: u64) {
         if let Some(last) = self.spans.last_mut() {
             last.to = last.to.min(t.max(last.from));
         }
     }
 
-    /// A refusal at `t` says that the run is not the worker's.
+    /// Records that a refusal at `t` told the worker that it had lost the run.
     fn record_loss(&mut self, t: u64) {
         let until = self.spans.last().map_or(0, |last| last.to);
         if self.completions.is_empty() && until > t {
@@ -94,7 +98,7 @@ impl<'h> WorkerLease<'h> {
     }
 }
 
-/// A letter that somebody ordered, and when.
+/// The response to a trigger with a deduplication key, `number`, and a shared rate limit key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyedTrigger {
     pub t: u64,
@@ -102,60 +106,63 @@ pub struct KeyedTrigger {
     pub sent_at: u64,
 }
 
-/// All that is known of a workshop's runs.
+/// Everything that the history records about the runs of the worker workload.
 #[derive(Default)]
 pub struct WorkerRuns<'h> {
-    /// By token, which is the order in the log.
+    /// Each run's leases by token, which is log order.
     pub runs: BTreeMap<RunId, BTreeMap<Token, WorkerLease<'h>>>,
+    /// When each run's trigger was acknowledged.
     pub triggered: BTreeMap<RunId, u64>,
-    /// When a customer was about to cancel them.
+    /// When a client was about to cancel each run.
     pub cancel_requested: BTreeMap<RunId, u64>,
-    /// Runs that say that another one took their place, and which.
+    /// The runs that were replaced, each with its replacement.
     pub replaced_by: BTreeMap<RunId, RunId>,
     pub prioritized: BTreeSet<RunId>,
     /// Workers that were paused, and when.
     pub pauses: Vec<(&'h str, Span)>,
-    /// Runs that may be with workers at one time, by queue.
+    /// Each queue's concurrency limit.
     pub limits: BTreeMap<&'h str, u32>,
     pub settings: BTreeMap<&'h str, QueueSettings>,
-    /// When nodes did runs themselves, by run and token, and how those ended.
+    /// When nodes executed runs themselves, by run and token.
     pub node_executions: BTreeMap<RunId, BTreeMap<Token, Span>>,
-    /// How these are in the end, and how many milliseconds each takes at least.
+    /// The final state and the minimum duration, in milliseconds, of each run that nodes execute.
     pub node_runs: BTreeMap<RunId, (RunState, u64)>,
-    /// Of those, the ones that were tried again although whoever does them had refused them for good.
+    /// The runs executed by nodes that were retried after a permanent failure.
     pub retried_after_permanent_failure: BTreeSet<RunId>,
-    /// Runs that two programs did at one time, and when that was told.
+    /// The runs that two programs executed at once, each with the time at which that was reported.
     pub collided: Vec<(u64, RunId)>,
-    /// What workers did that are processes of their own, by run and then by token, and what they said when it was too late.
+    /// The executions by real worker processes, for each run in token order.
     pub process_executions: BTreeMap<RunId, Vec<&'h ProcessAttempt>>,
+    /// The results that real worker processes reported after they had lost the run.
     pub late_reports: Vec<LateCompletion>,
-    /// How often such processes were killed, or stood still.
+    /// How often real worker processes were killed or paused.
     pub process_faults: usize,
-    /// How webhooks have ended, and whether they are dead letters.
+    /// The final state of each webhook run, and whether it is a dead letter.
     pub webhooks: Vec<(RunId, RunState, bool)>,
-    /// One-shots whose webhooks were sure to fail, and whether these are dead letters.
+    /// One-time tasks whose webhook was certain to fail, and whether each left a dead letter.
     pub failing_webhooks: Vec<(TaskId, bool)>,
-    /// Calls that nobody answered, and how many attempts each has had.
+    /// Callbacks that the receiver never accepted, each with its state and its number of attempts.
     pub callbacks: Vec<(RunId, RunState, u32)>,
-    /// Runs that were done in parts.
+    /// Fan-out runs.
     pub fan_outs: Vec<&'h FanOutResult>,
-    /// Workers that have a lathe.
+    /// Workers that have the label that the workload's selector requires.
     pub labelled_workers: BTreeSet<&'h str>,
-    /// Queues into which runs do not come when they have fired.
+    /// Queues whose runs may wait for a limit between firing and entering the queue.
     pub limited_queues: BTreeSet<&'h str>,
     pub keyed_triggers: BTreeMap<RunId, Vec<KeyedTrigger>>,
+    /// The final state of each run for workers.
     pub final_states: BTreeMap<RunId, RunState>,
-    /// When those ended, by the log.
+    /// When those runs ended, by log time.
     pub ended: BTreeMap<RunId, Timestamp>,
-    /// Of those, the ones that another one was to follow, and those that followed which.
+    /// The runs among them that should have a successor.
     pub expect_successor: Vec<RunId>,
+    /// For each successor, the run that caused it.
     pub predecessors: BTreeMap<RunId, RunId>,
-    /// What runs that have succeeded had left in the end, and when that was told.
+    /// For each successful run, when its output was read at the end, and the output.
     pub outputs: BTreeMap<RunId, (u64, Option<u64>)>,
-    /// When all that are left had been told.
+    /// When the workload finished recording the final states.
     pub closed: Option<u64>,
-    /// How much earlier than it was told a worker may lose a run: by as much as clocks may differ beyond what the server
-    /// allows for.
+    /// How much earlier than promised a worker may lose a lease: the clock error beyond the server's allowance.
     pub slack: u64,
 }
 
@@ -167,7 +174,7 @@ impl<'h> WorkerRuns<'h> {
                 worker_runs.record(timed.t, work);
             }
         }
-        // The cancel of a run cancels its parts. Those may be gone before anybody asks which there were.
+        // Cancelling a run cancels its parts, which may be removed before the workload lists them.
         for claimed in worker_runs.runs.values().flat_map(BTreeMap::values).flat_map(|lease| &lease.claims) {
             if let Some(at) =
                 claimed.value.part_of.and_then(|parent| worker_runs.cancel_requested.get(&parent)).copied()
@@ -182,7 +189,7 @@ impl<'h> WorkerRuns<'h> {
         worker_runs
     }
 
-    /// Every tenure, by run and then by token.
+    /// Returns every lease, ordered by run and then by token.
     pub fn all(&self) -> impl Iterator<Item = (RunId, Token, &WorkerLease<'h>)> {
         self.runs.iter().flat_map(|(run, by_token)| by_token.iter().map(|(token, lease)| (*run, *token, lease)))
     }
@@ -228,7 +235,7 @@ impl<'h> WorkerRuns<'h> {
                 {
                     lease.record_loss(t);
                 }
-                // A worker that says how it ended has stopped.
+                // A worker stops working before it reports a result.
                 lease.end(*asked);
                 lease.completions.push(Completion { t, sent_at: *asked, result: *said, response, output: *output });
             }
@@ -268,7 +275,7 @@ impl<'h> WorkerRuns<'h> {
             WorkEvent::FailedOneShot { task, is_dead } => self.failing_webhooks.push((*task, *is_dead)),
             WorkEvent::Callback { run, state, attempt } => self.callbacks.push((*run, *state, *attempt)),
             WorkEvent::FanOut(joined) => {
-                // The cancel of a run cancels its parts.
+                // Cancelling a run cancels its parts.
                 if let Some(at) = self.cancel_requested.get(&joined.run).copied() {
                     self.cancel_requested.extend(joined.assigned.iter().map(|(part, _)| (*part, at)));
                 }

@@ -1,4 +1,5 @@
-//! Who was allowed to deliver when: the leases that leaders gave, their own among them, in true time.
+//! The delivery leases that leaders granted, including their own, in true time. Checkers use this to tell when a node
+//! was allowed to deliver.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +8,34 @@ use campanile_model::NodeId;
 use super::latency_bounds::LatencyBounds;
 use crate::history::{Event, History, NodeEvent};
 
-/// The last of a lease, in microseconds, in which nothing is begun (docs/ARCHITECTURE.md).
+/// A node starts no delivery in the last this many microseconds of a lease.
 pub const LEASE_MARGIN: u64 = 100_000;
 
-/// A lease as it was given.
+/// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub t: u64,
     pub node: NodeId,
     pub incarnation: u64,
-    /// The leader that gave it, and its term.
+    /// The leader that granted the lease, and its term.
     pub by: NodeId,
     pub term: u64,
     /// In microseconds.
     pub lasts: u64,
 }
 
-/// What is known of one node.
+/// The leases and role changes of one node.
 #[derive(Default)]
 struct NodeLeases {
-    /// Its leases, in order.
+    /// The leases granted to the node, in order.
     granted: Vec<Lease>,
-    /// When its processes began and ended.
+    /// When its processes started and stopped.
     restarts: Vec<u64>,
-    /// When it gave up its own, or was seen to know that it is no voter.
+    /// When it gave up its own lease, or learned that it is no longer a voter.
     resigned: Vec<u64>,
-    /// When it was first seen not to lead, and which term it was in.
+    /// For each term in which it was seen not to lead: the first such time, and the term.
     follows: Vec<(u64, u64)>,
-    /// When it was first seen to lead, and which term it was in.
+    /// For each term in which it was seen to lead: the first such time, and the term.
     leads: Vec<(u64, u64)>,
 }
 
@@ -59,7 +60,8 @@ impl Leases {
                         holder.granted.push(lease);
                     }
                 }
-                // A leader that takes itself out says nothing of its lease, unless it is about to deliver. If it goes on, it says so.
+                // A leader that removes itself records no resignation unless it is about to deliver. If it does
+                // continue, it records a new lease.
                 Event::Members(members) if !members.voters.is_empty() && !members.voters.contains(&members.node) => {
                     leases.nodes.entry(members.node).or_default().resigned.push(t);
                 }
@@ -80,14 +82,14 @@ impl Leases {
         leases
     }
 
-    /// Whether the history tells of any.
+    /// Returns whether the history records any lease.
     pub fn are_known(&self) -> bool {
         self.nodes.values().any(|holder| !holder.granted.is_empty())
     }
 
-    /// Until when a node may have counted on its lease, at most, if it leaves the last of it unused. A lease dies with the
-    /// process, and when its holder is the leader of a later term; a leader's own ends when it gives it up, or is
-    /// seen to follow in that term or a later one.
+    /// Returns the latest time at which a node may have relied on a lease, leaving out the last `margin` microseconds.
+    /// A lease ends with the process, or when its holder leads a later term. A leader's own lease ends when it resigns,
+    /// or follows in that term or a later one.
     pub fn until(&self, lease: &Lease, margin: u64) -> u64 {
         let lasts = lease.lasts.saturating_sub(margin);
         let end = lease.t + lasts + self.transit.drift_allowance(lasts, lease.t, lease.t + lasts);
@@ -95,7 +97,7 @@ impl Leases {
         let death =
             holder.restarts.get(holder.restarts.partition_point(|t| *t <= lease.t)).copied().unwrap_or(u64::MAX);
         if lease.by != lease.node {
-            // One that has led a later term takes no lease of an earlier one any more: a leader that stood still gives them.
+            // A node that has led a later term ignores leases of earlier terms, which a paused leader may still grant.
             let own_leases = holder
                 .granted
                 .iter()
@@ -104,19 +106,19 @@ impl Leases {
             let leads = own_leases.chain(holder.leads.iter().copied()).filter(|(_, term)| *term > lease.term);
             return end.min(death).min(leads.map(|(t, _)| t.max(lease.t)).min().unwrap_or(u64::MAX));
         }
-        // It may give up in the microsecond in which it was last given one.
+        // A leader may resign in the same microsecond as its last grant.
         let resigned =
             holder.resigned.get(holder.resigned.partition_point(|t| *t < lease.t)).copied().unwrap_or(u64::MAX);
         let deposed = holder.follows.iter().find(|(t, term)| *t > lease.t && *term >= lease.term).map(|(t, _)| *t);
         end.min(death).min(resigned).min(deposed.unwrap_or(u64::MAX))
     }
 
-    /// Those that leaders had by themselves.
+    /// Returns the leases that leaders granted themselves.
     pub fn own(&self) -> impl Iterator<Item = &Lease> {
         self.nodes.values().flat_map(|holder| &holder.granted).filter(|lease| lease.by == lease.node)
     }
 
-    /// A node's leases that were given until `t`, newest first.
+    /// Returns the leases granted to a node up to time `t`, newest first.
     pub fn granted_to(&self, node: NodeId, t: u64) -> impl Iterator<Item = &Lease> {
         let granted = self.nodes.get(&node).map_or(&[][..], |holder| &holder.granted);
         granted[..granted.partition_point(|lease| lease.t <= t)].iter().rev()

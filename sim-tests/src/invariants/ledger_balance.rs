@@ -1,8 +1,9 @@
-//! Ledger balance (RELIABILITY 16): the occurrences that a task's definitions have, counted by the second
-//! implementation, are the lines of its ledger and its folded counters, one for one.
+//! Checks that a task's ledger accounts for each of its occurrences exactly once. The independent schedule oracle
+//! computes the occurrences.
 //!
-//! By instant where the log or unfolded lines tell it, by number where retention has folded them. Without a log only
-//! the last version's definition is known, so only what came after it was written is judged.
+//! The checker compares instants where the log or ledger entries have them, and counts where retention has compacted
+//! the entries. Without a log only the last version's definition is known, so only the time since that version is
+//! checked.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +54,7 @@ fn compare(timeline: &TaskTimeline, source: &str, counted: &Tally, tally: &Tally
     }
 }
 
-/// Of each task, the runs that had not begun in time.
+/// Counts, for each task, the runs that did not start in time.
 fn missed_runs(history: &History) -> BTreeMap<TaskId, u64> {
     let mut missed = BTreeMap::new();
     for timed in &history.events {
@@ -81,7 +82,7 @@ fn tally_of_ledger(ledger: &LedgerView) -> Tally {
     let mut tally = ledger.folded;
     for entry in &ledger.items {
         match (entry.kind, entry.reason) {
-            // It has fired, and its run had not begun in time.
+            // An occurrence whose run did not start in time still counts as fired.
             (Kind::Fired, _) | (_, Some(Reason::NotStarted)) => {
                 tally.not_started += if entry.reason == Some(Reason::NotStarted) { entry.count } else { 0 };
                 tally.fired += entry.count;
@@ -94,8 +95,8 @@ fn tally_of_ledger(ledger: &LedgerView) -> Tally {
     tally
 }
 
-/// Where lines were folded, the number of occurrences since the creation must still be right. Only the first version's
-/// task has but one definition to count.
+/// Checks the total number of occurrences of a task whose entries were compacted. That is possible only at version 1,
+/// where a single definition covers the task's whole life.
 fn check_compacted_total(timeline: &TaskTimeline, violations: &mut Vec<Violation>) {
     let [version] = &timeline.versions[..] else { return };
     if version.number != 1 || timeline.checkable_after == Timestamp::MIN {
@@ -167,7 +168,7 @@ mod tests {
         let good = final_only(5, 0);
         assert!(matches!(check(&good), Finding::Held { .. }), "{:?}", check(&good));
         assert!(violation_text(&check(&final_only(4, 0))).contains("in no ledger line"));
-        // Three lines folded into counters, and one lost among them.
+        // Three entries are compacted; in the second case the count has lost one.
         assert!(matches!(check(&final_only(5, 3)), Finding::Held { .. }));
         assert!(violation_text(&check(&final_only_folded(5, 3, 2))).contains("are in its ledger or folded"));
     }
@@ -219,7 +220,7 @@ mod tests {
         assert!(matches!(held, Finding::Held { .. }), "{held:?}");
         assert!(violation_text(&check(&fires_again(true))).contains("has no occurrence"));
 
-        // One that runs goes on.
+        // A running delay continues.
         let comes_at = |at_s: i64| {
             let script = Script::new().invoke(1, labelled("day", 3)).entry(3).event(row(3, 1, Active, 0, Some(3), 0));
             let script = script.wrote(1, Change::Created, 1).at(1000).invoke(2, labelled("night", 3)).entry(4);

@@ -1,10 +1,10 @@
-//! Linearizable (RELIABILITY 7): the requests about each task name can be put in an order that fits when they were sent
-//! and answered, and in which each answer is what a task by itself would have given.
+//! Checks that the requests about each task name are linearizable: some order consistent with their send and response
+//! times explains every response.
 //!
-//! The search is Wing and Gong's, with Lowe's memo of what was tried. A name is a key of its own, so histories are
-//! short. A request without an answer may take effect at any time after it was sent, or never. A task also changes by
-//! itself where its definition permits (see [`model`]). The work on one name is bounded: where that is not enough the
-//! finding says so and not that the name held.
+//! The search is Wing and Gong's, with Lowe's memoization. Each name is checked separately, which keeps the histories
+//! short. An unanswered request may take effect at any time after it was sent, or never. A task may also change on its
+//! own where its definition allows (see [`model`]). The search is bounded; if it gives up, the finding is "not
+//! applicable" rather than a pass.
 
 mod model;
 
@@ -22,7 +22,7 @@ use model::{Model, State};
 
 pub const NAME: &str = "linearizable";
 
-/// States looked at for one name.
+/// The most states explored for one name.
 const MAX_STATES: usize = 200_000;
 
 pub fn check(history: &History) -> Finding {
@@ -66,27 +66,28 @@ fn last_answer(operations: &[Operation]) -> u64 {
     operations.iter().filter_map(|operation| operation.returned).max().unwrap_or(0)
 }
 
-/// An effect that a request, or several with one idempotency key, may have.
+/// One effect to linearize: a request, or several that share an idempotency key.
 struct Call<'h> {
     id: u64,
     invoked: u64,
-    /// Never, if it need not have happened.
+    /// `NoOrder` if the call need not have taken effect.
     returned: Option<u64>,
     action: &'h Action,
     outcome: Option<&'h Outcome>,
 }
 
-/// How long an idempotency key is remembered for sure, in microseconds: two leaders' clocks may be off to different sides.
+/// Returns how long an idempotency key is certainly remembered, in microseconds. Two leaders' clocks may be off in
+/// opposite directions.
 fn min_key_ttl(history: &History) -> u64 {
     let ttl = history.header.time(Bound::IdempotencyTtl, limits::IDEMPOTENCY_TTL).0;
     ttl.saturating_sub(2 * history.header.clock_error_ms.unsigned_abs()) * 1000
 }
 
-/// What the requests about one name ask of the task. Requests that say nothing of its state are left out (whether there
-/// was a cause to refuse them is for [`super::refusals`] to say), and those that repeat one under its idempotency key are one with it.
+/// Turns the requests about one name into calls. Repeats under an idempotency key merge into one call. Requests that
+/// reveal nothing about the task's state are dropped; [`super::refusals`] checks whether their refusal was justified.
 fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
     let mut calls: Vec<Call> = Vec::new();
-    // Calls made under a key, by the place of the first.
+    // The indexes in `calls` of the calls made under each key.
     let mut keyed: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for operation in operations {
         let Operation { id, action, mut invoked, returned, outcome } = *operation;
@@ -107,7 +108,7 @@ fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
                 answers_fit && first.action == action
             });
             if let Some(index) = same {
-                // It took effect before the first of them that was answered.
+                // The call took effect before its earliest response.
                 let first = &mut calls[index];
                 first.outcome = first.outcome.or(outcome);
                 first.returned = match (first.returned, returned) {
@@ -116,7 +117,7 @@ fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
                 };
                 continue;
             }
-            // One that got no answer may have been taken late and be remembered still: then this is its answer.
+            // An unanswered request may have been accepted late, so this response may be a replay of it.
             let lost = indexes.iter().map(|index| &calls[*index]);
             let lost = lost.filter(|first| first.outcome.is_none() && first.action == action);
             invoked = lost.map(|first| first.invoked).fold(invoked, u64::min);
@@ -129,7 +130,7 @@ fn calls<'h>(operations: &[Operation<'h>], key_ttl: u64) -> Vec<Call<'h>> {
 
 enum SearchResult {
     Linearizable,
-    /// How many calls fit at most, and which could not follow.
+    /// No order exists: the most calls that fit, and those that could not come next.
     NoOrder {
         furthest: usize,
         stuck: Vec<String>,
@@ -137,7 +138,7 @@ enum SearchResult {
     GaveUp,
 }
 
-/// Which calls have happened: a bit for each.
+/// A bit set of the calls that have taken effect.
 type CallSet = Vec<u64>;
 
 fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
@@ -155,14 +156,14 @@ fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
             return SearchResult::GaveUp;
         }
         let has = |index: usize| happened[index / 64] >> (index % 64) & 1 == 1;
-        // What is next must have been sent before any that is left was answered.
+        // The next call must have been sent before any remaining call was answered.
         let remaining = calls.iter().enumerate().filter(|(index, _)| !has(*index));
         let horizon = remaining.clone().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
         let mut can_advance = false;
         let mut next = Vec::new();
         for (index, call) in remaining.filter(|(_, call)| call.invoked <= horizon) {
             for after in model.step(&state, call.action, call.outcome, &specs) {
-                // Without an effect a guess may as well never have happened.
+                // An unanswered call that changes nothing may as well never have happened.
                 if call.returned.is_none() && after == state {
                     continue;
                 }
@@ -186,7 +187,7 @@ fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
                 })
                 .collect();
         }
-        // The last pushed is tried first: answered ones in the order they were sent, before any guess.
+        // The stack pops answered calls first, in the order they were sent, and unanswered ones after them.
         let (answered_steps, unanswered_steps): (Vec<_>, Vec<_>) =
             next.into_iter().partition(|(_, reached)| *reached > done);
         stack.extend(unanswered_steps.into_iter().rev().chain(answered_steps.into_iter().rev()));
@@ -215,7 +216,7 @@ fn action_name(action: &Action) -> &'static str {
     }
 }
 
-/// The definitions that are put, each once.
+/// Returns the distinct definitions that the calls put.
 fn specs<'h>(calls: &[Call<'h>]) -> Vec<&'h TaskSpec> {
     let mut found: Vec<&TaskSpec> = Vec::new();
     for call in calls {

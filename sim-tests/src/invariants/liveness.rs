@@ -1,5 +1,7 @@
-//! Once the faults are over, the healed nodes agree again and owe nothing; and a cluster that has converged answers who
-//! asks for all it has. Without that answer the checkers of final states would have nothing to look at.
+//! Checks that the cluster recovers: after the faults end, the healed nodes converge on one leader and equal states,
+//! with no work outstanding.
+//!
+//! The converged cluster must also answer the read of its final state, on which other checkers depend.
 
 use super::index::Facts;
 use super::report::Report;
@@ -16,7 +18,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.check(converged, end, || {
         "the healed nodes did not come to one leader and equal states with nothing owed".to_owned()
     });
-    // Whether real processes are read is asked by who drives them.
+    // With real processes, the driver decides whether to read the final state.
     if converged && facts.history.header.source == Source::Simulated {
         let why = match facts.final_read {
             Some((_, FinalRead::Complete)) => None,

@@ -1,6 +1,7 @@
-//! Raft: nodes have the same log. An entry has one term and one stamp, no matter who applies it; rows are of entries that
-//! were seen; and no node applies an entry of a term it has not heard of. (What the entries do is compared by
-//! `replica_determinism`.)
+//! Checks Raft's log matching: all nodes see the same term and timestamp at each log index.
+//!
+//! Every row must also come from a known entry, and no node may apply an entry from a term above its own.
+//! `replica_determinism` compares what the entries do.
 
 use std::collections::BTreeMap;
 
@@ -41,9 +42,9 @@ fn check_rows_have_entries(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// A node's term is at least that of every entry it has applied.
+/// Checks that a node's term is at least that of every entry it has applied.
 fn check_applied_terms(facts: &Facts, report: &mut Report) {
-    // The term of an index is that of the last entry up to it.
+    // An index has the term of the last known entry at or before it.
     let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
     for entry in &facts.entries {
         terms.entry(entry.index).or_insert(entry.term);

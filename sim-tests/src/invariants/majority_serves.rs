@@ -1,13 +1,13 @@
-//! As long as a majority of the nodes is up and each of it hears the others, it serves: somebody leads and is ready, and
-//! what clients write moves the log. Not only once everything has healed.
+//! Checks availability during faults: whenever a majority of voters is up and fully connected, it soon has a ready
+//! leader, and writes advance the log.
 //!
-//! Half a node is none: what only sends, or only hears, is in no such majority, and must not keep the others from one. Nor
-//! is one elected that none of the others can reach: it would lead and hear nobody. A leader that ends as it was asked to
-//! leaves another one behind, however late it was elected. One that dies while nothing else is wrong is followed soon.
+//! A node that can only send or only receive is in no such majority. It must not block the others, and a node that no
+//! other can reach must not be elected. A leader that shuts down gracefully hands over at once, and one that crashes in
+//! a healthy cluster is replaced soon.
 //!
-//! The majority is one of the voters of the time: those of the latest entry about them, once all of it know that entry.
-//! While two sets of them count, on the way from one to the next, nobody is judged. Troubles that are not of links and
-//! processes (disks, clocks, lost and late messages) excuse everybody while they last.
+//! The checker replays node, link and membership events, and times each minimal majority of the current voters once all
+//! its nodes know that membership. It checks nothing during a joint configuration, or during faults that those events
+//! do not describe (disks, clocks, lost or delayed messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::plan::Fault;
 use crate::verdict::Finding;
 
 const NAME: &str = "majority_serves";
-/// So many writes say that the log has to move: a single one may have nothing to write.
+/// The log must advance after this many writes; a single one may change nothing.
 const MIN_WRITES: usize = 3;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -35,58 +35,60 @@ pub fn check(facts: &Facts) -> Finding {
     monitor.report.finish_if_any("a majority that was there for long enough")
 }
 
-/// A node that nobody has reached for so long, in microseconds, is not elected: voters try it before they vote.
+/// A node that has been unreachable for this many microseconds must not be elected, because voters probe a candidate
+/// before they vote.
 const MAX_UNREACHABLE: u64 = 2_000_000;
 
-/// Who has led for this part of the bound on lateness knows who could follow.
+/// After leading for the lateness bound divided by this, a leader knows which nodes could succeed it.
 const SETTLED_DIVISOR: u64 = 5;
-/// This part of it is enough to take over what is handed over, and too short to notice that nobody leads.
+/// A handover takes at most the lateness bound divided by this, which is too short for an election timeout.
 const HANDOVER_DIVISOR: u64 = 50;
-/// So long after its leader has died, in microseconds, a cluster has another one: usually it takes 0.7 to 0.9 s, and
-/// half a second more for an election in vain.
+/// The limit on failover after a leader crashes, in microseconds. It usually takes 0.7 to 0.9 s, plus 0.5 s for a
+/// failed election.
 const MAX_FAILOVER: u64 = 3_000_000;
-/// With a greater bound on lateness than this, in microseconds, the pace is coarse, and so are elections.
+/// A lateness bound this large, in microseconds, means a coarse time scale, with slower elections.
 const COARSE_LATENESS: u64 = 60_000_000;
 
-/// A majority that could serve.
+/// A minimal majority of the voters.
 struct Majority {
     nodes: BTreeSet<NodeId>,
-    /// Since when all of it is up and hears each other.
+    /// Since when all its nodes have been up and connected.
     since: Option<u64>,
-    /// Since when, moreover, nobody leads.
+    /// Since when it has been connected but without a leader.
     leaderless_since: Option<u64>,
 }
 
+/// The state of the cluster while the history is replayed.
 struct Monitor<'h> {
     now: u64,
-    /// The bound on lateness, in microseconds.
+    /// The lateness bound, in microseconds.
     lateness: u64,
     up: BTreeSet<NodeId>,
-    /// They have been asked to end, and serve until they do: nobody counts on them, and they may lead.
+    /// Nodes that are shutting down. They may still lead, but count towards no majority.
     draining: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
-    /// Links over which nothing arrives, from and to, and since when.
+    /// Cut links as (from, to), with the time of the cut.
     cut_links: BTreeMap<(NodeId, NodeId), u64>,
     founders: &'h [NodeId],
-    /// The members as each living node knows them, once it has heard of any.
+    /// The membership that each running node last reported.
     memberships: BTreeMap<NodeId, &'h Members>,
-    /// Those of the time; none while two sets of them count.
+    /// The current voters; empty during a joint configuration.
     voters: &'h [NodeId],
-    /// Faults that excuse everybody.
+    /// The ids of active faults that suspend the check.
     excusing_faults: BTreeSet<usize>,
-    /// Who leads and is ready, by its own word, and since when.
+    /// Nodes that report being a ready leader, and since when.
     leaders: BTreeMap<NodeId, u64>,
-    /// When a leader ended that had been asked to, and that others could follow at once.
+    /// When a leader that could have handed over shut down gracefully.
     leader_stopped_at: Option<u64>,
-    /// When a leader died while nothing else was wrong, and has been since.
+    /// When a leader crashed, if nothing else was wrong then or since.
     leader_died_at: Option<u64>,
     majorities: Vec<Majority>,
-    /// Puts since the last entry: when, and to whom.
+    /// The time and node of each put since the last entry.
     writes: Vec<(u64, NodeId)>,
     report: Report,
 }
 
-/// The smallest ones of so many voters.
+/// Returns all minimal majorities of `voters`.
 fn majorities(voters: &[NodeId]) -> Vec<Majority> {
     let size = voters.len() / 2 + 1;
     let sets = (0..1_u32 << voters.len().min(16)).filter(|set| set.count_ones() as usize == size);
@@ -120,8 +122,8 @@ impl<'h> Monitor<'h> {
         }
     }
 
-    /// How long a majority may take to come to serve, in microseconds: a fifth of the bound on lateness, and a fifteenth
-    /// more for each voter.
+    /// Returns how long a majority may take to elect a leader, in microseconds: a fifth of the lateness bound, plus a
+    /// fifteenth for each voter.
     fn election_bound(&self) -> u64 {
         self.lateness / 15 * (3 + self.voters.len() as u64)
     }
@@ -141,7 +143,7 @@ impl<'h> Monitor<'h> {
             }
             Event::FaultBegins { id, planned, nodes } => {
                 self.leader_stopped_at = None;
-                // That it was to be killed is told after its death.
+                // A kill fault is recorded after the death that it causes.
                 self.leader_died_at = self
                     .leader_died_at
                     .filter(|_| matches!(planned.fault, Fault::Kill { .. } | Fault::PowerCut { .. }));
@@ -176,7 +178,7 @@ impl<'h> Monitor<'h> {
         self.reevaluate();
     }
 
-    /// Whom the latest entry about members makes voters that a living node knows.
+    /// Takes the voters from the latest membership that a running node knows.
     fn update_voters(&mut self) {
         let latest = self.memberships.values().copied().max_by_key(|members| (members.term, members.index));
         let voters: &'h [NodeId] = match latest {
@@ -191,7 +193,7 @@ impl<'h> Monitor<'h> {
         }
     }
 
-    /// Whether the voters of the time are those that a node goes by.
+    /// Returns whether a node's membership has the current voters.
     fn knows_voters(&self, node: NodeId) -> bool {
         let known = self.memberships.get(&node);
         known.map_or(self.founders == self.voters, |members| !members.joint && members.voters == self.voters)
@@ -250,13 +252,13 @@ impl<'h> Monitor<'h> {
         self.now - since >= self.lateness / SETTLED_DIVISOR
     }
 
-    /// Whether this node has led for long, and nobody since.
+    /// Returns whether this node is the newest leader, and has led long enough to know its followers.
     fn is_settled_leader(&self, node: NodeId) -> bool {
         let newest = self.leaders.iter().max_by_key(|(_, since)| **since);
         newest.is_some_and(|(leader, since)| *leader == node && self.is_long_ago(*since))
     }
 
-    /// Whether a leader that drains has had the time to learn that there are others to follow it.
+    /// Returns whether a draining leader has had time to learn that a majority could take over.
     fn could_hand_over(&self, leader: NodeId) -> bool {
         let can_take_over = |majority: &Majority| {
             majority.since.is_some_and(|since| self.is_long_ago(since)) && self.is_connected(leader, &majority.nodes)
@@ -264,7 +266,8 @@ impl<'h> Monitor<'h> {
         self.is_settled_leader(leader) && self.draining.contains(&leader) && self.majorities.iter().any(can_take_over)
     }
 
-    /// Whether nothing has been wrong for long with this leader and the other voters, and they can do without it.
+    /// Returns whether this leader and the other voters have long been healthy, and the others form a majority without
+    /// it.
     fn can_fail_over(&self, leader: NodeId) -> bool {
         let is_stable = |majority: &Majority| majority.since.is_some_and(|since| self.is_long_ago(since));
         let all = self.voters.len() > 2 && self.voters.contains(&leader) && self.majorities.iter().all(is_stable);
@@ -272,12 +275,13 @@ impl<'h> Monitor<'h> {
         self.lateness < COARSE_LATENESS && all && nothing_else && self.is_settled_leader(leader)
     }
 
-    /// Whether a node and each of the others hear each other.
+    /// Returns whether `node` is connected in both directions to each of `others`.
     fn is_connected(&self, node: NodeId, others: &BTreeSet<NodeId>) -> bool {
         let is_cut = |from: NodeId, to: NodeId| self.cut_links.contains_key(&(from, to));
         !others.iter().any(|other| is_cut(node, *other) || is_cut(*other, node))
     }
 
+    /// Returns whether `nodes` are all up, connected and aware of the current voters, with no excusing fault.
     fn is_available(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_running =
             |node: &NodeId| self.up.contains(node) && !self.paused.contains(node) && self.knows_voters(*node);
@@ -285,7 +289,7 @@ impl<'h> Monitor<'h> {
         self.excusing_faults.is_empty() && nodes.iter().all(is_running) && !self.cut_links.keys().any(is_internal)
     }
 
-    /// Who of what has changed can serve now, and is served.
+    /// Recomputes which majorities are available and have a leader, and checks each leaderless period that ends.
     fn reevaluate(&mut self) {
         let available: Vec<bool> = self.majorities.iter().map(|majority| self.is_available(&majority.nodes)).collect();
         if self.majorities.iter().zip(&available).any(|(majority, available)| majority.since.is_some() && !available) {
@@ -311,7 +315,8 @@ impl<'h> Monitor<'h> {
         }
     }
 
-    /// The log must have moved since clients began to write to a majority that had the time to find a leader.
+    /// Checks that the log has not stalled while clients wrote to a majority that had time to elect a leader. `until`
+    /// names the event that ends the wait.
     fn check_log_advanced(&mut self, until: &str) {
         let (now, bound) = (self.now, self.election_bound());
         if self.writes.first().is_none_or(|(first, _)| now - first <= bound) {
@@ -333,7 +338,7 @@ impl<'h> Monitor<'h> {
         }
     }
 
-    /// Nothing is known any further.
+    /// Checks and closes all open periods, because they cannot be followed any further.
     fn close_periods(&mut self, until: &str) {
         self.check_log_advanced(until);
         let (now, bound) = (self.now, self.election_bound());
@@ -345,7 +350,7 @@ impl<'h> Monitor<'h> {
     }
 }
 
-/// From `from` until now nobody led this majority.
+/// Checks the length of a period, from `from` to `now`, in which a majority had no leader.
 fn check_leaderless(report: &mut Report, majority: &Majority, from: u64, now: u64, bound: u64) {
     report.check(now - from <= bound, from.saturating_add(bound), || {
         let nodes: Vec<String> = majority.nodes.iter().map(ToString::to_string).collect();
@@ -357,7 +362,7 @@ fn check_leaderless(report: &mut Report, majority: &Majority, from: u64, now: u6
     });
 }
 
-/// Whether all that the fault does is told by events of nodes, links and members.
+/// Returns whether node, link and membership events describe all the fault's effects on the cluster.
 fn is_modelled(fault: &Fault) -> bool {
     matches!(
         fault,
@@ -402,7 +407,7 @@ mod tests {
     use crate::history::Header;
     use crate::plan::{NodeRole, NodeSelector};
 
-    /// Three nodes, of which one leads from the beginning. The bound is 2 s / 15 * 6 = 800 ms.
+    /// Starts three nodes, with node 1 as leader. The election bound is 2 s / 15 * 6 = 800 ms.
     fn three() -> Script {
         leads(Script::new().started(1).started(2).started(3).at(100), 1, 1)
     }
@@ -426,10 +431,10 @@ mod tests {
     fn connected_majority_elects_a_leader() {
         accepts(NAME, leads(cut_links(three().at(1_000), &ISOLATED).at(1_700), 2, 2).at(9_000).converged());
         refuses(NAME, leads(cut_links(three().at(1_000), &ISOLATED).at(1_900), 2, 2));
-        // Nobody ever leads.
+        // No node ever leads.
         refuses(NAME, Script::new().started(1).started(2).at(1_000).killed(2));
         accepts(NAME, Script::new().started(1).started(2).at(700).killed(2));
-        // At the end of the history as well.
+        // A leaderless period at the end of the history counts too.
         refuses(NAME, follows(three().at(1_000), 1, 1).at(2_000).converged());
     }
 
@@ -439,7 +444,7 @@ mod tests {
             refuses(NAME, cut_links(cut_links(three().at(1_000), &half).at(2_000), &[]));
             accepts(NAME, leads(cut_links(three().at(1_000), &half).at(1_500), 3, 2).at(4_000).converged());
         }
-        // Of these each hears one other both ways.
+        // Each node still has a two-way link to one other.
         accepts(NAME, cut_links(cut_links(three().at(1_000), &[(1, 3)]).at(5_000), &[]));
     }
 
@@ -449,7 +454,7 @@ mod tests {
         let elected = |after: u64| leads(cut_links(three().at(1_000).killed(1), &deaf).at(1_000 + after), 2, 2);
         refuses(NAME, elected(2_000));
         accepts(NAME, elected(1_999));
-        // One other is enough to be elected by.
+        // One node that reaches the candidate is enough.
         accepts(NAME, leads(cut_links(three(), &deaf[..1]).at(2_900).killed(1).at(3_000), 2, 2));
     }
 
@@ -468,7 +473,7 @@ mod tests {
         accepts(NAME, leads(drains(1), 1, 2).at(9_000).converged());
         refuses(NAME, leads(cut_links(drains(1), &ISOLATED), 1, 2).at(9_000).converged());
         refuses(NAME, leads(drains(1), 1, 2).killed(1).at(9_000).converged());
-        // Without it there is one node.
+        // Only one node is left besides the draining one.
         accepts(NAME, follows(drains(2).killed(3), 1, 1).at(9_000).converged());
     }
 
@@ -489,10 +494,10 @@ mod tests {
             let begun = three().at(1_000).begin(7, Fault::RemoveNode { node: NodeSelector::Node(NodeId(3)) });
             nodes.iter().fold(begun, |script, node| script.members(*node, 5, &[1, 2]))
         };
-        // Two are left, and each needs the other.
+        // Two voters are left, so a majority needs both.
         accepts(NAME, nobody_leads(known_by(&[1, 2, 3]).killed(2)));
         refuses(NAME, nobody_leads(known_by(&[1, 2, 3]).killed(3)));
-        // They do not both know it yet. What only the leader knew is forgotten with it.
+        // Only the leader knows the new membership, which is lost if it dies.
         accepts(NAME, nobody_leads(known_by(&[1])));
         refuses(NAME, nobody_leads(known_by(&[1]).killed(1)));
         let (node, voters, learners) = (NodeId(1), vec![NodeId(1), NodeId(2)], Vec::new());
@@ -510,7 +515,7 @@ mod tests {
         };
         accepts(NAME, ends(400, STOP_REQUESTED, 40));
         refuses(NAME, ends(400, STOP_REQUESTED, 41));
-        // It did not know yet to whom to hand over, or had no time to.
+        // The leader did not yet know a successor, or had no time to hand over.
         accepts(NAME, ends(399, STOP_REQUESTED, 41));
         accepts(NAME, ends(400, "its disk failed", 41));
     }
@@ -522,7 +527,7 @@ mod tests {
         let kill = || Fault::Kill { node: NodeSelector::Role(NodeRole::Leader) };
         accepts(NAME, leads(dies(3_000).begin(7, kill()).at(6_000), 2, 2));
         refuses(NAME, leads(dies(3_000).begin(7, kill()).at(6_001), 2, 2));
-        // Something else is wrong, or was a moment ago.
+        // Another fault is active, or the leader was too new.
         accepts(NAME, leads(dies(2_999).at(6_000), 2, 2));
         accepts(NAME, leads(dies(3_000).begin(7, Fault::TransferLeader).at(6_001), 2, 2));
         accepts(NAME, leads(cut_links(dies(3_000), &[(2, 1)]).at(6_001), 2, 2));

@@ -1,10 +1,10 @@
-//! Whether the checkers had something to look at. A checker that looks at nothing holds for ever, and an instrument that
-//! is blind looks like a product without faults.
+//! Checks that the other checkers had something to check. A checker without input always passes, so broken
+//! instrumentation would look like a correct product.
 //!
-//! Every simulation is watched by the same instruments, and each of them must have told something. The rest is demanded
-//! of histories with a closing round, which leaves every checker something whatever the faults did before; the
-//! figures are a good part of what the round gives, and nothing of what comes before it. Checkers that are not named
-//! here look at what only some faults bring about: those a sweep as a whole must have kept busy.
+//! Every simulation must record each basic kind of event. A history with a final phase must also give each listed
+//! checker a minimum number of checks. The minimums are a good part of what that phase alone produces, so they hold
+//! whatever the faults did before. Unlisted checkers depend on particular faults or workloads, and only a sweep as a
+//! whole must exercise them.
 
 use campanile_seam::sim::Bound;
 
@@ -14,10 +14,10 @@ use crate::verdict::{Finding, Violation};
 
 pub const NAME: &str = "minimum_work";
 
-/// What is measured, and whether an event tells it.
+/// The name of a kind of event, and a predicate that recognizes it.
 type Instrument = (&'static str, fn(&Event) -> bool);
 
-/// What every simulation tells, whatever is done to the cluster.
+/// The kinds of events that every simulation records, whatever its faults.
 const INSTRUMENTS: [Instrument; 7] = [
     ("entries of the log", |event| matches!(event, Event::Entry { .. })),
     ("what nodes applied", |event| matches!(event, Event::Apply { .. })),
@@ -28,7 +28,7 @@ const INSTRUMENTS: [Instrument; 7] = [
     ("the end of the faults", |event| matches!(event, Event::Healed { .. })),
 ];
 
-/// What each has to have looked at, at least.
+/// The minimum number of checks for each checker.
 const MIN_CHECKS: &[(&str, u64)] = &[
     ("unique_fire", 600),
     ("decided_once", 140),
@@ -81,10 +81,10 @@ const MIN_CHECKS: &[(&str, u64)] = &[
     ("chronos", 120),
 ];
 
-/// Checkers that cannot tell right from wrong in a world in which a bound is small.
+/// Checkers that cannot work when the given bound is made small.
 const UNLESS_SMALL: &[(&str, Bound)] = &[("overlap", Bound::TrackedRuns), ("retention_kept", Bound::LedgerEntries)];
 
-/// Judges the findings of all the others.
+/// Checks the findings of all other checkers.
 pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
     let (end, mut violations) = (facts.history.end(), Vec::<Violation>::new());
     let violation = |what| Violation { invariant: NAME.into(), t: end, what };
@@ -105,7 +105,7 @@ pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
     let is_excused = |name: &str| UNLESS_SMALL.iter().any(|(checker, bound)| *checker == name && is_small(bound));
     for (name, minimum) in MIN_CHECKS.iter().filter(|(name, _)| !is_excused(name)) {
         let checked = match findings.iter().find(|(checker, _)| checker == name) {
-            // It saw enough to find something.
+            // A checker that found a violation had enough input.
             Some((_, Finding::Violated(_))) => continue,
             Some((_, Finding::Held { checked })) => *checked,
             Some((_, Finding::NotApplicable { .. })) | None => 0,
@@ -128,9 +128,9 @@ mod tests {
     use super::*;
     use crate::invariants::{ALL, ORACLES};
 
-    /// Checkers of what a closing round does not bring about.
+    /// Checkers that the final phase alone does not exercise.
     const WITHOUT_MINIMUM: [&str; 31] = [
-        // Only once the cluster has come to its level.
+        // Applies only after the cluster has reached its feature level.
         "postconditions",
         "caught_up_first",
         "parts_joined",
@@ -164,7 +164,7 @@ mod tests {
         "idle_log",
     ];
 
-    /// All instruments tell something.
+    /// Builds a history with one event of each required kind.
     fn instrumented() -> Script {
         let script = Script::new().entry(5).apply(1, 5, 7).digest(1, 5, "d").raft(1, 1, |_| {}).lease(1, 7, 1, 1500);
         script.rows(5, |_| {}).healed()
@@ -184,7 +184,7 @@ mod tests {
                 whole.events[index]
             );
         }
-        // Nobody looks into real processes.
+        // Real processes are not instrumented.
         assert!(matches!(check(&Script::new().real().done()), Finding::NotApplicable { .. }));
     }
 
@@ -215,7 +215,7 @@ mod tests {
         assert!(has_one_violation(&check(&findings_with(|name| (name != "dedup").then_some(1_000_000)))));
         assert!(has_one_violation(&check(&findings_with(|name| Some(if name == "dedup" { 1 } else { 1_000_000 })))));
         assert!(has_one_violation(&check(&busy[1..])), "one is not there");
-        // What has found something has seen enough.
+        // A checker that found a violation had enough input.
         let mut found = busy;
         found[0].1 = Finding::Violated(Vec::new());
         assert!(matches!(check(&found), Finding::Held { .. }));

@@ -1,8 +1,15 @@
-//! What must hold in every history, whatever was done to the cluster: one file per invariant, named as in reports.
+//! The checkers: properties that must hold in every history, whatever the faults. Each has a module with the name that
+//! it has in reports.
 //!
-//! A checker judges; it never calls or copies the product. It reads a history once, through [`Facts`], in time
-//! proportional to it (a logarithm aside). Where the source of a history lacks what a checker needs it says so
-//! ([`Finding::NotApplicable`]) instead of passing.
+//! A checker never calls or copies the product's code. It reads a history through [`Facts`], in O(n log n) time. If a
+//! history lacks the data that a checker needs, the checker returns [`Finding::NotApplicable`] instead of passing.
+//!
+//! Terms used throughout:
+//!
+//! - The *lateness bound* is how late a fire may be; each history declares it.
+//! - A cluster is *calm* when no node or link fault has been active for one lateness bound.
+//! - The *final phase* is a fault-free workload at the end of a simulation.
+//! - The *final state* is what the API returns when a history ends.
 
 mod access_kept;
 mod as_set_up;
@@ -106,13 +113,13 @@ pub use delivery_complete::runs_at_end;
 pub use index::Facts;
 pub use minimum_work::NAME as MINIMUM_WORK;
 
-/// A checker.
+/// A checker that uses the shared index.
 pub type Check = fn(&Facts) -> Finding;
 
-/// A checker with indexes of its own.
+/// A checker that builds its own indexes.
 pub type Oracle = fn(&History) -> Finding;
 
-/// Every invariant by the name it has in reports, which is that of its file.
+/// The checkers that use the shared index, by their names in reports.
 pub const ALL: &[(&str, Check)] = &[
     ("unique_fire", unique_fire::check),
     ("decided_once", decided_once::check),
@@ -191,7 +198,7 @@ pub const ALL: &[(&str, Check)] = &[
     ("events_seen", events_seen::check),
 ];
 
-/// Those that follow each task or client through the whole history, and have indexes of their own.
+/// The checkers that follow each task or client through the whole history, with their own indexes.
 pub const ORACLES: &[(&str, Oracle)] = &[
     (no_lost_fire::NAME, no_lost_fire::check),
     (linearizable::NAME, linearizable::check),
@@ -200,7 +207,7 @@ pub const ORACLES: &[(&str, Oracle)] = &[
     (chronos::NAME, chronos::check),
 ];
 
-/// Judges a history by all of them.
+/// Runs all checkers on a history.
 pub fn check(history: &History) -> Verdict {
     let facts = Facts::new(history);
     let by_facts = ALL.iter().map(|(name, check)| (*name, check(&facts)));
@@ -224,7 +231,7 @@ mod tests {
     use super::testing::*;
     use super::*;
 
-    /// Checkers of what is not in a calm history as short as that.
+    /// Checkers that have nothing to check in a short, calm history.
     const IDLE_WHEN_CALM: [&str; 27] = [
         "postconditions",
         "access_kept",
@@ -255,7 +262,7 @@ mod tests {
         "paused_workers",
     ];
 
-    /// The script's tasks have no schedule to speak of, so the oracles are not asked; see [`super::minutes`].
+    /// Runs all checkers except the oracles, because scripted tasks have no real schedule; see [`super::fixtures`].
     fn by_facts(history: &History) -> Vec<(&'static str, Finding)> {
         let facts = Facts::new(history);
         ALL.iter().map(|(name, check)| (*name, check(&facts))).collect()
@@ -275,7 +282,7 @@ mod tests {
         assert!(check(&Script::new().real().done()).holds());
     }
 
-    /// 200,000 events are judged in a few seconds even without optimisation, so nothing is quadratic.
+    /// Checks 200,000 events in a few seconds even without optimisation, which a quadratic checker could not.
     #[test]
     fn long_history_is_checked_quickly() {
         let history = long(22_000);

@@ -1,5 +1,7 @@
-//! Raft: within one life of a node its term and its places in the log never go back, and it applies entry after entry.
-//! Across lives, power cuts included, it never votes twice in a term.
+//! Checks that a node's Raft state never goes backwards, by comparing its consecutive samples.
+//!
+//! Within one process, the term and the committed, applied, snapshot and purged indexes never decrease, and entries are
+//! applied in order. Across restarts, including power cuts, a node never votes twice in a term.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +56,7 @@ fn check_within_process(node: NodeId, events: &[At<ReplicaEvent>], report: &mut 
     }
 }
 
-/// A vote, once given, stays; only that it follows the one who was elected may take its place.
+/// Checks that a node keeps its vote in a term. The vote may change only to that term's elected leader.
 fn check_votes(node: NodeId, events: &[At<ReplicaEvent>], leaders: &BTreeMap<u64, NodeId>, report: &mut Report) {
     let mut votes: BTreeMap<u64, NodeId> = BTreeMap::new();
     for event in events {
@@ -76,7 +78,8 @@ fn check_votes(node: NodeId, events: &[At<ReplicaEvent>], leaders: &BTreeMap<u64
     }
 }
 
-/// Who led which term, by what nodes say of themselves and of whom they follow. Not more than one a term.
+/// Returns the leader of each term, as reported by leaders and by their followers, and checks that each term has at
+/// most one.
 fn leaders(facts: &Facts, report: &mut Report) -> BTreeMap<u64, NodeId> {
     let mut leaders = BTreeMap::new();
     for timed in &facts.history.events {
@@ -126,11 +129,11 @@ mod tests {
         accepts(NAME, Script::new().raft(1, 3, votes(2)).raft(1, 4, votes(1)));
         refuses(NAME, Script::new().raft(1, 3, votes(2)).killed(1).started(1).raft(1, 3, votes(1)));
         refuses(NAME, Script::new().raft(1, 3, votes(2)).killed(1).started(1).raft(1, 3, |_| {}));
-        // It stood for election itself and then followed the one who won.
+        // The node was a candidate, and then followed the winner.
         let won = |script: Script| script.raft(2, 3, |state| state.leads = true);
         accepts(NAME, won(Script::new().raft(1, 3, votes(1)).raft(1, 3, votes(2))));
         refuses(NAME, won(Script::new().raft(1, 3, votes(2)).raft(1, 3, votes(1))));
-        // The one who won was gone before it was seen to lead.
+        // The winner was gone before it was seen to lead.
         let follows = |node| move |state: &mut RaftState| (state.voted_for, state.elected) = (Some(NodeId(node)), true);
         accepts(NAME, Script::new().raft(1, 3, votes(1)).raft(1, 3, follows(2)));
         refuses(NAME, Script::new().raft(1, 3, follows(1)).raft(1, 3, follows(2)));

@@ -1,4 +1,7 @@
-//! A namespace goes when nothing is in it, or with all that is in it if that is wanted; and nothing of it is left.
+//! Checks that deleting a namespace succeeds only if it is empty or the delete is forced, and leaves nothing behind.
+//!
+//! The workload records the responses to a plain and a forced delete, and what it found afterwards. No task or live run
+//! may remain, and a new namespace of the same name must not receive the old one's events.
 
 use super::index::Facts;
 use super::report::Report;

@@ -1,5 +1,7 @@
-//! Invariant 3. Nothing fires or arrives before it is due, by true time, give or take the error of clocks that the
-//! history declares; and what is due is not before what its schedule says.
+//! Checks that no run fires or is delivered before it is due, and that no run is due before its scheduled time.
+//!
+//! Fires and deliveries are compared with true time, allowing for the clock error that the history declares. A run's
+//! `fired_at` must also equal the timestamp of the log entry that fired it.
 
 use campanile_model::Timestamp;
 

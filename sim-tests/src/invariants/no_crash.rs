@@ -1,7 +1,10 @@
-//! No node breaks, whatever is done to it. It ends when it is told to, or when its disk fails it, and says why; it never
-//! panics, and never dies of a signal that nobody sent. Where a part of it panics because the plan says so, it does not go
-//! on without it: it ends at once, and names the part. No cluster leaves a member behind that it has not upgraded. And while
-//! nothing is wrong it tells its reader what it holds.
+//! Checks that no node crashes, whatever faults are injected, by reading the nodes' lifecycle events.
+//!
+//! - A node may stop on request or after a disk failure, but never panics or dies of a signal that the test did not
+//!   send.
+//! - After an injected panic in a component, the node stops promptly and names that component.
+//! - No node stops because the cluster's feature level was raised beyond what it supports.
+//! - While the cluster is healthy, a node answers when the test reads its state.
 
 use campanile_model::NodeId;
 
@@ -10,14 +13,14 @@ use super::report::Report;
 use crate::history::{Event, NodeEvent};
 use crate::verdict::Finding;
 
-/// What a panic says that was planned, after the name of its part.
+/// The text that follows the component's name in the message of an injected panic.
 const INJECTED_PANIC: &str = " panics on purpose";
-/// The node ends so soon after it.
+/// How soon a node must stop after an injected panic, in microseconds.
 const STOP_TIMEOUT: u64 = 1_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("no_crash");
-    // Parts that panicked as planned, of nodes that have not ended yet.
+    // Injected panics whose node has not stopped yet: node, component and time.
     let mut panicked: Vec<(NodeId, &str, u64)> = Vec::new();
     for timed in &facts.history.events {
         match &timed.event {
@@ -29,12 +32,13 @@ pub fn check(facts: &Facts) -> Finding {
                         None => report.violated(timed.t, format!("node {node} broke: {how}")),
                     },
                     NodeEvent::Stopped { reason } => {
-                        // Nodes are put back only before the level is raised.
+                        // The plan downgrades nodes only before the feature level is raised.
                         report.check(!reason.contains("feature level"), timed.t, || {
                             format!("the cluster went on without node {node}: {reason}")
                         });
                         for (_, component, t) in panicked.extract_if(.., |(panicked_node, ..)| panicked_node == node) {
-                            // Others that miss it say so as well, and that is not what is wanted: it may take them long.
+                            // The reason must name the panic. Another component may report that this one has stopped,
+                            // but that can take much longer.
                             let is_named = reason.contains(&format!("{component} panicked"));
                             report.check(is_named && timed.t <= t + STOP_TIMEOUT, timed.t, || {
                                 format!("{component} of node {node} panicked, and the node ended so: {reason}")
@@ -63,7 +67,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("what became of nodes")
 }
 
-/// The part that panicked because it was to.
+/// Returns the component named in a panic message, if the panic was injected.
 fn injected_panic_component(message: &str) -> Option<&str> {
     let (before, _) = message.split_once(INJECTED_PANIC)?;
     Some(before.rsplit('\n').next().unwrap_or(before))

@@ -1,5 +1,7 @@
-//! Invariant 5. Nothing that a deposed leader or a lost node does is accepted. Along the log terms and times never go
-//! back; and no outcome is recorded of an attempt whose node had been fenced before.
+//! Checks that the cluster accepts nothing from a deposed leader or a fenced node.
+//!
+//! Terms and timestamps must never decrease along the log, and no entry may record the outcome of an attempt whose node
+//! was fenced by an earlier entry.
 
 use campanile_model::{AttemptResult, RunState};
 
@@ -46,8 +48,8 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("log entries")
 }
 
-/// Whether the node that had the attempt reported this. A run also fails when its node is lost for good; the final
-/// state tells the two apart.
+/// Returns whether the change from `before` to `after` is an outcome reported by the attempt's node. A run also fails
+/// when its node is lost for good; the run's final state distinguishes the two.
 fn is_outcome(run: &RunFacts, before: &RunRow, after: &RunRow) -> bool {
     let reported = match after.state {
         RunState::Succeeded | RunState::TimedOut | RunState::Retrying => true,

@@ -1,8 +1,11 @@
-//! No lost fire (RELIABILITY 2): what is due while a task is acknowledged and enabled fires, or stands in the ledger
-//! with a reason that its own policies allow; and when the faults are over, nothing due stays undecided.
+//! Checks that no occurrence is lost.
 //!
-//! A reason is judged by the entry that gave it. The leader decided a little before that entry was stamped, so only what
-//! is false at the stamp and was false before is refused.
+//! Each occurrence of an acknowledged task must fire, or appear in the ledger with a reason that the task's policies
+//! allow. Once all faults have ended, no overdue occurrence may stay undecided. The checker compares each task's
+//! timeline with the schedule oracle, and replays the log to verify the reasons.
+//!
+//! A reason is checked at the timestamp of the entry that recorded it. The leader decided slightly earlier, so a reason
+//! is a violation only if it was false both at that timestamp and before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ use crate::verdict::{Finding, Violation};
 
 pub const NAME: &str = "no_lost_fire";
 
-/// The ledger of a paused task is this old at most, or as old as the first line of that pause.
+/// How long the ledger of a paused task may lag, or the length of the pause so far if that is longer.
 const PAUSED_LEDGER_LAG: Millis = Millis::from_secs(5);
 
 pub fn check(history: &History) -> Finding {
@@ -47,17 +50,18 @@ pub fn check(history: &History) -> Finding {
     finding(checked, violations)
 }
 
-/// What was due by then, as true time has it, must be decided at the end. `None` while faults last.
+/// Returns the true time up to which every due occurrence must be decided by the end of the history. Returns `None` if
+/// a fault is still active, or ended too recently.
 pub(super) fn settled_until(history: &History) -> Option<Timestamp> {
     let healed = healed_at(history)?;
     let converged = history.events.iter().rev().find(|timed| matches!(timed.event, Event::Converged));
     let end = history.wall_ms(converged.map_or(history.end(), |timed| timed.t));
     let until = end - history.header.lateness_bound_ms - history.header.clock_error_ms;
-    // What was due earlier had the whole bound too, but only from the healing on.
+    // Occurrences that were due during a fault get the full lateness bound too, counted from the end of the fault.
     (until >= history.wall_ms(healed)).then(|| Timestamp::from_millis(until))
 }
 
-/// When the last fault had ended; `None` if one has not.
+/// Returns when the last fault ended, or `None` if a fault is still active.
 pub(super) fn healed_at(history: &History) -> Option<u64> {
     let mut active = BTreeSet::new();
     let mut healed = 0;
@@ -80,21 +84,21 @@ pub(super) fn healed_at(history: &History) -> Option<u64> {
     active.is_empty().then_some(healed)
 }
 
-/// What is still to be decided at the end although it was due long before.
+/// Reports a task's occurrences that were due by `until` but are still undecided at the end.
 fn check_undecided(history: &History, timeline: &TaskTimeline, until: Timestamp) -> Option<Violation> {
     let position = timeline.versions.len().checked_sub(1)?;
     let version = &timeline.versions[position];
     if timeline.last.status == TaskStatus::Deleted || version.is_exhausted || version.starts_finished {
         return None;
     }
-    // A paused one-shot is held.
+    // A paused one-time task keeps its occurrence until it is resumed.
     if version.is_paused && version.specs.iter().any(|spec| spec.is_one_shot()) {
         return None;
     }
-    // The final state was read at some moment, and says nothing of what came after.
+    // The final state says nothing about the time after it was read.
     let observed_until = Timestamp::from_millis(history.wall_ms(timeline.last.t) - history.header.lateness_bound_ms);
     let until = if timeline.from_log { until } else { until.min(observed_until) };
-    // What a paused task lets lapse is entered now and then: the longer it is paused, the more seldom.
+    // A paused task's skipped occurrences are recorded in batches, less often the longer the pause lasts.
     let (is_paused, since) = (timeline.last.status == TaskStatus::Paused, paused_since(timeline));
     let recorded_by = |due: Timestamp| {
         let lag = since.map_or(PAUSED_LEDGER_LAG, |since| due.since(since).max(PAUSED_LEDGER_LAG));
@@ -107,7 +111,7 @@ fn check_undecided(history: &History, timeline: &TaskTimeline, until: Timestamp)
             .iter()
             .filter(|expected| expected.at > timeline.last.decided_until && recorded_by(expected.due.1) <= until)
             .map(|expected| expected.at);
-        // Of definitions that may have been written, one must be served.
+        // If the version has several candidate definitions, it is enough that one has nothing undecided.
         let first = undecided.next()?;
         late = Some((first, undecided.count() + 1));
     }
@@ -119,8 +123,8 @@ fn check_undecided(history: &History, timeline: &TaskTimeline, until: Timestamp)
     Some(violation(NAME, history.end(), message))
 }
 
-/// The first occurrence that is known to have lapsed because the task is paused now. Two pauses with nothing between
-/// them look like one.
+/// Returns the first occurrence known to be skipped because of the current pause. Two pauses with no other decision
+/// between them count as one.
 fn paused_since(timeline: &TaskTimeline) -> Option<Timestamp> {
     let version = timeline.versions.last()?.number;
     let is_paused = |what: DecisionKind| what == DecisionKind::Skipped(Reason::Paused);
@@ -128,7 +132,7 @@ fn paused_since(timeline: &TaskTimeline) -> Option<Timestamp> {
     skipped.last().map(|decision| decision.first)
 }
 
-/// A definition that was acknowledged is in the log.
+/// Checks that every acknowledged task version is in the log. Returns the number of writes checked.
 fn check_acknowledged_writes(history: &History, timelines: &[TaskTimeline], violations: &mut Vec<Violation>) -> u64 {
     let written: BTreeSet<(TaskId, u32)> = timelines
         .iter()
@@ -151,7 +155,8 @@ fn check_acknowledged_writes(history: &History, timelines: &[TaskTimeline], viol
     checked
 }
 
-/// Without a log, all that can be said of a reason is whether the definition knows it at all.
+/// Checks reasons in a history without a log, where the only test is whether the definition's policies can produce
+/// them.
 fn check_final_reasons(timeline: &TaskTimeline, violations: &mut Vec<Violation>) {
     let Some(spec) = timeline.versions.first().and_then(|version| version.specs.first()) else { return };
     for decision in &timeline.decisions {
@@ -167,7 +172,7 @@ fn check_final_reasons(timeline: &TaskTimeline, violations: &mut Vec<Violation>)
     }
 }
 
-/// Why a definition never gives this reason.
+/// Returns an explanation if the definition's policies can never produce `reason`.
 fn policy_mismatch(spec: &TaskSpec, reason: Reason) -> Option<String> {
     let possible = match reason {
         Reason::Overlap => spec.overlap == Overlap::Skip,
@@ -176,13 +181,13 @@ fn policy_mismatch(spec: &TaskSpec, reason: Reason) -> Option<String> {
         Reason::Coalesced => spec.catch_up.policy == CatchUpPolicy::FireOnce,
         Reason::BeyondWindow | Reason::Paused => true,
         Reason::Deduplicated => spec.dedup.is_some(),
-        // It has fired, and is no lapse.
+        // These reasons belong to occurrences that fired, never to skipped ones.
         Reason::NotStarted | Reason::Replaced => false,
     };
     (!possible).then(|| format!("its policies are overlap {:?} and catch-up {:?}", spec.overlap, spec.catch_up.policy))
 }
 
-/// A walk along the log that knows what was live and paused at each entry.
+/// Replays the log to verify skip reasons, tracking the live runs and paused tasks at each entry.
 struct ReasonChecker<'h> {
     history: &'h History,
     timelines: BTreeMap<TaskId, &'h TaskTimeline<'h>>,
@@ -191,17 +196,19 @@ struct ReasonChecker<'h> {
     entry: EntryChanges,
 }
 
-/// What one entry does. The order of its rows of different kinds is not known, so what it ends counts to its end.
+/// The changes made by one log entry. The order between its rows of different kinds is unknown, so a run that it ends
+/// counts as live, and a task that it resumes as paused, until the end of the entry.
 #[derive(Default)]
 struct EntryChanges {
     index: u64,
     time: Option<Timestamp>,
     ended: Vec<(TaskId, RunId)>,
-    /// Whether tasks are paused now, in the order of its rows.
+    /// Whether each written task is paused, in row order.
     pause_states: Vec<(TaskId, bool)>,
     skips: Vec<SkippedRange>,
 }
 
+/// A range of occurrences that an entry recorded as not fired.
 struct SkippedRange {
     task: TaskId,
     version: u32,
@@ -283,7 +290,7 @@ impl<'h> ReasonChecker<'h> {
         }
     }
 
-    /// Why the reason does not hold, if it does not.
+    /// Returns an explanation if the reason of a skip was false at `time`.
     fn refute_reason(&self, skip: &SkippedRange, time: Option<Timestamp>) -> Option<String> {
         let timeline = self.timelines.get(&skip.task)?;
         let position = timeline.versions.iter().position(|version| version.number == skip.version)?;
@@ -301,7 +308,7 @@ impl<'h> ReasonChecker<'h> {
                     Reason::Overlap => (live == 0).then(|| "no run of it was live".into()),
                     Reason::BufferFull => (live < buffered).then(|| format!("only {live} runs were live")),
                     Reason::Paused => (!self.paused.contains(&skip.task)).then(|| "it was not paused".into()),
-                    // What shares keys is the workshop's, and judged there.
+                    // Only the worker workload uses deduplication keys, and `shared_keys` checks them.
                     Reason::Deduplicated | Reason::NotStarted | Reason::Replaced => None,
                     Reason::BeyondWindow => refute_overdue(overdue, spec.catch_up.window, "window"),
                     Reason::PolicySkip => refute_overdue(overdue, spec.catch_up.grace, "grace"),
@@ -309,13 +316,14 @@ impl<'h> ReasonChecker<'h> {
                         .or_else(|| self.refute_coalescing(skip, timeline, position, spec, time?)),
                 }
             });
-            // Of definitions that may have been written, one must allow it.
+            // If the version has several candidate definitions, it is enough that one allows the reason.
             why.as_ref()?;
         }
         why
     }
 
-    /// Under `fire_once` the latest occurrence that is overdue beyond grace fires.
+    /// Returns an explanation if the skip includes the latest occurrence that is overdue beyond the grace period. Under
+    /// `fire_once` that occurrence must fire.
     fn refute_coalescing(
         &self,
         skip: &SkippedRange,
@@ -332,6 +340,7 @@ impl<'h> ReasonChecker<'h> {
     }
 }
 
+/// Returns an explanation if the occurrence was not overdue by more than `limit`.
 fn refute_overdue(overdue: Option<Millis>, limit: Millis, name: &str) -> Option<String> {
     let overdue = overdue.filter(|overdue| *overdue <= limit)?;
     Some(format!("it was overdue by {overdue} at most, which is within the {name} of {limit}"))
@@ -384,8 +393,8 @@ mod tests {
     fn ledger_lag_grows_with_the_length_of_a_pause() {
         use super::super::testing::{Script, put};
 
-        // It is due every ten seconds, and was looked at last in second 22. What is due in second 30 may wait until 50:
-        // for as long as it has been paused then, since second 10.
+        // The task is due every ten seconds and was last updated at second 22. The occurrence at second 30 may stay
+        // unrecorded until second 50, because by then the task has skipped occurrences for 20 seconds.
         let until_s = |end_s: u64| {
             let script = Script::new().invoke(1, put()).entry(3).task_row(3, 1, TaskStatus::Active, 0, Some(10));
             let script = script.wrote(1, Change::Created, 1).at(5000).entry(4);
@@ -402,7 +411,7 @@ mod tests {
     #[test]
     fn skip_reason_must_match_policy_and_lateness() {
         use CatchUpPolicy::{FireAll, FireOnce, Skip};
-        // Two of them lapse, due a minute apart; `late` counts from the second.
+        // Two occurrences a minute apart are skipped; `late_s` counts from the second one.
         assert!(matches!(check_skip(FireAll, 3601, Reason::BeyondWindow), Finding::Held { .. }));
         assert!(violation_text(&check_skip(FireAll, 3600, Reason::BeyondWindow)).contains("within the window"));
         assert!(matches!(check_skip(Skip, 11, Reason::PolicySkip), Finding::Held { .. }));

@@ -1,7 +1,9 @@
-//! A node sends only under a lease that lasts, and nothing that was taken from it: each request that arrives was begun
-//! while the node had a lease, by a leader's grant or as a leader, of which the last is left unused; and none of an
-//! attempt that the log has fenced. What was begun in time may arrive as much later as the network and a standing process
-//! make it, and no more (see [`super::transit`]).
+//! Checks that a node sends webhooks only under a valid delivery lease, and never for an attempt that the log has
+//! fenced.
+//!
+//! For each request that arrives, the checker computes the earliest time at which the node can have started it,
+//! allowing for network delay and process pauses (see [`super::transit`]). At that time the node must hold a lease,
+//! granted by a leader or held as the leader, and must not be in the lease's final safety margin.
 
 use super::index::Facts;
 use super::leases::{LEASE_MARGIN, Leases};
@@ -28,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
                 });
             }
             let Some(rows) = facts.fences.get(&node) else { continue };
-            // Fences rise, so the first above the token is the one that took the attempt away.
+            // Fences only increase, so the first fence above the token is the one that revoked the attempt.
             let Some(row) = rows.get(rows.partition_point(|row| row.fence <= token)) else {
                 report.count_check();
                 continue;
@@ -78,7 +80,7 @@ mod tests {
         accepts(NAME, paused.at(55_000).node(1, NodeEvent::Resumed).at(55_004).deliver(1, &run));
     }
 
-    /// The lease lasts until 11,500, and is used until 11,400.
+    /// Delivers a run at `ms`. The lease lasts until 11,500 ms and is usable until 11,400 ms.
     fn under_a_lease(ms: u64) -> Script {
         Script::new().at(10_000).lease(1, 1, 2, 1500).at(ms).deliver(1, &fired(5, 10))
     }
@@ -88,7 +90,7 @@ mod tests {
         accepts(NAME, under_a_lease(11_413));
         refuses(NAME, under_a_lease(11_414));
         refuses(NAME, Script::new().lease(2, 1, 2, 1500).deliver(1, &fired(5, 10)));
-        // Of the process before, which is dead.
+        // A lease ends when the process that held it is killed.
         let restarted = |ms| Script::new().lease(1, 1, 2, 1500).at(20).killed(1).at(ms).deliver(1, &fired(5, 10));
         accepts(NAME, restarted(33));
         refuses(NAME, restarted(34));

@@ -1,7 +1,8 @@
-//! After a run's end nothing of it is sent. A node that has applied the entry that ended a run, cancelled it above all,
-//! begins no send of it any more, and gives up what has not left it; so nothing arrives from it later than what was on
-//! its way by then. What an attempt's own outcome ended cannot come again at all: neither can an attempt that the log
-//! has given up for a later one.
+//! Checks that a node sends nothing for an attempt once it has applied the entry that ended the attempt.
+//!
+//! An attempt ends with its outcome, a cancellation or a later attempt. The node must then start no request for it and
+//! abort any that has not left, so a request may arrive later only if it was already in flight. The checker compares
+//! the earliest possible start of each delivery with the time at which its node applied that entry.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::latency_bounds::LatencyBounds;
 use super::report::Report;
 use crate::verdict::Finding;
 
-/// From when a node has applied an entry until its dispatcher has heard of it.
+/// The time allowed for an applied entry to reach the node's dispatcher, in microseconds.
 const DISPATCHER_DELAY: u64 = 1_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -23,7 +24,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
             let (node, token) = (delivered.event.node, delivered.event.token);
-            // The attempt is over with the first row after the one that handed it out.
+            // The attempt ends with the first row after the one that started it.
             let Some(position) = run.rows.iter().position(|row| row.value.token == token) else { continue };
             report.count_check();
             let Some(end) = run.rows[position + 1..].first() else { continue };
@@ -47,7 +48,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("deliveries, and rows of runs")
 }
 
-/// How far in the log a node had come, and when it first had.
+/// The log indexes that a node applied, in increasing order, each with the time at which it was first reached.
 struct ApplyProgress(Vec<(u64, u64)>);
 
 impl ApplyProgress {
@@ -56,7 +57,7 @@ impl ApplyProgress {
         for At { t, value: it } in observations {
             let index = match it {
                 ReplicaEvent::Apply { index, .. } => *index,
-                // A snapshot brings it further at once.
+                // Installing a snapshot advances the index without applying entries.
                 ReplicaEvent::Raft(state) => state.applied,
                 ReplicaEvent::StartOrStop | ReplicaEvent::Digest { .. } => continue,
             };
@@ -67,7 +68,7 @@ impl ApplyProgress {
         Self(reached)
     }
 
-    /// When the node first was at that entry, whatever became of it afterwards.
+    /// Returns when the node first reached `index`, even if a restart later set it back.
     fn reached_at(&self, index: u64) -> Option<u64> {
         self.0.get(self.0.partition_point(|(reached, _)| *reached < index)).map(|(_, t)| *t)
     }

@@ -1,26 +1,27 @@
-//! Requests and what became of them, paired.
+//! Pairs each client request in a history with its response.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Action, Event, History, Outcome};
 
-/// A request of a client.
+/// A client request and its outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'h> {
     pub id: u64,
     pub action: &'h Action,
     pub invoked: u64,
-    /// When its outcome was known; never, for one that is unknown.
+    /// When the response arrived. `None` if the outcome is unknown.
     pub returned: Option<u64>,
-    /// Absent: unknown.
+    /// `None` if the outcome is unknown.
     pub outcome: Option<&'h Outcome>,
 }
 
-/// Codes that do not say that nothing was written, whatever the recorder made of them.
+/// Error codes after which the write may still have happened, even if the history records a refusal.
 const INDETERMINATE_CODES: [&str; 3] = ["outcome_unknown", "internal", "request_timeout"];
 
 impl<'h> Operation<'h> {
-    /// The task's name that it is about. One that was left to the cluster is known by the answer only.
+    /// Returns the name of the task that the request concerns. A name that the cluster generates is known only from the
+    /// response.
     pub fn name(&self) -> Option<&'h str> {
         task_name_of(self.action, self.outcome)
     }
@@ -32,7 +33,7 @@ impl<'h> Operation<'h> {
         }
     }
 
-    /// The code of its refusal, if it was refused.
+    /// Returns the error code if the request was refused.
     pub fn refusal_code(&self) -> Option<&'h str> {
         match self.outcome {
             Some(Outcome::Refused { code, .. }) => Some(code),
@@ -41,7 +42,7 @@ impl<'h> Operation<'h> {
     }
 }
 
-/// The task's name that a request is about.
+/// Returns the name of the task that a request concerns, from the response if the cluster generated it.
 pub fn task_name_of<'h>(action: &'h Action, outcome: Option<&'h Outcome>) -> Option<&'h str> {
     match (action.task_name(), outcome) {
         (Some(""), Some(Outcome::Written { task })) => Some(&task.name),
@@ -50,7 +51,7 @@ pub fn task_name_of<'h>(action: &'h Action, outcome: Option<&'h Outcome>) -> Opt
     }
 }
 
-/// What a request asks for, one by one: a batch asks for as much as it has lines.
+/// Returns the items of a batch, or any other request as a single item.
 pub fn batch_items(action: &Action) -> &[Action] {
     match action {
         Action::Batch { items: lines } => lines,
@@ -58,7 +59,8 @@ pub fn batch_items(action: &Action) -> &[Action] {
     }
 }
 
-/// The part of an answer that is about one line. A batch that is refused or unknown as a whole is so in each.
+/// Returns the outcome of one batch item. If the whole batch was refused or its outcome is unknown, that applies to
+/// every item.
 pub fn item_outcome(outcome: &Outcome, item: usize) -> Option<&Outcome> {
     match outcome {
         Outcome::Batch { items: lines } => lines.get(item),
@@ -66,7 +68,7 @@ pub fn item_outcome(outcome: &Outcome, item: usize) -> Option<&Outcome> {
     }
 }
 
-/// All requests in the order in which they were sent, each line of a batch as one.
+/// Returns all requests in the order in which they were sent, with one operation for each batch item.
 pub fn operations(history: &History) -> Vec<Operation<'_>> {
     let mut operations: Vec<Operation> = Vec::new();
     let mut positions = BTreeMap::new();
@@ -94,8 +96,8 @@ pub fn operations(history: &History) -> Vec<Operation<'_>> {
     operations
 }
 
-/// Whether an answer is the one before, given again. Advice (`warnings`) is no part of it: it goes by the clock and the
-/// build of the node that is asked.
+/// Returns whether one response is a replay of the other. `warnings` are ignored, because they depend on the clock and
+/// the build of the node that responds.
 pub fn same_response(a: &Outcome, b: &Outcome) -> bool {
     match (a, b) {
         (Outcome::Written { task: a }, Outcome::Written { task: b }) => {

@@ -1,10 +1,11 @@
-//! What operators ask for is made, or there is a reason why not.
+//! Checks that membership changes and leadership transfers take effect, or fail for a reason.
 //!
-//! What was answered to be done is so: a node that was taken in is seen among the voters, one that was taken out is seen
-//! gone, and the node that was handed leadership leads. In the end the members are those that the answers make them. A refusal,
-//! an answer that does not say, and one that never comes need a cause: something was wrong in that time or shortly before,
-//! another change was made beside, or what was asked for cannot be. A change that an operator gave up after all his tries,
-//! with nothing wrong, is one that cannot be made.
+//! - A change reported as done must be observed: an added node is a voter, a removed node is gone, and the target of a
+//!   transfer leads.
+//! - The final membership must match the responses.
+//! - A refusal, an unknown outcome or a missing response needs a cause: a fault at that time or shortly before, a
+//!   concurrent change, or a request that is impossible.
+//! - An operator must not exhaust its retries without such a cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ use crate::history::{ChangeOutcome, ClusterChange, Event, Members, NodeEvent};
 use crate::verdict::Finding;
 
 const NAME: &str = "operators";
-/// A change shows within this share of the bound on lateness: nodes are looked at now and then.
+/// A change must be observed within the lateness bound divided by this number. The delay is needed because nodes are
+/// polled.
 const VISIBILITY_DIVISOR: u64 = 15;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -32,6 +34,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("changes that operators asked for")
 }
 
+/// One request by an operator. Retries of the same change share `change`.
 struct Call<'h> {
     change: u64,
     node: NodeId,
@@ -50,15 +53,15 @@ impl Call<'_> {
     }
 }
 
-/// What concerns members and leadership.
+/// The events of a history that concern membership and leadership.
 struct MembershipTimeline<'h> {
     facts: &'h Facts<'h>,
     calls: Vec<Call<'h>>,
     given_up: Vec<(u64, u64)>,
     members: Vec<(u64, &'h Members)>,
-    /// Who led, as it said itself.
+    /// The times at which a node reported that it was the leader.
     leaders: Vec<(u64, NodeId)>,
-    /// When a node's process began (true) and ended.
+    /// When each node's process started (`true`) and stopped (`false`).
     up_changes: BTreeMap<NodeId, Vec<(u64, bool)>>,
     converged: Option<u64>,
 }
@@ -106,7 +109,7 @@ impl<'h> MembershipTimeline<'h> {
         timeline
     }
 
-    /// By when what was done at `t` has shown.
+    /// Returns the time by which a change made at `t` must be observed.
     fn visible_by(&self, t: u64) -> u64 {
         t.saturating_add(self.facts.lateness_bound() / VISIBILITY_DIVISOR)
     }
@@ -114,7 +117,7 @@ impl<'h> MembershipTimeline<'h> {
     fn check_call(&self, call: &Call, report: &mut Report) {
         match call.response {
             Some((t, ChangeOutcome::Done)) => {
-                // Nobody looked any more.
+                // Skip the check if the history ends before the change has to be visible.
                 if self.visible_by(t) <= self.facts.history.end() {
                     report.check(self.is_observed(call, t), t, || {
                         format!("node {} said that it did {}, and nothing shows it", call.node, call.request)
@@ -135,12 +138,13 @@ impl<'h> MembershipTimeline<'h> {
         }
     }
 
-    /// Whether what was done is seen between the question and a little after the answer, or cannot have been.
+    /// Returns whether the change was observed between the request and shortly after the response, or could not have
+    /// been observed.
     fn is_observed(&self, call: &Call, responded_at: u64) -> bool {
         let window = call.sent_at..=self.visible_by(responded_at);
         let observations = || self.members.iter().filter(|(t, _)| window.contains(t)).map(|(_, members)| *members);
         match call.request {
-            // Real processes do not tell.
+            // Real processes do not report their membership.
             _ if self.members.is_empty() && !matches!(call.request, ClusterChange::TransferLeader { .. }) => true,
             ClusterChange::AddNode { id } => {
                 self.voters_at(call.sent_at).contains(&id) || observations().any(|members| members.voters.contains(&id))
@@ -157,7 +161,7 @@ impl<'h> MembershipTimeline<'h> {
         }
     }
 
-    /// Why a call may have come to nothing by `end`.
+    /// Returns a reason why the call may have failed by `end`, if there is one.
     fn failure_cause(&self, call: &Call, end: u64) -> Option<&'static str> {
         let members = self.voters_at(call.sent_at);
         let is_voter = |id: NodeId| members.contains(&id) && self.voters_at(end).contains(&id);
@@ -181,7 +185,7 @@ impl<'h> MembershipTimeline<'h> {
         impossible.then_some("it could not be done")
     }
 
-    /// Whether a call of another change was made so near that it may have come between.
+    /// Returns whether `other` belongs to a different change and was close enough in time to interfere with `call`.
     fn is_concurrent(&self, other: &Call, call: &Call, end: u64) -> bool {
         let other_end = other.response.map_or(u64::MAX, |(t, _)| t);
         other.change != call.change
@@ -193,7 +197,7 @@ impl<'h> MembershipTimeline<'h> {
         let tries: Vec<&Call> = self.calls.iter().filter(|call| call.change == change).collect();
         let (Some(first), Some(last)) = (tries.first(), tries.last()) else { return };
         let end = last.response.map_or(t, |(responded_at, _)| responded_at);
-        // From the first to the last there was nothing that any one of them could be excused by.
+        // Look for a cause anywhere between the first try and the last.
         let excused =
             self.failure_cause(&Call { sent_at: first.sent_at, response: last.response, ..**last }, end).is_some();
         report.check(excused || tries.iter().any(|call| call.is_done()), t, || {
@@ -201,10 +205,11 @@ impl<'h> MembershipTimeline<'h> {
         });
     }
 
-    /// Once the cluster has converged, members are those that the answers make them.
+    /// Checks that the membership after convergence matches the responses.
     fn check_final_membership(&self, report: &mut Report) {
         let (Some(converged), false) = (self.converged, self.members.is_empty()) else { return };
-        // A node takes members from entries that are not committed, and takes them back if a new leader has no such entry.
+        // A node adopts a membership before its entry commits, and reverts if a new leader lacks that entry. So only
+        // each node's last report counts.
         let last_reports: BTreeMap<NodeId, _> = self.members.iter().map(|seen| (seen.1.node, seen)).collect();
         let Some(last) = latest(last_reports.into_values()) else { return };
         report.check(!last.joint, converged, || {
@@ -235,11 +240,11 @@ impl<'h> MembershipTimeline<'h> {
         }
     }
 
-    /// Whether a node is a member by what was answered; `None` where that does not say.
+    /// Returns whether a node should be a member according to the responses, or `None` if they leave it open.
     fn should_be_member(&self, id: NodeId, calls: &[&Call]) -> Option<bool> {
         let founder = self.facts.history.header.nodes.contains(&id);
         let removal = |call: &&&Call| matches!(call.request, ClusterChange::RemoveNode { .. });
-        // An id is not used again: a removal is the last word.
+        // Node ids are never reused, so a removal is final.
         match calls.iter().find(removal) {
             Some(_) if calls.iter().filter(removal).any(|call| call.is_done()) => Some(false),
             Some(_) => None,
@@ -248,7 +253,7 @@ impl<'h> MembershipTimeline<'h> {
         }
     }
 
-    /// The voters at that time, as far as any node knew; at the start, the founders.
+    /// Returns the voters of the latest membership that any node had reported by `t`, or else the initial nodes.
     fn voters_at(&self, t: u64) -> BTreeSet<NodeId> {
         let known = latest(self.members.iter().filter(|(seen, _)| *seen <= t));
         match known {
@@ -261,7 +266,7 @@ impl<'h> MembershipTimeline<'h> {
         self.leaders.iter().rev().find(|(led, _)| *led <= t).map(|(_, node)| *node)
     }
 
-    /// Whether a node was there all that time.
+    /// Returns whether a node was running for the whole interval.
     fn was_up(&self, node: NodeId, from: u64, to: u64) -> bool {
         let changes = self.up_changes.get(&node).map_or(&[][..], Vec::as_slice);
         let before = changes.iter().rev().find(|(t, _)| *t <= from);
@@ -269,7 +274,8 @@ impl<'h> MembershipTimeline<'h> {
     }
 }
 
-/// Of what nodes knew of their members, what the latest entry says. A newcomer knows of none.
+/// Returns the reported membership with the highest term and index. Ignores the empty report of a node that has not
+/// joined yet.
 fn latest<'a, 'h: 'a>(seen: impl Iterator<Item = &'a (u64, &'h Members)>) -> Option<&'h Members> {
     let known = seen.map(|(_, members)| *members).filter(|members| !members.voters.is_empty());
     known.max_by_key(|members| (members.term, members.index))
@@ -285,7 +291,8 @@ mod tests {
     const REMOVE: ClusterChange = ClusterChange::RemoveNode { id: NodeId(3) };
     const HAND_OVER: ClusterChange = ClusterChange::TransferLeader { to: NodeId(2) };
 
-    /// Three nodes, and a fourth that has been started; node 1 leads. The bound is 2 s, and what is done shows in 133 ms.
+    /// Starts a cluster of three nodes led by node 1, and a fourth node. The lateness bound is 2 s, so a change must be
+    /// visible within 133 ms.
     fn calm() -> Script {
         let script = Script::new().started(1).started(2).started(3).started(4);
         script.raft(1, 1, |state| state.leads = true).members(1, 1, &[1, 2, 3]).at(9_000)
@@ -303,7 +310,7 @@ mod tests {
         script.operator_request(1, 1, 1, wanted).at(9_500).operator_response(1, answer)
     }
 
-    /// One to whom nothing more happens for long, and which converges.
+    /// Lets a long time pass without events, then ends the history with convergence.
     fn converged(script: Script) -> Script {
         script.at(60_000).converged()
     }
@@ -320,9 +327,9 @@ mod tests {
         };
         accepts(NAME, converged(leads(2)));
         refuses(NAME, converged(leads(3)));
-        // It may have led for a moment.
+        // The target may have led briefly before it was killed.
         accepts(NAME, converged(requested(calm(), HAND_OVER, ChangeOutcome::Done).at(9_600).killed(2)));
-        // Nobody looked any more.
+        // The history ends before the change has to be visible.
         permits(NAME, requested(calm(), HAND_OVER, ChangeOutcome::Done));
     }
 
@@ -335,14 +342,14 @@ mod tests {
                 requested(calm().begin(7, Fault::Isolate { node: NodeSelector::Role(NodeRole::Any) }), ADD, answer),
             );
         }
-        // One that is over excuses for a bound more, and what operators ask for does not.
+        // A fault excuses failures for one lateness bound after it ends. The operator's own change is not a fault.
         let isolated =
             |at| calm().begin(7, Fault::Isolate { node: NodeSelector::Role(NodeRole::Any) }).at(9_100).end(7).at(at);
         let ask = |script: Script, at| script.operator_request(1, 1, 1, ADD).at(at).operator_response(1, refused());
         accepts(NAME, ask(isolated(11_000), 11_100));
         refuses(NAME, ask(isolated(11_200), 11_300));
         refuses(NAME, requested(calm().begin(7, Fault::AddNode), ADD, refused()));
-        // Another change beside.
+        // A concurrent change is a cause, but a retry of the same change is not.
         accepts(NAME, ask(calm().operator_request(2, 2, 2, REMOVE), 9_100));
         refuses(NAME, ask(calm().operator_request(2, 1, 2, ADD), 9_100));
     }
@@ -356,7 +363,7 @@ mod tests {
         refuses(NAME, requested(calm(), last, refused()));
         accepts(NAME, requested(calm().members(1, 2, &[1, 3]), HAND_OVER, refused()));
         refuses(NAME, requested(calm(), HAND_OVER, refused()));
-        // Of a node that is not there, or no member, nothing can be asked.
+        // A node that is down or not a member may refuse anything.
         accepts(NAME, requested(calm().members(1, 2, &[2, 3]), REMOVE, refused()));
         accepts(NAME, calm().operator_request(1, 1, 9, ADD).at(9_500).operator_response(1, refused()));
     }
@@ -391,7 +398,7 @@ mod tests {
         accepts(NAME, added(&[1, 2, 3, 4]));
         refuses(NAME, added(&[1, 2, 3]));
         refuses(NAME, added(&[1, 2, 4]));
-        // What is not known may be either way; what was refused was not done.
+        // An unknown outcome allows either membership; a refused change must not take effect.
         let ended = |answer, at_end: &[u64]| converged(requested(calm().killed(3), ADD, answer).members(2, 5, at_end));
         for at_end in [&[1, 2, 3][..], &[1, 2, 3, 4]] {
             accepts(NAME, ended(unknown(), at_end));
@@ -402,10 +409,10 @@ mod tests {
         let half = Members { voters: vec![NodeId(1), NodeId(2), NodeId(3)], ..joint };
         let half_made = || requested(calm().killed(3), ADD, unknown()).event(Event::Members(half.clone()));
         refuses(NAME, converged(half_made()));
-        // The entry was never committed, and its node has taken it back. What another node says takes nothing back.
+        // The entry never committed, and its node reverted it. A report from another node does not revert it.
         accepts(NAME, converged(half_made().members(1, 1, &[1, 2, 3])));
         refuses(NAME, converged(half_made().members(2, 1, &[1, 2, 3])));
-        // One that waits to be added knows of no members.
+        // A node that is waiting to be added reports no members.
         accepts(NAME, ended(refused(), &[1, 2, 3]).members(4, 9, &[]));
     }
 

@@ -1,9 +1,11 @@
-//! What an occurrence does while earlier runs of its task are live is what the overlap policy of the task's version
-//! says, and nothing else: who starts, who waits in which order, who is dropped, who is cancelled and by whom. A small
-//! model of each task ([`task::Model`]) replays the log row by row; what the receiver saw is held to it afterwards.
+//! Checks that each task follows its overlap policy: which runs start, which wait and in what order, which occurrences
+//! are dropped, and which runs are cancelled.
 //!
-//! The policy is the definition's, as clients wrote it. A version that nobody is known to have written is replayed but
-//! not judged.
+//! The checker replays the log row by row against a small model of each task ([`task::Model`]), then checks the
+//! requests that the webhook receiver saw.
+//!
+//! The policy comes from the definition that a client wrote. A version whose definition is unknown is replayed, but its
+//! policy is not checked.
 
 mod receiver;
 mod task;
@@ -25,8 +27,8 @@ use crate::verdict::Finding;
 use task::{Decision, Model};
 
 pub fn check(facts: &Facts) -> Finding {
-    // A task that lists fewer live runs than it has cannot look at the others: where that is drawn small, what is promised
-    // of all of them does not hold.
+    // A task applies its policy only to the live runs that it tracks. If the simulation lowers that limit, the policy
+    // does not hold for all runs.
     let default = limits::TRACKED_RUNS as u64;
     if facts.history.header.bound(Bound::TrackedRuns, default) < default {
         return Finding::NotApplicable { needs: "the usual number of live runs that a task lists" };
@@ -41,12 +43,12 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("rows of runs")
 }
 
-/// Runs that may wait for their turn under `buffer_all`.
+/// Returns how many runs may wait under `buffer_all`.
 fn buffer_limit(header: &Header) -> usize {
     header.bound(Bound::BufferedRuns, limits::BUFFERED_RUNS as u64) as usize
 }
 
-/// The log as it is replayed.
+/// The state of the log replay.
 struct Replay<'h> {
     specs: Specs<'h>,
     requests: CancelRequests<'h>,
@@ -55,9 +57,9 @@ struct Replay<'h> {
     models: BTreeMap<TaskId, Model>,
     names: BTreeMap<TaskId, String>,
     seen: BTreeSet<RunId>,
-    /// Runs that were fired under a policy that lets none start beside another.
+    /// Runs fired under any policy other than `allow`.
     exclusive: BTreeSet<RunId>,
-    /// The entry whose rows are being read, when it was applied, and the tasks it has touched.
+    /// The index of the current entry. `t` is when it was applied, and `touched` holds the tasks that it has changed.
     index: u64,
     t: u64,
     touched: BTreeSet<TaskId>,
@@ -126,7 +128,7 @@ impl<'h> Replay<'h> {
         }
     }
 
-    /// An occurrence has fired, or was triggered.
+    /// Checks the first row of a run, which was fired by a schedule or triggered manually.
     fn on_new_run(&mut self, row: &RunRow) {
         let model = self.models.entry(row.occurrence.task).or_default();
         let (run, index, t) = (row.run, self.index, self.t);
@@ -143,7 +145,8 @@ impl<'h> Replay<'h> {
                 )
             });
             let must_cancel = task::runs_to_cancel(policy, &model.before);
-            // A delete that cancels many runs does so before it, and the task may fire in the same entry.
+            // A delete cancels a large number of runs before it deletes the task, and the task may fire in the same
+            // entry.
             let name = self.names.get(&row.occurrence.task).map_or("", String::as_str);
             if self.requests.is_cancelling_delete_active(row.occurrence.task, name, t) {
                 model.cancelled.retain(|run| must_cancel.contains(run));
@@ -173,7 +176,7 @@ impl<'h> Replay<'h> {
         });
     }
 
-    /// A task's row ends what was done to the task in one step.
+    /// Checks a task row, which ends one step of changes to the task.
     fn on_task_row(&mut self, row: &TaskRow) {
         let model = self.models.entry(row.task).or_default();
         let (t, index) = (self.t, self.index);
@@ -212,7 +215,7 @@ impl<'h> Replay<'h> {
         self.names.insert(row.task, row.name.clone());
     }
 
-    /// Those that had to give way did, and nobody else was cancelled but by a client.
+    /// Checks that the step cancelled all the runs that it had to, and any other run only at a client's request.
     fn check_cancellations(
         report: &mut Report,
         requests: &CancelRequests,
@@ -258,18 +261,18 @@ fn display_run(run: Option<RunId>) -> String {
     run.map_or_else(|| "?".into(), |run| run.to_string())
 }
 
-/// The policy, if all the definitions that a version may have agree on it.
+/// Returns the overlap policy if all candidate definitions of a version agree on it.
 fn common_policy(specs: &[&TaskSpec]) -> Option<Overlap> {
     let first = specs.first()?.overlap;
     specs.iter().all(|spec| spec.overlap == first).then_some(first)
 }
 
-/// What clients asked for that cancels runs.
+/// The client requests that can cancel runs.
 struct CancelRequests<'h> {
-    /// By run: when it was first asked.
+    /// When the cancellation of each run was first requested.
     cancels: BTreeMap<RunId, u64>,
     deletes: Vec<Operation<'h>>,
-    /// Deletes that cancel runs, also those that were refused in the end.
+    /// Deletes with `cancel_runs`, including those that were eventually refused.
     cancelling_deletes: Vec<Operation<'h>>,
 }
 
@@ -295,7 +298,8 @@ impl<'h> CancelRequests<'h> {
         Self { cancels, deletes, cancelling_deletes }
     }
 
-    /// Whether somebody is deleting a task with its runs: when there are many, they go before it.
+    /// Returns whether a delete with `cancel_runs` is in progress for the task at `t`. If there are many runs, it
+    /// cancels them before it deletes the task.
     fn is_cancelling_delete_active(&self, task: TaskId, name: &str, t: u64) -> bool {
         let id = task.to_string();
         self.cancelling_deletes.iter().any(|delete| {
@@ -308,8 +312,8 @@ impl<'h> CancelRequests<'h> {
         self.cancels.get(&run).is_some_and(|requested_at| *requested_at <= t)
     }
 
-    /// Whether the delete that the row is of was one that cancels runs. Where it may have been either, what was done
-    /// tells.
+    /// Returns whether the delete that wrote `row` had `cancel_runs` set. If the requests allow either answer, the runs
+    /// that were actually cancelled decide.
     fn delete_cancels_runs(&self, row: &TaskRow, model: &Model, t: u64) -> bool {
         let id = row.task.to_string();
         let is_candidate = |operation: &&Operation| {

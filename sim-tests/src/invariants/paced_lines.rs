@@ -1,6 +1,9 @@
-//! A run that waits for a rate goes as soon as the next time has come, and no sooner, although others have left the line
-//! meanwhile. By the log, and in calm to a moment. Nor do workers get more runs of a queue than its rate allows, however many
-//! they get together.
+//! Checks that rate limits release runs neither too early nor too late, using the log's record of each run's moves.
+//!
+//! - A rate-limited run leaves its wait queue no sooner than the next rate slot, by log time. In a calm period it also
+//!   leaves promptly, even if runs ahead of it were removed.
+//! - Workers get no more runs from a queue than its rate allows, even when they claim in batches. The checker models
+//!   this with a token bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +15,11 @@ use crate::history::{Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{REORDER_QUEUE, REORDER_SPACING};
 
-/// What a time may be late by without those behind it being later, too.
+/// How late a rate slot may be used without delaying the slots after it.
 const SLOT_TOLERANCE: Millis = Millis(50);
-/// So long after its time, in microseconds, a run has gone in calm.
+/// How soon after its slot a run must be released in a calm period, in microseconds.
 const RELEASE_TIMEOUT: u64 = 400_000;
-/// What a queue saves up for workers at most: as many runs as its rate allows in this time, and one at least.
+/// A queue's burst allowance is the number of runs that its rate allows in this time, and at least one.
 const BURST_WINDOW: Millis = Millis(250);
 
 pub fn check(facts: &Facts) -> Finding {
@@ -45,16 +48,17 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("runs that wait for a rate")
 }
 
-/// What the rate of a queue allows.
+/// A token bucket that models a queue's rate limit.
 struct TokenBucket {
     rate: Rate,
-    /// Until it is full again. A run is as much as the milliseconds of the rate's time, so each of them brings its count.
+    /// The tokens missing from a full bucket. A run costs `rate.per` tokens (in milliseconds), and each millisecond
+    /// refills `rate.count`.
     deficit: u64,
     at: Timestamp,
 }
 
 impl TokenBucket {
-    /// Whether there was a run to be taken.
+    /// Takes the tokens for one run, and returns whether the bucket had enough.
     fn take(&mut self, at: Timestamp) -> bool {
         let (count, cost) = (u64::from(self.rate.count), self.rate.per.0);
         let refilled = at.since(self.at).0.saturating_mul(count);
@@ -66,11 +70,11 @@ impl TokenBucket {
 
 #[derive(Default)]
 struct WaitQueue {
-    /// Since when.
+    /// When each waiting run joined the queue.
     waiting: BTreeMap<RunId, u64>,
-    /// Those that have a time of their own: so builds before a feature level have it.
+    /// Runs with a slot reserved in advance, as at older feature levels.
     reserved: BTreeSet<RunId>,
-    /// When the last one went, if the next time can be told from that; and the same by the log.
+    /// The true time and the log time of the last release, if the next slot can be derived from it.
     last_release: Option<(u64, Timestamp)>,
 }
 
@@ -118,7 +122,7 @@ mod tests {
         script.at(ms).work(WorkEvent::StageChanged(StageChange { run, queue, priority: 0, at, to, since: None }))
     }
 
-    /// One has gone at second 10, and two wait.
+    /// Releases one run at second 10, and queues two more.
     fn two_waiting(script: Script) -> Script {
         let script = moved(script, 10_000, 3, RunStage::Queue);
         moved(moved(script, 10_010, 4, RunStage::WaitQueue), 10_020, 5, RunStage::WaitQueue)

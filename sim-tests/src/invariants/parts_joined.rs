@@ -1,5 +1,9 @@
-//! A run that is done in parts ends as they do. Each part is there once, and counts once, however often it is done. What is for some of the nodes, no other one
-//! does. What is for every worker, each has a part of that has claimed lately.
+//! Checks fan-out runs, by comparing each run's final state with its parts (child runs) and with the workers' claims.
+//!
+//! - The run ends with the result that its parts imply.
+//! - Each part exists once and counts once, however often it is executed.
+//! - A part assigned to one worker, or to nodes with a given label, runs nowhere else.
+//! - A broadcast to all workers has a part for every worker that claimed recently.
 
 use campanile_model::{RunState, Token, parse_node_worker};
 use campanile_seam::sim::Bound;
@@ -11,15 +15,15 @@ use crate::history::{Event, FanOutResult, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::zone;
 
-/// In calm nodes have said by then that they do their part, in microseconds.
+/// How long nodes may take to register for their parts in a calm period, in microseconds.
 const REGISTRATION_DELAY: u64 = 5_000_000;
-/// Who has claimed so short a time ago is there: it may be silent for a minute.
+/// A worker that claimed within this many microseconds still counts as present, since it may be silent for a minute.
 const RECENT_CLAIM_WINDOW: u64 = 40_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("parts_joined");
     let worker_runs = WorkerRuns::new(facts);
-    // Parts are tasks that fire once, which do not stay for ever.
+    // Parts are one-time tasks, so a short retention may have removed them.
     let parts_are_retained = !facts.history.header.bounds.contains_key(Bound::FinishedKept.name());
     let workers_are_retained = !facts.history.header.bounds.contains_key(Bound::WorkerForgotten.name());
     let closed = worker_runs.closed.unwrap_or_default();
@@ -70,7 +74,7 @@ pub fn check(facts: &Facts) -> Finding {
                 });
             }
         }
-        // It has none where nobody was there to do it.
+        // A run has no parts if no worker or node was available.
         let has_succeeded = parts.total > 0 && parts.succeeded >= parts.needed;
         let adds_up = parts.succeeded + parts.failed == parts.total;
         report.check(adds_up && has_succeeded == (*state == RunState::Succeeded), closed, || {
@@ -102,7 +106,7 @@ mod tests {
 
     const NAME: &str = "parts_joined";
 
-    /// Of three parts two have to succeed.
+    /// Builds a run with three parts, of which two must succeed.
     fn joined(state: RunState, (succeeded, failed): (u32, u32), ends: &[(u32, RunState)]) -> Script {
         let parts = PartsView { total: 3, needed: 2, succeeded, failed };
         let (run, ends, meant) = (run(3), ends.to_vec(), vec![(run(7), "w".to_owned())]);

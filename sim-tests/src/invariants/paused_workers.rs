@@ -1,4 +1,5 @@
-//! A worker that an operator has paused is given nothing until it is to work again.
+//! Checks that a paused worker gets no runs until it is resumed, by comparing each pause with the log entries that
+//! granted the worker's leases.
 
 use super::index::{Facts, index_of};
 use super::lease_intervals::WorkerRuns;
@@ -11,7 +12,7 @@ pub fn check(facts: &Facts) -> Finding {
     for (worker, pause) in &worker_runs.pauses {
         report.count_check();
         for (run, token, lease) in worker_runs.all().filter(|(.., lease)| lease.first().value.worker == *worker) {
-            // What it was given before it may hear of later.
+            // Use the time of the grant: a response to an earlier claim may arrive during the pause.
             let granted_at = facts.entry(index_of(token)).map(|entry| entry.t);
             if granted_at.is_some_and(|t| pause.from < t && t < pause.to) {
                 report.violated(lease.first().t, format!("worker {worker} was paused, and was given run {run}"));
@@ -28,7 +29,8 @@ mod tests {
 
     const NAME: &str = "paused_workers";
 
-    /// A run is given out in second 2, and told of in second 6. Worker `x` is paused from then until then.
+    /// Grants a run to `worker` at second 2, with the response at second 6. Worker `x` is paused from `from_s` to
+    /// `to_s`.
     fn paused(worker: &str, from_s: u64, to_s: u64) -> Script {
         let script = Script::new().entry(3).at(2000).entry(4).at(6000).claimed(worker, 3, 4, 1, 5000);
         script.at(to_s * 1000).work(WorkEvent::Paused { worker: "x".into(), since: from_s * 1_000_000 })

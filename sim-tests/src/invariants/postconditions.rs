@@ -1,5 +1,7 @@
-//! Each command of the log does what it says, in every namespace. That is judged while it is applied, by
-//! [`crate::postconditions`]: the history has only what did not hold, and how much did.
+//! Checks that each command in the log has its intended effect, in every namespace.
+//!
+//! [`crate::postconditions`] does the checking while commands are applied. The history holds only the failures and the
+//! number of checks that passed, which this checker reports.
 
 use super::index::Facts;
 use super::report::Report;

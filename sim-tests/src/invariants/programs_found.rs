@@ -1,6 +1,8 @@
-//! A command never fails for want of a program while a node is there that has it: that one was never asked.
+//! Checks that a command never fails for a missing program while a node that has the program is up.
 //!
-//! Builds before a feature level do not know who is left to be asked, and who is forgotten soon is not there for others.
+//! For each such failure, the checker looks for a node with the program that had been up throughout a calm period. It
+//! makes no demand during a rolling upgrade, because older feature levels do not track which nodes are left to try, or
+//! when worker registrations expire early.
 
 use campanile_model::NodeId;
 use campanile_seam::sim::Bound;
@@ -12,7 +14,7 @@ use crate::plan::Fault;
 use crate::verdict::Finding;
 use crate::workload::workers::has_exec_program;
 
-/// In calm a node that is up has said by then what it does, in microseconds.
+/// How long a node that is up may take to register its queues in a calm period, in microseconds.
 const REGISTRATION_DELAY: u64 = 5_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -34,7 +36,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("runs that nodes do themselves")
 }
 
-/// A node that has the program, and was there at that time.
+/// Returns a node that has the program and was up and registered at `t`.
 fn capable_node(facts: &Facts, t: u64) -> Option<NodeId> {
     let (from, to) = (t.checked_sub(REGISTRATION_DELAY + facts.clock_error())?, t + facts.clock_error());
     let was_up = |rows: &[FenceFact]| {
@@ -54,12 +56,12 @@ mod tests {
 
     const NAME: &str = "programs_found";
 
-    /// Node 3 does not have the program, and node 2 has it, from then on.
+    /// Marks node 3, which lacks the program, as up; then, at `ms`, node 2, which has it.
     fn up(ms: u64) -> Script {
         Script::new().node_row(2, 3, 1, 2, true).at(ms).node_row(3, 2, 1, 3, true)
     }
 
-    /// At second 9 no node could do a run.
+    /// Records a run that failed as unrunnable at second 9.
     fn unrunnable(script: Script) -> Script {
         script.at(20_000).work(WorkEvent::ExternalRun {
             run: run(3),

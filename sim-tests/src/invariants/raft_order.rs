@@ -1,4 +1,4 @@
-//! Raft: `purged ≤ snapshot ≤ applied ≤ committed ≤ last`, on every node at any time.
+//! Checks that `purged ≤ snapshot ≤ applied ≤ committed ≤ last` holds in every Raft state that a node reports.
 
 use super::index::{Facts, ReplicaEvent};
 use super::report::Report;

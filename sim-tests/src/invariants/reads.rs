@@ -1,11 +1,14 @@
-//! What reads show is what the log had made by then. Whatever an answer shows of a task or a run, all of it is as one
-//! state of the tables has it, of those between the question and the answer (of the earlier ones too, where staleness was
-//! asked for). A page of a list holds no more than was asked for, in order, nothing twice; what belongs to the list in
-//! that state is on it, and nothing else. A ledger's lines are what was decided. What a write answers of its task is what
-//! an entry made of it. A preview is, to the millisecond, what the
-//! second opinion says.
+//! Checks that every response matches the state that the log had produced.
 //!
-//! What one task's requests make of each other is `linearizable`'s; here the log is the witness.
+//! The checker rebuilds the tables from the log. Each response must match a single state between its request and its
+//! arrival, or an earlier state if the client asked for a stale read.
+//!
+//! - A page respects its limit, is sorted, has no duplicates, and holds exactly the items that belong on it.
+//! - A ledger shows the decisions that the log made.
+//! - The response to a write shows the task as some entry left it.
+//! - A preview matches the schedule oracle to the millisecond.
+//!
+//! The `linearizable` checker compares a task's requests with each other; this one compares them with the log.
 
 mod ledger;
 mod page;
@@ -47,23 +50,24 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("reads")
 }
 
-/// A read that was answered.
+/// A request that received a response.
 struct CompletedRead<'a, 'f, 'h> {
     tables: &'a Tables<'f, 'h>,
     operation: &'a Operation<'h>,
-    /// When it was answered.
+    /// When the response arrived.
     t: u64,
     window: Window,
 }
 
-/// What is wrong with an answer, or with the state at one entry as its explanation.
+/// The result of a check. The error says why a response does not match, either at all or in one state.
 type CheckResult = Result<(), String>;
 
 fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, actual: &T, expected: &T) -> CheckResult {
     if actual == expected { Ok(()) } else { Err(format!("{what} is {actual:?} and was {expected:?}")) }
 }
 
-/// Whether one of these states explains an answer; else what speaks against the last of them.
+/// Succeeds if the response matches the state after any of these entries. Otherwise reports the mismatch with the last
+/// one.
 fn check_any_state(
     indexes: impl IntoIterator<Item = u64>,
     mut check_state: impl FnMut(u64) -> CheckResult,
@@ -80,7 +84,7 @@ fn check_any_state(
     Err(format!("none of {tried} states between question and answer explains it; after {mismatch}"))
 }
 
-/// The stories of tasks, told once somebody asks.
+/// The timelines of all tasks, built on first use.
 #[derive(Default)]
 struct LazyTimelines<'h>(Option<Vec<task_timeline::TaskTimeline<'h>>>);
 
@@ -99,7 +103,7 @@ struct ReadChecker<'a, 'f, 'h> {
 }
 
 impl<'h> ReadChecker<'_, '_, 'h> {
-    /// Nothing, where nothing was read.
+    /// Checks one response. Returns `None` if there is nothing to check.
     fn check(&mut self, read: &CompletedRead<'_, '_, 'h>, outcome: &Outcome) -> Option<CheckResult> {
         Some(match (read.operation.action, outcome) {
             (action, Outcome::Written { task }) => tasks::check_write(read, action, task),

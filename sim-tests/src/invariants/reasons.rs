@@ -1,8 +1,10 @@
-//! A person who looks at a run learns why an attempt failed. The record of one that failed or timed out says so, in no more
-//! bytes than the limit: with the status, if there was an answer; with the time-out, if there was none in time; and that
-//! it was the connection, where the receiver ended that. A record of anything else gives no reason.
+//! Checks that attempt records explain failures, and that explanations of waiting runs are plausible.
 //!
-//! Who asks why a run waits in a queue is told nothing that the queue's settings rule out.
+//! A failed or timed-out attempt must have an error text within the size limit. The text names the HTTP status if there
+//! was a response, the timeout if the attempt timed out, and the connection if the receiver reset it. Any other attempt
+//! has no error text.
+//!
+//! The explanation of why a run waits in a queue must not contradict the queue's settings.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +16,9 @@ use super::report::Report;
 use crate::history::{Event, WorkEvent};
 use crate::verdict::Finding;
 
-/// What the receiver did so long before the time-out has been seen before it.
+/// A connection reset at least this many microseconds before the timeout must have reached the node in time.
 const RESET_LATENCY: u64 = 100_000;
-/// How a reason begins that is a time-out's.
+/// The start of the error text of an attempt that timed out.
 const TIMEOUT_PREFIX: &str = "no answer within ";
 
 pub fn check(facts: &Facts) -> Finding {
@@ -54,10 +56,10 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("records of attempts")
 }
 
-/// Whether this can be why a run is where it is that has no keys of its own and came into a queue with these settings.
+/// Returns whether `why` is possible for a run without limit keys of its own, in a queue with these settings.
 fn is_plausible(why: Why, settings: &QueueSettings) -> bool {
     match why {
-        // It has left the queue meanwhile.
+        // The run has left the queue in the meantime.
         Why::Finished | Why::Running | Why::Retrying => true,
         Why::QueuePaused => settings.paused,
         Why::ConcurrencyReached => !settings.paused && settings.concurrency.is_some(),
@@ -107,7 +109,7 @@ fn check_error_text(
     }
 }
 
-/// Whether the receiver gave no answer but ended the connection, and the node has seen that.
+/// Returns whether the receiver reset the connection without a response, early enough for the node to notice.
 fn was_reset(facts: &Facts, run: &RunFacts, spec: Option<&TaskSpec>, record: &AttemptRecord) -> bool {
     let Some((delivered, spec)) = run.delivery(record.token).zip(spec) else { return false };
     let Some(reset) = delivered.reset else { return false };

@@ -1,32 +1,34 @@
-//! A refusal has a cause. Each code goes with its status and says something of a state, and one of those between question
-//! and answer must be so: by the log, what the name stood for, how far a run had come, how many keys were remembered. A
-//! definition is refused if the second opinion finds the fault that the code names, and one with such a fault is refused.
-//! That nobody served is a cause only where something was wrong or a bound was small.
+//! Checks that every refused request has a cause.
 //!
-//! | Code | Status | The state that explains it |
+//! Each error code must come with its HTTP status, and some state between the request and the response must justify it.
+//! The states are rebuilt from the log. A definition must be refused if, and only if, the oracle finds the defect that
+//! the code names. Unavailability is justified only by a fault or a lowered limit.
+//!
+//! | Code | Status | Cause |
 //! |---|---|---|
-//! | `task_not_found` | 404 | the name is free, and the request would not have taken it |
-//! | `task_exists` | 409 | the name is taken, and the request only creates |
-//! | `version_mismatch` | 412 | the name is taken, at another version than asked for |
-//! | `task_finished` | 409 | the task is finished, and was to be paused or resumed |
-//! | `conflict` | 409 | the task has changed as often as the leader tries again |
-//! | `check_catching_up` | 503 | more is overdue than one entry may decide |
+//! | `task_not_found` | 404 | the name is free, and the request would not create the task |
+//! | `task_exists` | 409 | the name is taken, and the request is create-only |
+//! | `version_mismatch` | 412 | the task has a version other than the requested one |
+//! | `task_finished` | 409 | the request pauses or resumes a finished task |
+//! | `conflict` | 409 | the task changed as often as the leader retries |
+//! | `check_catching_up` | 503 | more occurrences are overdue than one entry may decide |
 //! | `run_finished` | 409 | the run has ended |
-//! | `run_live` | 409 | the run was to be tried again now, and did not wait for that |
-//! | `run_not_found` | 404 | the run's line may have been folded, or its task has gone |
-//! | `idempotency_mismatch` | 422 | another request has used the key (which one `dedup` asks) |
-//! | `invalid_page_token` | 400 | the name stands for another task than on the page before |
-//! | `quota_exceeded` | 429 | as many keys have been used as are remembered |
-//! | `rate_limited` | 429 | nodes answer a caller only so many requests a second |
-//! | `invalid_field`, `limit_exceeded` | 400 | the definition has that fault, or the request asks for too many items or none |
-//! | `check_never_occurs` | 400 | the definition has no occurrence from then on |
-//! | `overloaded` | 503 | the buffer of the task is full, a lane is small, or something is wrong |
-//! | `no_leader` | 503 | the node that was asked has been taken out, or something is wrong |
-//! | `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | something is wrong |
+//! | `run_live` | 409 | an immediate retry was requested for a run that was not waiting for one |
+//! | `run_not_found` | 404 | the run may have been compacted, or its task removed |
+//! | `idempotency_mismatch` | 422 | another request used the key (`dedup` checks which) |
+//! | `invalid_page_token` | 400 | the name refers to a different task than on the previous page |
+//! | `quota_exceeded` | 429 | the limit on idempotency keys is reached |
+//! | `rate_limited` | 429 | the request rate of each caller is limited |
+//! | `invalid_field`, `limit_exceeded` | 400 | the definition has that defect, or the item count is out of range |
+//! | `check_never_occurs` | 400 | the definition has no future occurrence |
+//! | `overloaded` | 503 | the task's buffer is full, the API lane is small, or there is a fault |
+//! | `no_leader` | 503 | the node was removed from the cluster, or there is a fault |
+//! | `clock_skew`, `shutting_down`, `disk_full`, `level_too_low`, `outcome_unknown`, `internal`, none | 503, 500 | there is a fault |
 //!
-//! No other code has a cause in what clients of the simulator ask for.
+//! The simulator's requests justify no other code.
 //!
-//! A worker that says too much of one run, or asks for a queue that is not there beside others, is not refused as a whole.
+//! A worker's whole request must not be refused because one run's data is too large, or because one of its queues does
+//! not exist.
 
 mod definition;
 #[cfg(test)]
@@ -45,12 +47,12 @@ use crate::verdict::Finding;
 use crate::workload::clients::RATE_LIMITED;
 
 const NAME: &str = "refusals";
-/// A write that conflicts with another is prepared again so often before it is refused.
+/// How many times the leader prepares a conflicting write before it refuses the write.
 const CONFLICT_TRIES: usize = 5;
-/// What the recorder says of a node that did not answer.
+/// The code that the history records when a node does not respond.
 const UNREACHABLE: &str = "unreachable";
 
-/// The status of each code that may come.
+/// The HTTP status of each expected error code.
 const STATUS: [(&str, u16); 25] = [
     ("task_not_found", 404),
     ("task_exists", 409),
@@ -78,7 +80,7 @@ const STATUS: [(&str, u16); 25] = [
     ("level_too_low", 503),
     (UNREACHABLE, 0),
 ];
-/// Those of a server that does not know, or failed: only where something is wrong.
+/// Codes for an unknown outcome or a server failure. Only a fault justifies them.
 const FAILURE_STATUS: [(&str, u16); 2] = [("outcome_unknown", 503), ("internal", 500)];
 
 pub fn check(facts: &Facts) -> Finding {
@@ -99,7 +101,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("refusals")
 }
 
-/// Whole requests of workers. All that is wrong with them is wrong with one run, or with one queue.
+/// Checks that no worker's whole request is refused for a problem with one run or one queue.
 fn check_worker_requests(facts: &Facts, report: &mut Report) {
     let mut has_queues = false;
     for timed in &facts.history.events {
@@ -114,7 +116,7 @@ fn check_worker_requests(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// When idempotency keys were first used by what may have been taken.
+/// Returns when each idempotency key was first used by a request that may have taken effect.
 fn first_key_uses<'h>(facts: &Facts<'h>) -> BTreeMap<&'h str, u64> {
     let mut found = BTreeMap::new();
     for operation in facts.operations.iter().filter(|operation| operation.may_have_happened()) {
@@ -156,7 +158,7 @@ impl RefusalChecker<'_, '_> {
             "invalid_field" | "limit_exceeded" | "invalid_schedule" | "unknown_time_zone" | "never_occurs" => {
                 return definition::check_refusal(action, code, self.clock_range(operation, t));
             }
-            // By whom the key was used is `dedup`'s question; without a key there is none.
+            // The `dedup` checker verifies which request used the key. This one only requires a key.
             "idempotency_mismatch" => return ensure(key_of(action).is_some(), || "it has no key".into()),
             RATE_LIMITED => {
                 let is_bounded = self.is_lowered(Bound::RequestsPerCaller);
@@ -164,7 +166,7 @@ impl RefusalChecker<'_, '_> {
             }
             _ => {}
         }
-        // What follows is read from the log.
+        // The remaining codes can only be checked against the log.
         if !self.facts.has_log() {
             return Ok(());
         }
@@ -184,7 +186,7 @@ impl RefusalChecker<'_, '_> {
                     format!("{changes} changes came meanwhile, and it is tried {CONFLICT_TRIES} times")
                 })
             }
-            // A leader that leads no more, and does not know it yet, says so by a state of long ago.
+            // A deposed leader that has not noticed yet may respond from an arbitrarily old state.
             "catching_up" if self.is_disturbed(operation, t) => {
                 self.check_catching_up(action, Window { first: 0, ..window }, t)
             }
@@ -204,7 +206,8 @@ impl RefusalChecker<'_, '_> {
         }
     }
 
-    /// What the clocks of the node that was asked, and of a leader, may have shown meanwhile.
+    /// Returns the range of times that the clocks of the responding node and of the leader may have shown during the
+    /// request.
     fn clock_range(&self, operation: &Operation, t: u64) -> (Timestamp, Timestamp) {
         let history = self.facts.history;
         let node_error = self.facts.clock_skew_ms(operation.node, operation.invoked, t);
@@ -213,12 +216,13 @@ impl RefusalChecker<'_, '_> {
         (at(operation.invoked).saturating_sub(error), at(t).saturating_add(error))
     }
 
-    /// Whether something was wrong, or is too small to serve everybody.
+    /// Returns whether the request ran outside a calm period.
     fn is_disturbed(&self, operation: &Operation, t: u64) -> bool {
         !self.facts.is_calm(operation.invoked, t)
     }
 
-    /// Whether an operator has asked to take the node out, and some node has known members without it since.
+    /// Returns whether, by time `by`, an operator had requested the node's removal and some node had then reported a
+    /// membership without it.
     fn was_removed(&self, id: NodeId, by: u64) -> bool {
         let mut before = self.facts.history.events.iter().take_while(|timed| timed.t <= by).map(|timed| &timed.event);
         let excludes_node = |members: &Members| {
@@ -232,9 +236,9 @@ impl RefusalChecker<'_, '_> {
         self.facts.history.header.bounds.contains_key(bound.name())
     }
 
-    /// What the name stood for must be a reason.
+    /// Checks that the task behind the request's name justifies the code at some point in the window.
     fn check_task_state(&self, action: &Action, code: &str, window: Window) -> CheckResult {
-        // A new task without a name meets nothing.
+        // Creating an unnamed task cannot conflict with an existing task.
         let Some(name) = action.task_name().filter(|name| !name.is_empty()) else {
             return Err("it is about no task that was there".into());
         };
@@ -283,7 +287,7 @@ impl RefusalChecker<'_, '_> {
         ensure(ended && run.final_view.is_none(), || "the run was there".into())
     }
 
-    /// At some time in the window the run was live, and did not wait for a retry.
+    /// Checks that, at some point in the window, the run was live and not waiting for a retry.
     fn check_run_live(&self, action: &Action, window: Window) -> CheckResult {
         let Action::RetryNow { run } = action else { return Err("it may be live".into()) };
         let rows = self.facts.runs.get(run).map_or(&[][..], |run| &run.rows[..]);
@@ -291,14 +295,14 @@ impl RefusalChecker<'_, '_> {
         let (first, end) = (rows_until(window.first).saturating_sub(1), rows_until(window.last.max(window.first)));
         let was_active = |position: usize| {
             let row = rows[position].value;
-            // It may have begun an attempt and been cancelled in one entry.
+            // One entry may both start an attempt and cancel the run.
             let has_begun = position.checked_sub(1).is_some_and(|before| row.attempt > rows[before].value.attempt);
             has_begun || (!row.state.is_finished() && row.state != RunState::Retrying)
         };
         ensure((first..end).any(was_active), || "it waited for its next attempt".into())
     }
 
-    /// A list that is of another task by now does not go on.
+    /// Checks that the name has referred to more than one task since the previous page.
     fn check_page_token(&self, action: &Action, window: Window) -> CheckResult {
         let Some((name, follows)) = action.task_name().zip(action.page().and_then(|page| page.follows)) else {
             return Err("it goes on with no list of a task".into());
@@ -317,7 +321,7 @@ impl RefusalChecker<'_, '_> {
         ensure(used >= limit, || format!("{used} keys had been used, and {limit} are remembered"))
     }
 
-    /// Whether as many runs of the task wait as may, in one of the states.
+    /// Returns whether the task's buffer of waiting runs was full at some point in the window.
     fn was_buffer_full(&self, action: &Action, window: Window) -> bool {
         let Action::Trigger { name, .. } = action else { return false };
         let limit = self.facts.history.header.bound(Bound::BufferedRuns, limits::BUFFERED_RUNS as u64);
@@ -342,10 +346,11 @@ impl RefusalChecker<'_, '_> {
     }
 }
 
-/// In less, no task has more occurrences than one entry may decide, unless that bound is small; in microseconds.
+/// The shortest history, in microseconds, in which a task can have more overdue occurrences than one entry may decide
+/// by default.
 const MIN_CATCH_UP_HISTORY: u64 = 1000 * 1_000_000;
 
-/// Whether a request only creates, whether it takes a name that is free, and which version it asks for.
+/// Returns whether a request is create-only, whether it may create the task, and which version it requires.
 fn preconditions(action: &Action) -> (bool, bool, Option<u32>) {
     match action {
         Action::Put { name, if_version, create_only, idempotency_key, .. } => {

@@ -1,4 +1,5 @@
-//! A version with `remaining` fires at most that often. Manual triggers and what did not fire do not count.
+//! Checks that a task version with `remaining` fires at most that many times, by counting its scheduled runs. Manual
+//! triggers and skipped occurrences do not count.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Invariant 9. Same prefix, same state: whatever nodes wrote for an entry is equal, also when one writes it again
-//! after a restart, and whole states at one index are equal.
+//! Checks that the same log prefix produces the same state on every node.
+//!
+//! The hash of the rows written for an entry must be equal on all nodes, including when a node applies the entry again
+//! after a restart. Digests of the whole state at one index must be equal too.
 
 use std::collections::BTreeMap;
 

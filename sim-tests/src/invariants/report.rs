@@ -1,10 +1,10 @@
-//! What a checker writes its finding into.
+//! Collects a checker's count of checks and its violations, and turns them into a finding.
 
 use std::fmt::Display;
 
 use crate::verdict::{Finding, Violation};
 
-/// Violations kept of one invariant: a broken promise is broken a thousand times, and the first tell as much as all.
+/// The most violations kept for one checker. One bug often causes thousands, and the first few are enough.
 const MAX_VIOLATIONS: usize = 50;
 
 pub(super) struct Report {
@@ -19,17 +19,17 @@ impl Report {
         Self { invariant, checked: 0, violations: Vec::new(), omitted: 0 }
     }
 
-    /// Something was looked at.
+    /// Counts one check.
     pub fn count_check(&mut self) {
         self.checked += 1;
     }
 
-    /// So many things were, by somebody else.
+    /// Counts checks that were made elsewhere.
     pub fn count_checks(&mut self, count: u64) {
         self.checked += count;
     }
 
-    /// Something was looked at, and must hold; `what` is made only if it does not.
+    /// Counts one check, and records a violation at time `t` if it failed. The message is built only then.
     pub fn check<W: Display>(&mut self, passed: bool, t: u64, message: impl FnOnce() -> W) {
         self.checked += 1;
         if !passed {
@@ -45,7 +45,7 @@ impl Report {
         }
     }
 
-    /// In the order of time.
+    /// Returns the finding, with violations in time order.
     pub fn finish(mut self) -> Finding {
         if self.violations.is_empty() {
             return Finding::Held { checked: self.checked };
@@ -59,7 +59,8 @@ impl Report {
         Finding::Violated(self.violations)
     }
 
-    /// As [`Self::finish`], but a history in which there was nothing to look at does not have the facts.
+    /// Like [`Self::finish`], but reports the checker as not applicable if nothing was checked. `needs` names what the
+    /// history lacks.
     pub fn finish_if_any(self, needs: &'static str) -> Finding {
         if self.checked == 0 && self.violations.is_empty() { Finding::NotApplicable { needs } } else { self.finish() }
     }

@@ -1,4 +1,5 @@
-//! A task that is written back as it was read does nothing again of what it had decided.
+//! Checks that writing a task back as it was read does not fire its decided occurrences again. The workload records the
+//! number of repeated runs, which must be zero.
 
 use super::index::Facts;
 use super::report::Report;

@@ -1,6 +1,7 @@
-//! What retention must keep is there in the end: every run that is live, with all that came after it, and every run that
-//! is one of its task's last `runs` or younger than `age`: in the ledger, and in the list of runs. That the others go is
-//! housekeeping's.
+//! Checks that retention does not remove runs too early, by comparing the runs in the log with the final ledgers.
+//!
+//! A run must remain in the ledger and in the run list if it is live, follows a live run, is among its task's last
+//! `runs`, or is younger than `age`. The `housekeeping` checker verifies that other runs are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
     let tables = Tables::new(facts);
     for (id, mut runs) in runs_by_task {
         let Some(task) = facts.tasks.get(&id) else { continue };
-        // What went before it was written anew is not retention's.
+        // Runs removed with a finished task, before the task was written again, were not removed by retention.
         if tables.removal_may_have_started(task, u64::MAX) {
             continue;
         }
@@ -40,7 +41,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("ledgers in the end, and fires of definitions that clients saw")
 }
 
-/// Its place in the ledger.
+/// Returns the run's sort key in the ledger.
 fn ledger_key(run: &RunFacts) -> (Timestamp, u32) {
     let occurrence = run.rows[0].value.occurrence;
     let origin = match occurrence.origin {
@@ -50,7 +51,8 @@ fn ledger_key(run: &RunFacts) -> (Timestamp, u32) {
     (occurrence.scheduled_at, origin)
 }
 
-/// The least that any of the task's versions keeps: each of them has had its time. None, if nobody saw one of them.
+/// Returns the smallest retention among the task's versions, since each one applied for a while. Returns `None` if a
+/// version's definition is unknown.
 pub(super) fn min_retention(facts: &Facts, id: TaskId, task: &TaskFacts) -> Option<Retention> {
     let versions: BTreeSet<u32> = task.rows.iter().map(|row| row.value.version).collect();
     let mut retention = Retention { runs: u32::MAX, age: Millis(u64::MAX) };
@@ -61,7 +63,7 @@ pub(super) fn min_retention(facts: &Facts, id: TaskId, task: &TaskFacts) -> Opti
     Some(retention)
 }
 
-/// The task's runs in the order of its ledger.
+/// Checks one task's runs, given in ledger order, against its final ledger.
 fn check_task(
     facts: &Facts,
     ledger: At<&LedgerView>,
@@ -71,15 +73,16 @@ fn check_task(
 ) {
     let in_ledger: BTreeSet<RunId> = ledger.value.items.iter().filter_map(|entry| entry.run).collect();
     let now = facts.latest_clock(facts.history.end());
-    // Beyond this many lines they go, whatever the definition says.
+    // Entries beyond this limit are removed regardless of the task's retention.
     let header = &facts.history.header;
     let ledger_limit = header.bound(Bound::LedgerEntries, limits::LEDGER_LINES.into());
-    // A bound that is drawn small is reached by lines of other kinds as well.
+    // A lowered limit can also be reached by entries that are not runs.
     let is_full = ledger.value.items.len() as u64 >= ledger_limit || ledger_limit < u64::from(limits::LEDGER_LINES);
     let mut after_live_run = false;
     for (nth, (id, run)) in runs.iter().enumerate() {
         after_live_run |= run.rows.last().is_some_and(|row| !row.value.state.is_finished());
-        // What has come while the final state was read is told by neither, but may have taken the place of others.
+        // A run that fired while the final state was being read may be missing from it, but may still have displaced
+        // older runs.
         if run.rows[0].t >= ledger.t {
             continue;
         }
@@ -115,12 +118,12 @@ mod tests {
 
     const NAME: &str = "retention_kept";
 
-    /// Runs at seconds 1, 2, ..., which have ended, and a ledger read at second 1000 that has those of `kept`.
+    /// Builds finished runs at seconds 1, 2, ..., and a ledger read at second 1000 that holds the runs in `kept`.
     fn final_ledger(runs: i64, retention: Retention, kept: std::ops::Range<i64>) -> Script {
         final_ledger_with(runs, retention, kept, |_| {})
     }
 
-    /// The same, with a change in the last row of the first run.
+    /// Like `final_ledger`, but changes the last row of the first run.
     fn final_ledger_with(
         runs: i64,
         retention: Retention,

@@ -1,10 +1,14 @@
-//! How a run ends, from what its receiver saw. An attempt succeeds exactly when it was answered 2xx; an answer that may
-//! pass, a reset and silence are tried again while attempts and deadline allow, and every other answer ends the run at
-//! once; a time-out is one only when the time has passed, and no attempt lasts much longer; 410 pauses the task; what an
-//! attempt's record says is what the receiver answered to that token. No attempt waits for a connection when its run has
-//! no time left, and one that is missed was never sent. An attempt that nobody had does not count, unless
-//! a new cluster took long to come to the feature level that says so. One that was lost with its node ends the run only if
-//! the task allows no other attempt, or its deadline has passed.
+//! Checks how webhook attempts and runs end, by comparing the log's run rows with what the receiver saw.
+//!
+//! - An attempt succeeds exactly when the response is 2xx, and its recorded status is the receiver's response to that
+//!   token.
+//! - A retryable status, a reset or a timeout is retried while the attempt limit and the deadline allow. Any other
+//!   status ends the run at once, and 410 also pauses the task.
+//! - An attempt times out only after its timeout has passed, and never lasts much longer.
+//! - An attempt does not wait for a connection beyond its run's deadline or `start_by`. A missed run was never sent.
+//! - An attempt that had no owner does not count, unless a new cluster was slow to reach the feature level that has
+//!   this rule.
+//! - An attempt lost with its node ends the run only if no further attempt is allowed or the deadline has passed.
 
 use campanile_model::{
     AttemptRecord, AttemptResult, Delivery, Millis, RunState, TaskSpec, TaskStatus, Timestamp, Token,
@@ -16,22 +20,22 @@ use crate::history::RunRow;
 use crate::verdict::Finding;
 use crate::workload::generate::DISPATCHER_BOUNDS;
 
-/// An answer given so long before the time-out is there before it: messages take a few milliseconds.
+/// A response sent this many microseconds before the timeout arrives in time. Messages take a few milliseconds.
 const RESPONSE_LATENCY: u64 = 100_000;
-/// Where nothing is wrong, an attempt starts, and its end is in the log, within this beside its time-out.
+/// The time allowed in a calm period, beyond the timeout, to start an attempt and log its end, in microseconds.
 const CALM_SLACK: u64 = 1_000_000;
-/// The shares by which a drifting clock may measure a time-out wrongly, at most: 2 of 100.
+/// A drifting clock mismeasures a timeout by at most one part in this many, or 2%.
 const DRIFT_DIVISOR: u64 = 50;
-/// Between what the conductor decides and its entry's stamp.
+/// The longest time from a scheduler decision to the timestamp of its entry.
 const PROPOSAL_DELAY: Millis = Millis::from_secs(1);
-/// So long an attempt that nobody had waits for the feature level from which on it does not count.
+/// How long an attempt without an owner waits for the feature level at which such attempts do not count.
 const LEVEL_RAISE_WAIT: Millis = Millis::from_secs(5);
-/// The longest that a receiver may ask to wait.
+/// The longest delay that a receiver can request with `Retry-After`.
 const RETRY_AFTER_MAX: Millis = Millis::from_hours(24);
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("run_ends");
-    // Histories of earlier builds say nothing of how an attempt ended.
+    // Histories from older builds have no attempt records.
     let has_records = facts.runs.values().any(|run| run.rows.iter().any(|row| row.value.last.is_some()));
     for run in facts.runs.values() {
         if has_records {
@@ -62,7 +66,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("rows of runs with how attempts ended, or runs in the end")
 }
 
-/// Whether a run may stand so after an attempt that ended like that.
+/// Returns whether a run may be in `state` after its last attempt ended with `last`.
 fn state_fits_result(last: AttemptResult, state: RunState) -> bool {
     match last {
         AttemptResult::Succeeded => state == RunState::Succeeded,
@@ -71,7 +75,7 @@ fn state_fits_result(last: AttemptResult, state: RunState) -> bool {
     }
 }
 
-/// The rows before and after the end of an attempt.
+/// Checks the end of an attempt, given the run's rows before and after it.
 fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
     let (old, new) = (before.value, after.value);
     let (t, attempt, id) = (after.t, old.attempt, old.run);
@@ -119,7 +123,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
             report.check(!old.is_unowned() || is_late || may_count, t, || {
                 format!("entry {} gave up run {id} for attempt {attempt}, which nobody had", new.index)
             });
-            // That more attempts are not made than allowed is judged by `bounded_retries`.
+            // The `bounded_retries` checker verifies the limit on attempts.
             let may_end = is_late || spec.is_none_or(|spec| is_last_attempt(spec, record));
             Some(if may_end && new.state == RunState::Failed { RunState::Failed } else { RunState::Running })
         }
@@ -130,7 +134,7 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
             state_after_failure(spec, record, run, after, facts)
         }
     };
-    // Its wait may have been ended in the entry in which it began.
+    // A manual retry may end the backoff in the entry that began it.
     let retried_at_once =
         expected == Some(RunState::Retrying) && new.state == RunState::Running && run.had_retry_now(t);
     report.check(expected == Some(new.state) || retried_at_once, t, || {
@@ -155,17 +159,17 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     }
 }
 
-/// Statuses after which the same request may succeed later.
+/// Returns whether the same request may succeed later after this HTTP status.
 fn is_retryable(status: i32) -> bool {
     matches!(status, 408 | 425 | 429 | 500..=599)
 }
 
-/// Whether the task's policies allow no other attempt after this one.
+/// Returns whether the task's policies allow no further attempt.
 fn is_last_attempt(spec: &TaskSpec, record: &AttemptRecord) -> bool {
     spec.delivery == Delivery::AtMostOnce || record.number >= spec.retry.max_attempts
 }
 
-/// What becomes of a run whose attempt failed in a way that may pass.
+/// Returns the expected state of a run after a retryable failure.
 fn state_after_failure(
     spec: &TaskSpec,
     record: &AttemptRecord,
@@ -177,7 +181,7 @@ fn state_after_failure(
     if is_last_attempt(spec, record) {
         return Some(final_state);
     }
-    // The deadline ends it if the wait could reach beyond it.
+    // The run may also end if the backoff could extend beyond the deadline.
     let has_retry_after = run.delivery(record.token).is_some_and(|delivered| delivered.retry_after.is_some());
     let longest = spec.retry.max.0.saturating_add(spec.retry.max.0.saturating_mul(spec.retry.jitter.0.into()) / 1000);
     let longest = if has_retry_after { RETRY_AFTER_MAX } else { Millis(longest.saturating_add(1)) };
@@ -193,8 +197,8 @@ fn state_after_failure(
     if may_exceed_deadline && after.value.state == final_state { Some(final_state) } else { Some(RunState::Retrying) }
 }
 
-/// Nobody waits for an attempt that would begin after the run's deadline. The node decides that by its own clock, when it
-/// has the answer, or at some time since the attempt was handed out.
+/// Checks that no retry is scheduled after the run's deadline. The node decides by its own clock, when it gets the
+/// response or, without one, at any time since the attempt started.
 fn check_backoff_within_deadline(
     facts: &Facts,
     spec: &TaskSpec,
@@ -220,18 +224,18 @@ fn check_backoff_within_deadline(
     });
 }
 
-/// Whether the deadline of a run may have passed at that time.
+/// Returns whether the run's deadline may have passed by `at`.
 fn may_be_past_deadline(facts: &Facts, spec: &TaskSpec, run: &RunRow, at: Timestamp) -> bool {
     spec.deadline.is_some_and(|deadline| may_have_elapsed(facts, deadline, run, at))
 }
 
-/// Whether more than this time may have passed since a run fired.
+/// Returns whether more than `span` may have passed between the run's fire and `at`.
 fn may_have_elapsed(facts: &Facts, span: Millis, run: &RunRow, at: Timestamp) -> bool {
     let error = u64::try_from(facts.history.header.clock_error_ms).unwrap_or(0);
     Millis(at.since(run.fired_at).0.saturating_add(error)) > span
 }
 
-/// The rows before and after the end of a wait for the next attempt.
+/// Checks the end of a backoff, given the run's rows before and after it.
 fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
     let (old, new) = (before.value, after.value);
     let (Some(spec), Some(stamp)) = (facts.spec(old.occurrence.task, old.version), facts.entry_time(new.index)) else {
@@ -265,7 +269,7 @@ fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, r
     }
 }
 
-/// A status in a record is the receiver's, and a success is an answer of 2xx.
+/// Checks that a record's status is one that the receiver sent, and that success coincides with 2xx.
 fn check_recorded_status(run: &RunFacts, record: &AttemptRecord, t: u64, report: &mut Report) {
     let Some(status) = record.status else {
         report.check(record.result != AttemptResult::Succeeded, t, || {
@@ -294,7 +298,7 @@ fn responses<'r>(run: &'r RunFacts, token: Token) -> impl Iterator<Item = (u64, 
         .map(|(at, status)| (at, i32::from(status)))
 }
 
-/// What a receiver answered well before the time-out, over links with nothing wrong, has been heard.
+/// Checks that an attempt recorded without a status did not get a response well before its timeout over a healthy link.
 fn check_no_ignored_response(
     facts: &Facts,
     run: &RunFacts,
@@ -314,7 +318,7 @@ fn check_no_ignored_response(
     });
 }
 
-/// The receiver wants no more: the entry that says so pauses the task, unless it has another version or was not active.
+/// Checks that the entry that records a 410 pauses the task, unless the task has another version or was not active.
 fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
     let RunRow { index, run, version, occurrence, .. } = after.value;
     let Some(task) = facts.tasks.get(&occurrence.task) else { return };
@@ -322,7 +326,7 @@ fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
     if (before.version, before.status) != (*version, TaskStatus::Active) {
         return;
     }
-    // Commands before it in its entry may have changed the task.
+    // Earlier commands in the same entry may have changed the task.
     let mut in_entry = task.rows.iter().filter(|row| row.value.index == *index);
     let paused = in_entry.any(|row| row.value.status != TaskStatus::Active || row.value.version != *version);
     report.check(paused, after.t, || {
@@ -330,14 +334,14 @@ fn check_410_pauses(facts: &Facts, after: &At<&RunRow>, report: &mut Report) {
     });
 }
 
-/// An attempt ends with its time-out; where something is wrong, once that is over.
+/// Checks that an attempt ends soon after its timeout or, if there is a fault, soon after the fault ends.
 fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
     let Some(spec) = facts.spec(began.value.occurrence.task, began.value.version) else { return };
     let since = match (facts.connection_wait(), run.delivery(began.value.token)) {
-        // Its node may have waited for the lease that it lost in a fault: it counts from when it is sent.
+        // The node may have waited to regain a lease lost in a fault, so count from the send.
         (0, Some(delivered)) if !facts.is_calm(began.t, delivered.t) => delivered.t,
         (0, _) => began.t,
-        // With few connections it waits for its turn, and its time-out counts from when it is sent.
+        // With few connections the attempt waits for one, and its timeout counts from the send.
         (_, Some(delivered)) => delivered.t,
         (turn, None) => facts.healed.map_or(u64::MAX, |healed| healed.max(began.t).saturating_add(turn)),
     };
@@ -353,8 +357,8 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
     });
 }
 
-/// An attempt that waits for a connection is sent or given up while its run has time. Judged in calm, whatever receivers do, and where
-/// a node has all that waits in memory.
+/// Checks that an attempt waiting for a connection is sent or abandoned before its run's deadline or `start_by`.
+/// Applies in calm periods, however receivers behave, if the node can keep all waiting attempts in memory.
 fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, ended: Option<u64>, report: &mut Report) {
     let RunRow { run: id, attempt, due_at, fired_at, occurrence, version, .. } = began.value;
     let Some(spec) = facts.spec(occurrence.task, *version) else { return };
@@ -364,7 +368,7 @@ fn check_connection_wait(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, end
     let ends_by = spec.deadline.map(|deadline| fired_at.saturating_add(deadline));
     let starts_by = spec.start_by.filter(|_| *attempt == 1).map(|start_by| due_at.saturating_add(start_by));
     let sent = run.delivery(began.value.token).map(|delivered| delivered.t);
-    // One that has been sent may be on its way to nobody.
+    // A request that was sent may never reach a receiver, so the attempt's end counts too.
     let sent_or_ended = sent.or(ended).unwrap_or_else(|| facts.history.end());
     for (until, seen) in [(ends_by, Some(sent_or_ended)), (starts_by, sent)] {
         let (Some(until), Some(seen)) = (until, seen) else { continue };
@@ -406,7 +410,7 @@ mod tests {
         running_with(|_| {})
     }
 
-    /// The row after entry `index`, at that second, ended the attempt of `row` so.
+    /// Returns the row after entry `index` ended the attempt of `row` at `at_ms` with this result.
     fn attempt_end(
         row: &RunRow,
         index: u64,
@@ -514,7 +518,7 @@ mod tests {
         accepts(NAME, ended(few_connections().deliver(1, &fired(5, 10)), 26_000));
         refuses(NAME, ended(few_connections().deliver(1, &fired(5, 10)), 26_001));
         accepts(NAME, ended(few_connections(), 60_000));
-        // When all is well its turn comes once the others have timed out, of which it is itself one here.
+        // After healing, the attempt gets a connection once all attempts have timed out. Here it is the only one.
         accepts(NAME, ended(few_connections().healed(), 31_000));
         refuses(NAME, ended(few_connections().healed(), 31_001));
     }
@@ -559,7 +563,7 @@ mod tests {
         refuses(NAME, gone(TaskStatus::Active));
     }
 
-    /// The first attempt was answered 500. That is written at `at_ms`, and the next one is to begin then.
+    /// Returns the row that records a 500 for the first attempt at `at_ms`, with the retry due at `retry_ms`.
     fn backing_off(at_ms: i64, retry_ms: i64) -> RunRow {
         let waits = attempt_end(&fired(5, 10), 6, at_ms, RunState::Retrying, AttemptResult::Failed, Some(500));
         changed(&waits, |row| row.retry_at = Some(millis(retry_ms)))
@@ -573,11 +577,11 @@ mod tests {
         refuses(NAME, retry_at(with_deadline(), 20_002));
         accepts(NAME, retry_at(with_deadline().clock_error(500), 20_501));
         refuses(NAME, retry_at(with_deadline().clock_error(500), 20_502));
-        // Of one who does not lead the clock may be off by more.
+        // A follower's clock may be off by more than the declared error.
         let jump = |node| Fault::ClockJump { node: NodeSelector::Node(NodeId(node)), by_ms: -3000 };
         accepts(NAME, retry_at(with_deadline().begin_at(1, 0, jump(1)), 23_001));
         refuses(NAME, retry_at(with_deadline().begin_at(2, 0, jump(2)), 23_001));
-        // What was decided in time may be written late.
+        // A timely decision may be logged late.
         let late = |retry_ms| {
             let answered = with_deadline().deliver(1, &fired(5, 10)).at(11_000).answer(1, 500);
             answered.at(14_000).entry(6).row(&backing_off(14_000, retry_ms))

@@ -1,6 +1,8 @@
-//! A run goes only the ways there are: it begins pending, running, or cancelled by the very entry that fired it; what
-//! it is of never changes; it is retried only from `retrying`; its times fit its state. That a finished run stays as it
-//! is belongs to `attempt_exclusive`.
+//! Checks that each run follows the run state machine, by comparing its consecutive rows.
+//!
+//! A run starts as pending or running, or is cancelled by the entry that fired it. Its occurrence, version, due time
+//! and fire time never change. Only legal transitions follow, and `retry_at` and `finished_at` must fit the state. The
+//! `attempt_exclusive` checker verifies that a finished run stays unchanged.
 
 use campanile_model::{AttemptResult, RunState};
 
@@ -78,7 +80,8 @@ fn same_run(a: &RunRow, b: &RunRow) -> bool {
     (a.occurrence, a.version, a.due_at, a.fired_at) == (b.occurrence, b.version, b.due_at, b.fired_at)
 }
 
-/// Whether one entry can take an unfinished run there. An attempt may begin and be cancelled in one entry.
+/// Returns whether one entry can move an unfinished run from `before` to `after`. One entry may both start and cancel
+/// an attempt.
 fn is_valid_transition(before: &RunRow, after: &RunRow) -> bool {
     use RunState::*;
     let same = after.attempt == before.attempt;
@@ -86,11 +89,11 @@ fn is_valid_transition(before: &RunRow, after: &RunRow) -> bool {
     match (before.state, after.state) {
         (Pending, Pending) | (Retrying, Retrying) => same,
         (Pending | Retrying, Running) => next,
-        // A repeat of an attempt whose owner was lost; one that nobody had begins anew; or the row was written again as
-        // it was.
+        // An attempt whose owner was lost is repeated, an attempt without an owner restarts, or the row is rewritten
+        // unchanged.
         (Running, Running) => next || (same && (after.token == before.token || before.is_unowned())),
         (Running, Retrying | Succeeded | Failed | TimedOut | Missed) => same,
-        // Its deadline has passed.
+        // The run's deadline has passed.
         (Retrying, Failed) => same,
         (_, Cancelled) => same || next,
         _ => false,

@@ -1,8 +1,8 @@
-//! While nothing is wrong, every request is served: it is answered at once, by whatever member is asked, and the answer is
-//! not that it could not be served. What a client got wrong is refused all the same.
+//! Checks that a cluster without faults serves every request promptly, on whichever member receives it.
 //!
-//! Judged in the closing round only: before it, clients may be talking to nodes that are just coming back. What asks a
-//! node that is gone for good is not judged.
+//! Each response must arrive within a fixed time, and must be a success, a client error, or a refusal for lack of
+//! capacity. Only requests in the scenario's final phase are checked, because before it clients may reach nodes that
+//! are still recovering. Requests to nodes that are gone for good are ignored.
 
 use super::index::Facts;
 use super::report::Report;
@@ -10,9 +10,10 @@ use crate::history::{Event, Outcome};
 use crate::verdict::Finding;
 
 const NAME: &str = "serves_in_calm";
-/// By when it is answered: a request that is forwarded, proposed, synced by a quorum and read back takes a few round trips.
+/// The longest response time, in microseconds. Forwarding, proposing, syncing on a quorum and reading back take a few
+/// round trips.
 const RESPONSE_TIMEOUT: u64 = 150_000;
-/// Refusals for want of room, which a world with small bounds may lack in calm too.
+/// Refusals for lack of capacity, which lowered limits can cause even without faults.
 const CAPACITY_CODES: [&str; 2] = ["quota_exceeded", "overloaded"];
 
 pub fn check(facts: &Facts) -> Finding {

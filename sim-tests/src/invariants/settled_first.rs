@@ -1,8 +1,10 @@
-//! No change overtakes an occurrence that is due. Before a task is updated, paused, resumed or deleted, what was due by
-//! then has been decided under the old definition: by the log's own time, and at the latest in the same entry.
+//! Checks that a change to a task never overtakes an occurrence that is due.
 //!
-//! A task that pauses itself, because its runs fail or its receiver is gone, does so between two of its occurrences,
-//! wherever that is.
+//! When a task is updated, paused, resumed or deleted, every occurrence due by that entry's timestamp must have been
+//! decided under the old definition, in the same entry at the latest. The checker compares each change with the next
+//! occurrence in the task's previous row.
+//!
+//! A task that pauses itself, after failed runs or a 410, is exempt: it may do so between any two occurrences.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +30,7 @@ pub fn check(facts: &Facts) -> Finding {
             let is_automatic = before.version == after.version
                 && (after.status == TaskStatus::Finished || failures.contains(&(*id, after.index)));
             let (Some(next), Some(time)) = (before.next, facts.entry_time(after.index)) else { continue };
-            // A paused one-shot is held.
+            // A paused one-time task keeps its occurrence until it is resumed.
             let is_held = before.status == TaskStatus::Paused
                 && facts.spec(*id, before.version).is_some_and(|spec| spec.is_one_shot());
             report.check(!is_change || is_automatic || is_held || next.due_at > time, change[1].t, || {
@@ -48,7 +50,7 @@ mod tests {
 
     const NAME: &str = "settled_first";
 
-    /// The task is due at second ten, and has another row at second `at`.
+    /// Builds a task that is due at second 10, and writes another row for it at second `at`.
     fn changed_at(at: u64, version: u32, status: TaskStatus) -> Script {
         let script = Script::new().entry(3).task_row(3, 1, TaskStatus::Active, 0, Some(10));
         script.at(at * 1000).entry(4).task_row(4, version, status, 0, Some(20))
@@ -60,7 +62,7 @@ mod tests {
             accepts(NAME, changed_at(9, version, status));
             refuses(NAME, changed_at(10, version, status));
         }
-        // A fire is no change.
+        // A fire does not count as a change.
         accepts(NAME, changed_at(10, 1, TaskStatus::Active));
         accepts(NAME, changed_at(10, 1, TaskStatus::Finished));
     }

@@ -1,5 +1,5 @@
-//! A shard has one owner at a time, and the log says since when: whenever another node is given its attempts, it is under
-//! a later epoch.
+//! Checks that a shard has one owner per epoch. Taking started attempts in log order, a shard's epoch never decreases,
+//! and increases whenever its owner changes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("shard_epochs");
     let started = facts.runs.values().flat_map(|run| &run.rows).filter(|row| row.value.state == RunState::Running);
     let mut started: Vec<_> = started.collect();
-    // Tokens are places in the log.
+    // Tokens are log positions.
     started.sort_by_key(|row| row.value.token);
     let mut owners: BTreeMap<ShardId, (u64, _)> = BTreeMap::new();
     for row in started {

@@ -1,5 +1,7 @@
-//! Work is spread: once a cluster has been left alone for a moment, each node that is up owns its fair share of the
-//! shards, by what it offers to deliver, and nobody else owns any.
+//! Checks that shards are balanced once the cluster has been stable for a while.
+//!
+//! In each sample of the leader's rows, every node that is up must own shards in proportion to its delivery weight, and
+//! no other node may own any. A node that cannot receive messages must be marked down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +14,9 @@ use crate::history::{Event, NodeEvent};
 use crate::plan::Fault;
 use crate::verdict::Finding;
 
-/// Nodes are told apart, fenced and given shards within so long, one after the other.
+/// The time allowed to detect a node's change, fence it and reassign shards, in microseconds.
 const REBALANCE_TIME: u64 = 8_000_000;
-/// What a node has more than its due, or less, moves nothing up to this part of it.
+/// The balancer tolerates a deviation from a node's fair share of up to one part in this many.
 const TOLERANCE_DIVISOR: u64 = 8;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -23,7 +25,7 @@ pub fn check(facts: &Facts) -> Finding {
     let lowered_weight = bounds.get(Bound::DeliveryWeight.name()).copied();
     let weight_of = |node: NodeId| lowered_weight.filter(|_| !node.0.is_multiple_of(2)).unwrap_or(100);
     let has_few_connections = bounds.contains_key(Bound::Connections.name());
-    // Builds of before do not say what they offer.
+    // Older builds do not report their delivery weight.
     let upgrade = facts.history.events.iter().find_map(|timed| match &timed.event {
         Event::FaultBegins { id, planned, .. } if planned.fault.name() == "rolling_upgrade" => Some(*id),
         _ => None,
@@ -33,14 +35,15 @@ pub fn check(facts: &Facts) -> Finding {
         _ => false,
     });
     let weights_known_from = upgraded.map_or(if upgrade.is_some() { u64::MAX } else { 0 }, |timed| timed.t);
-    // Nor does any, if a member that was lost for good keeps the cluster at the level of such a build: then any share is fair.
+    // No node reports its weight if a member lost for good holds the cluster at an older build's feature level. Any
+    // distribution is then accepted.
     let stays_at_old_level = facts.history.events.iter().any(|timed| match &timed.event {
         Event::CommandCount { command, count } if command == "RaiseLevel" => {
             upgrade.is_some() && u64::from(Level::FIRST.0) + count < u64::from(Level::COMMANDS.0)
         }
         _ => false,
     });
-    // Those that are about to stop give their shards up, and may take long to end.
+    // Nodes that are shutting down give up their shards, and may take long to exit.
     let mut draining: BTreeSet<NodeId> = BTreeSet::new();
     for timed in &facts.history.events {
         match &timed.event {
@@ -65,7 +68,7 @@ pub fn check(facts: &Facts) -> Finding {
         {
             continue;
         }
-        // Some may have been silent when a node came or went amid trouble. They got nothing then, and others what was due to them.
+        // If a node joined or left during a fault, some nodes may have been silent and their shards given to others.
         let changed_during_fault =
             changed.is_some_and(|changed| facts.disruptions.overlaps(changed.saturating_sub(REBALANCE_TIME), changed));
         let tolerance = |share: u64| if changed_during_fault { share / TOLERANCE_DIVISOR } else { 0 };
@@ -77,12 +80,12 @@ pub fn check(facts: &Facts) -> Finding {
         let shards: BTreeMap<NodeId, u64> = rows.shards.iter().copied().collect();
         let all = u64::from(ShardId::COUNT);
         let total_weight: u64 = up.iter().map(|node| weight_of(*node)).sum();
-        // Where all offer nothing, all take the same.
+        // If all weights are zero, all nodes get equal shares.
         let effective_weight = |node: &NodeId| if total_weight == 0 { 1 } else { weight_of(*node) };
         let sum = if total_weight == 0 { up.len() as u64 } else { total_weight };
         let is_fair = |node: &NodeId| {
             let (owned, share) = (shards.get(node).copied().unwrap_or(0), all * effective_weight(node));
-            // One that has few connections may not keep up, and be relieved.
+            // A node with few connections may fall behind and shed shards.
             let may_have_shed = has_few_connections && (owned > 0) == (share >= sum);
             let (least, most) = (share / sum, share.div_ceil(sum));
             (least - tolerance(least)..=most + tolerance(most)).contains(&owned)
@@ -97,7 +100,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("a leader's rows in a quiet time")
 }
 
-/// A node that can send but not receive does not keep its shards. Judged where that is the only fault.
+/// Checks that a node that can send but not receive loses its shards. Applies only if that is the history's only fault.
 fn check_unreachable_node_is_fenced(facts: &Facts, report: &mut Report) {
     let mut faults = facts.history.events.iter().filter_map(|timed| match &timed.event {
         Event::FaultBegins { planned, nodes, .. } => Some((timed.t, planned, nodes)),

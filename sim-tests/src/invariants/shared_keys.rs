@@ -1,5 +1,10 @@
-//! What shares a key: of two orders with one dedup key, one is done for as long as the key is taken, and attempts of one rate
-//! key begin apart. Who asks again for what he has got is told of the same run.
+//! Checks runs that share a deduplication key, a rate limit key or an idempotency key, using the responses that the
+//! worker workload recorded.
+//!
+//! - Triggers with the same deduplication key yield one run while the key is held. The key may expire, be extended by
+//!   each duplicate, or pass to a run that replaces the earlier one.
+//! - Runs with the same rate limit key start at least the rate's interval apart.
+//! - A repeated request returns the same run.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +27,7 @@ pub fn check(facts: &Facts) -> Finding {
             report.check(first == *run, posted.t, || format!("letter {} is run {first} and run {run}", posted.number));
         }
     }
-    // In the order of the log, which is that in which they were given their times. One that never began has taken none.
+    // Runs get their rate slots in log order. A run that never started used no slot.
     let started = worker_runs.keyed_triggers.iter().filter(|(run, _)| worker_runs.runs.contains_key(run));
     let requests = started.filter_map(|(run, posted)| Some((*run, posted.first()?.sent_at)));
     let runs: Vec<(RunId, u64)> = requests.collect();
@@ -47,11 +52,11 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("letters")
 }
 
-/// Who has a ticket that is good gets no other, and is told so; and one that is not gets another. The log's times decide that, whatever
-/// clocks say.
+/// Checks deduplication keys with a time to live. While the key is held, a trigger returns the existing run and is
+/// marked as deduplicated; afterwards it creates a new run. Log time decides, regardless of node clocks.
 fn check_expiring_keys(facts: &Facts, report: &mut Report) {
     let (mut stamps, mut seen) = (BTreeMap::new(), Vec::new());
-    // The last one of each kind, and until when it was good at least.
+    // For fixed and for extending keys: the latest run, and the earliest time at which its key may expire.
     let mut last: BTreeMap<bool, (RunId, Timestamp)> = BTreeMap::new();
     for timed in &facts.history.events {
         let (run, is_extended, requested_at, deduplicated) = match &timed.event {
@@ -68,7 +73,7 @@ fn check_expiring_keys(facts: &Facts, report: &mut Report) {
         let is_same_run = last.get(&is_extended).is_some_and(|(before, _)| *before == run);
         report.check(deduplicated || !is_same_run, timed.t, || format!("ticket {run} was sold a second time"));
         let Some(created_at) = stamps.get(&run.place().index()).copied() else { continue };
-        // What had been applied when somebody asked is older than what came of it.
+        // A request is applied no earlier than the last entry applied before it was sent.
         let applied_before = seen.partition_point(|(t, _)| *t <= requested_at);
         let triggered_at = seen[..applied_before].last().map_or(created_at, |(_, time)| (*time).max(created_at));
         match last.get(&is_extended) {
@@ -83,14 +88,14 @@ fn check_expiring_keys(facts: &Facts, report: &mut Report) {
             _ => {}
         }
         let since = if is_extended { triggered_at } else { created_at };
-        // No worker takes a ticket, and a run that is missed frees its key.
+        // No worker claims these runs, and a missed run releases its key.
         let missed = created_at.saturating_add(crate::workload::workers::DEDUP_START_BY);
         last.insert(is_extended, (run, since.saturating_add(DEDUP_TTL).min(missed)));
     }
 }
 
-/// Who reserves a seat gives up the one before while that is held for him, and not later; and that one says which took its
-/// place. Of the runs that are told the oldest may be missing.
+/// Checks deduplication that replaces runs. A new run cancels the previous one only while that run holds the key, and
+/// the cancelled run names its replacement. The oldest runs may be missing from the history.
 fn check_replacing_keys(facts: &Facts, report: &mut Report) {
     let reserved = facts.history.events.iter().filter_map(|timed| match &timed.event {
         Event::Work(WorkEvent::ReplaceableRun { run, at, state, replaced_by }) => {
@@ -112,8 +117,8 @@ fn check_replacing_keys(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// A request with its key, a run that somebody has begun, and a dead letter that was sent again stand for one run each. Until when, the
-/// log's times decide.
+/// Checks that a repeated request returns the same run for as long as the first is remembered, by log time. This covers
+/// idempotency keys, runs that have started, and replayed dead letters.
 fn check_repeated_requests(facts: &Facts, report: &mut Report) {
     let mut stamps: BTreeMap<u64, Timestamp> = BTreeMap::new();
     for timed in &facts.history.events {
@@ -155,7 +160,8 @@ mod tests {
 
     #[test]
     fn deduplication_key_expires_after_its_ttl() {
-        // A first one is sold by entry 3, at 1 s; the last one is asked for then, and is that of this entry.
+        // Entry 3 creates the first run at 1 s. Duplicates follow at `duplicates_ms`, and the last trigger, at
+        // `last_ms`, returns the run of `entry`.
         let triggers = |is_extended, duplicates_ms: &[u64], last_ms: u64, entry| {
             let trigger = |fire, ms| {
                 let deduplicated = fire == 3 && ms > 1000;
@@ -179,7 +185,7 @@ mod tests {
                 }
             }),
         );
-        // It holds for longer each time.
+        // Each duplicate extends the key.
         accepts(NAME, triggers(true, &[4000], 10_000, 9));
         refuses(NAME, triggers(true, &[4000], 9999, 9));
     }

@@ -1,7 +1,8 @@
-//! Invariant 10. A snapshot and the rest of the log are as good as the whole log: a node that has taken one in goes on
-//! exactly after it, and writes and is what those nodes are that never needed it.
+//! Checks that a snapshot plus the rest of the log is equivalent to the whole log.
 //!
-//! A node has taken one in when its Raft state names a snapshot beyond all it has applied itself.
+//! A node that installs a snapshot must continue after the snapshot's index, and its entry hashes and state digests
+//! must match those of nodes that applied the whole log. The checker detects an install when a node's Raft state names
+//! a snapshot beyond every entry that the node has applied.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("snapshot_equivalence");
     let installs: Vec<Install> =
         facts.replicas.iter().filter_map(|(node, observations)| first_install(*node, observations)).collect();
-    // What nodes without a snapshot of another wrote and were, and those with one before they had it.
+    // The reference values, from each node up to its first snapshot install.
     let (mut hashes, mut digests) = (BTreeMap::new(), BTreeMap::new());
     for (node, observations) in &facts.replicas {
         let before_install = installs
@@ -70,7 +71,7 @@ pub fn check(facts: &Facts) -> Finding {
 
 struct Install {
     node: NodeId,
-    /// Among what the node showed.
+    /// The position of the install among the node's observations.
     position: usize,
     snapshot: u64,
 }
@@ -80,7 +81,7 @@ fn first_install(node: NodeId, observations: &[At<ReplicaEvent>]) -> Option<Inst
     for (position, observation) in observations.iter().enumerate() {
         match observation.value {
             ReplicaEvent::Apply { index, .. } => applied = applied.max(index),
-            // Blank entries are applied without a trace; a node that has applied nothing yet may just have started.
+            // Blank entries leave no event when applied, and a node that has applied nothing may just have started.
             ReplicaEvent::Raft(state) if state.snapshot > applied + MAX_BLANK_ENTRIES => {
                 return Some(Install { node, position, snapshot: state.snapshot });
             }
@@ -90,7 +91,7 @@ fn first_install(node: NodeId, observations: &[At<ReplicaEvent>]) -> Option<Inst
     None
 }
 
-/// Entries without content that may stand before a snapshot a node made of its own state.
+/// The most blank entries that may lie between a node's last observed entry and a snapshot that it built itself.
 const MAX_BLANK_ENTRIES: u64 = 4;
 
 #[cfg(test)]
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn node_continues_after_the_snapshot_index() {
         refuses(NAME, installed().apply(2, 20, 20));
-        // After a restart it may replay from whatever was flushed.
+        // After a restart, a node may replay from its last flushed state.
         accepts(NAME, installed().killed(2).started(2).apply(2, 20, 20));
     }
 

@@ -1,13 +1,13 @@
-//! Spans of time in which something was wrong.
+//! Sets of time intervals, used for the periods in which faults were active.
 
-/// From, inclusive, to, inclusive, in microseconds.
+/// An interval in microseconds, inclusive at both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
     pub from: u64,
     pub to: u64,
 }
 
-/// Spans that do not overlap, in order, once [`Spans::normalize`] has been called.
+/// A set of spans. Call [`Spans::normalize`] before querying it, to sort and merge them.
 #[derive(Debug, Default)]
 pub struct Spans(Vec<Span>);
 
@@ -16,7 +16,7 @@ impl Spans {
         self.0.push(span);
     }
 
-    /// Cuts off what lies after `t`.
+    /// Truncates the spans at `t`.
     pub fn truncate_at(&mut self, t: u64) {
         self.0.retain(|span| span.from <= t);
         for span in &mut self.0 {
@@ -24,7 +24,7 @@ impl Spans {
         }
     }
 
-    /// Puts them in order and joins those that overlap.
+    /// Sorts the spans and merges those that overlap.
     pub fn normalize(&mut self) {
         self.0.sort_unstable();
         let mut merged: Vec<Span> = Vec::with_capacity(self.0.len());
@@ -37,7 +37,7 @@ impl Spans {
         self.0 = merged;
     }
 
-    /// The first instant from `t` on after which nothing is wrong for `long`.
+    /// Returns the first instant at or after `t` that is followed by a gap longer than `duration`.
     pub fn first_quiet(&self, t: u64, duration: u64) -> u64 {
         let first = self.0.partition_point(|span| span.to < t);
         let mut quiet = t;
@@ -50,14 +50,14 @@ impl Spans {
         quiet
     }
 
-    /// Since when nothing is wrong at `t`; `None` if something is.
+    /// Returns when the gap that contains `t` began, or `None` if `t` is in a span.
     pub fn quiet_since(&self, t: u64) -> Option<u64> {
         let began = self.0.partition_point(|span| span.from <= t);
         let last = began.checked_sub(1).map(|last| self.0[last].to);
         last.map_or(Some(0), |to| (to < t).then_some(to))
     }
 
-    /// Whether anything is wrong at any time from `from` to `to`.
+    /// Returns whether any span overlaps `from..=to`.
     pub fn overlaps(&self, from: u64, to: u64) -> bool {
         let first = self.0.partition_point(|span| span.to < from);
         self.0.get(first).is_some_and(|span| span.from <= to)

@@ -1,4 +1,7 @@
-//! Only a worker, or node, that has what a task wants gets its runs.
+//! Checks label selectors: a run goes only to a worker or node that has the labels its task requires.
+//!
+//! The workload has one task with a selector for workers, and one with a selector for nodes. The checker compares each
+//! claim and execution of those tasks with the labels of the worker or node.
 
 use super::index::Facts;
 use super::lease_intervals::WorkerRuns;

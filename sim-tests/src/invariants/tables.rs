@@ -1,8 +1,9 @@
-//! The tables as the log left them, entry by entry: what an answer may have shown, and what may have refused a request.
+//! Rebuilds the state of the tables after each log entry, so that checkers can tell what a request may have seen.
 //!
-//! An answer shows the state after one of the entries in its [`Window`]: at least what any node had applied when it was
-//! asked for (so much is committed, and a linearizable read waits for it), and nothing that nobody had applied when it
-//! came. What goes without a row being written (finished tasks that expire) may be there or not from when it may go.
+//! A response reflects the state after one entry in its [`Window`]. That state includes everything that any node had
+//! applied when the request was sent, because those entries are committed and a linearizable read waits for them. It
+//! includes nothing that no node had applied when the response arrived. A finished task expires without a row in the
+//! history, so from its earliest expiry it may be either present or absent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +16,24 @@ use campanile_seam::sim::Bound;
 use super::index::{Facts, Operation, RunFacts, TaskFacts};
 use crate::history::{Event, TaskRow};
 
-/// Log indexes, of which the first and the last are in it.
+/// An inclusive range of log indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     pub first: u64,
     pub last: u64,
 }
 
-/// What a name stands for.
+/// The task that a name refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum NameBinding<'h> {
     Free,
     Task(&'h TaskRow),
-    /// This, unless it has expired by now.
+    /// This task, unless it has expired.
     MaybeExpired(&'h TaskRow),
 }
 
 impl<'h> NameBinding<'h> {
-    /// The task that it stands for, or may.
+    /// Returns the task that the name refers to, or may refer to.
     pub fn task(self) -> Option<&'h TaskRow> {
         match self {
             Self::Free => None,
@@ -45,7 +46,7 @@ impl<'h> NameBinding<'h> {
     }
 }
 
-/// Occurrences that one entry decided not to fire.
+/// A range of occurrences that one entry decided not to fire.
 #[derive(Clone, Copy, Debug)]
 pub struct SkippedRange {
     pub index: u64,
@@ -58,12 +59,12 @@ pub struct SkippedRange {
 
 pub struct Tables<'f, 'h> {
     pub facts: &'f Facts<'h>,
-    /// Each change of what a name stands for, in log order.
+    /// For each name, the changes of the task that it refers to, in log order.
     bindings: BTreeMap<&'h str, Vec<(u64, Option<&'h TaskRow>)>>,
-    /// Indexes at which some task's row changed, ascending.
+    /// The indexes of the entries that changed a task row, in ascending order.
     changes: Vec<u64>,
     runs_of: BTreeMap<TaskId, Vec<RunId>>,
-    /// In the order of their instants.
+    /// Each task's skipped ranges, in time order.
     skips: BTreeMap<TaskId, Vec<SkippedRange>>,
     finished_retention: Millis,
 }
@@ -72,7 +73,8 @@ impl<'f, 'h> Tables<'f, 'h> {
     pub fn new(facts: &'f Facts<'h>) -> Self {
         let mut rows: Vec<&TaskRow> =
             facts.tasks.values().flat_map(|task| task.rows.iter().map(|row| row.value)).collect();
-        // Stable: rows of one task and entry keep their order. A task that frees a name comes before the one that takes it.
+        // The sort is stable, so a task's rows within one entry keep their order, and a task that frees a name precedes
+        // the one that takes it.
         rows.sort_by_key(|row| row.index);
         let mut bindings: BTreeMap<&str, Vec<(u64, Option<&TaskRow>)>> = BTreeMap::new();
         let mut changes: Vec<u64> = Vec::new();
@@ -105,6 +107,7 @@ impl<'f, 'h> Tables<'f, 'h> {
         Self { facts, bindings, changes, runs_of, skips, finished_retention }
     }
 
+    /// Returns the window of a linearizable request sent at `invoked` and answered at `returned`.
     pub fn window(&self, invoked: u64, returned: u64) -> Window {
         let before = |count: usize| count.checked_sub(1).map_or(0, |last| self.facts.entries[last].index);
         let entries = &self.facts.entries;
@@ -114,20 +117,21 @@ impl<'f, 'h> Tables<'f, 'h> {
         }
     }
 
-    /// The states that an answer may have shown.
+    /// Returns the states that a response may reflect. A stale read may reflect any earlier state.
     pub fn read_window(&self, operation: &Operation, returned: u64) -> Window {
         let window = self.window(operation.invoked, returned);
         Window { first: if operation.is_stale() { 0 } else { window.first }, ..window }
     }
 
-    /// The states in a window that may differ in a task, each by its last entry: by then most may have gone.
+    /// Returns one index for each distinct state of the task rows in a window. Each is the state's last entry, by which
+    /// the most tasks may have expired.
     pub fn states(&self, window: Window) -> Vec<u64> {
         let from = self.changes.partition_point(|index| *index <= window.first);
         let to = self.changes.partition_point(|index| *index <= window.last);
         last_entries(self.changes[from..to.max(from)].iter().copied(), window)
     }
 
-    /// What a name stood for in a window, at one time after the other: within entries, too.
+    /// Returns each task that a name referred to during a window, in order, including changes within one entry.
     pub fn bindings_in(&self, name: &str, window: Window) -> impl Iterator<Item = NameBinding<'h>> + '_ {
         let changes = self.bindings.get(name).map_or(&[][..], Vec::as_slice);
         let from = changes.partition_point(|(index, _)| *index <= window.first);
@@ -137,20 +141,20 @@ impl<'f, 'h> Tables<'f, 'h> {
         std::iter::once(first).chain(later).map(move |task_row| self.binding(task_row, window.last))
     }
 
-    /// How often what the name stands for changed in a window.
+    /// Returns how often the task row behind a name changed during a window.
     pub fn count_changes(&self, name: &str, window: Window) -> usize {
         let changes = self.bindings.get(name).map_or(&[][..], Vec::as_slice);
         changes.iter().filter(|(index, _)| *index > window.first && *index <= window.last).count()
     }
 
-    /// What a name stands for after an entry.
+    /// Returns the task that a name refers to after entry `index`.
     pub fn find(&self, name: &str, index: u64) -> NameBinding<'h> {
         let changes = self.bindings.get(name).map_or(&[][..], Vec::as_slice);
         let next = changes.partition_point(|(changed, _)| *changed <= index);
         self.binding(next.checked_sub(1).and_then(|last| changes[last].1), index)
     }
 
-    /// All names, with what they stand for after an entry.
+    /// Returns all names, each with the task that it refers to after entry `index`.
     pub fn names(&self, index: u64) -> impl Iterator<Item = (&'h str, NameBinding<'h>)> + '_ {
         self.bindings.keys().map(move |name| (*name, self.find(name, index)))
     }
@@ -165,7 +169,7 @@ impl<'f, 'h> Tables<'f, 'h> {
         }
     }
 
-    /// Whether a task that was left so may have expired by an entry.
+    /// Returns whether a task whose last row is `row` may have expired by entry `index`.
     pub fn may_have_expired(&self, row: &TaskRow, index: u64) -> bool {
         let expires = |spec: &TaskSpec| spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
         let (Some(now), Some(written)) = (self.time(index), self.written_at(row)) else { return false };
@@ -174,14 +178,14 @@ impl<'f, 'h> Tables<'f, 'h> {
             && written.max(row.decided_until).saturating_add(self.finished_retention) <= now
     }
 
-    /// Whether a run of a task that was left finished has ended too short a time before an entry for the task to be gone.
-    /// Lines of runs before it may be. A one-shot does not wait so long for its run.
+    /// Returns whether a run of a finished task ended too recently for the task to have expired by entry `index`.
+    /// Earlier ledger entries may still be gone. A one-time task's expiry does not wait for its run in this way.
     pub fn has_recent_run(&self, row: &TaskRow, index: u64) -> bool {
         let Some(now) = self.time(index) else { return false };
         let waits_for_runs = self.facts.spec(row.task, row.version).is_some_and(|spec| !spec.is_one_shot());
         let ended = |run: &RunFacts| {
             let end = run.rows.iter().find(|row| row.value.state.is_finished())?.value;
-            // Those that give way to others are cancelled without a word to their task.
+            // A run that is replaced by another is cancelled without updating its task.
             let counts = end.index <= index && end.version == row.version && end.state != RunState::Cancelled;
             end.finished_at.filter(|_| counts)
         };
@@ -191,8 +195,8 @@ impl<'f, 'h> Tables<'f, 'h> {
             && ends.any(|ended| ended.saturating_add(self.finished_retention) > now)
     }
 
-    /// Whether a task may have begun to go by an entry: its lines go first, and it stays after all if a run is live or it
-    /// is written anew.
+    /// Returns whether the removal of a finished task may have started by entry `index`. Its ledger is removed first,
+    /// and the task itself survives if it has a live run or is written again.
     pub fn removal_may_have_started(&self, task: &TaskFacts, index: u64) -> bool {
         let rows = &task.rows[..task.rows.partition_point(|row| row.value.index <= index)];
         rows.iter().enumerate().any(|(nth, row)| {
@@ -201,18 +205,18 @@ impl<'f, 'h> Tables<'f, 'h> {
         })
     }
 
-    /// The time of the log at an entry.
+    /// Returns the log time at entry `index`.
     pub fn time(&self, index: u64) -> Option<Timestamp> {
         let entries = &self.facts.entries;
         Some(entries.get(entries.partition_point(|entry| entry.index <= index).checked_sub(1)?)?.time)
     }
 
-    /// When the task was created.
+    /// Returns when the task was created.
     pub fn created_at(&self, row: &TaskRow) -> Option<Timestamp> {
         self.facts.entry_time(self.facts.tasks.get(&row.task)?.rows.first()?.value.index)
     }
 
-    /// When the row's version was written.
+    /// Returns when the row's version was written.
     pub fn written_at(&self, row: &TaskRow) -> Option<Timestamp> {
         let rows = &self.facts.tasks.get(&row.task)?.rows;
         let first = rows.partition_point(|other| other.value.version < row.version);
@@ -223,19 +227,19 @@ impl<'f, 'h> Tables<'f, 'h> {
         self.facts.tasks.get(&id)
     }
 
-    /// A task's runs, in log order.
+    /// Returns a task's runs in log order.
     pub fn runs_of(&self, task: TaskId) -> impl Iterator<Item = (RunId, &'f RunFacts<'h>)> + '_ {
         let runs = self.runs_of.get(&task).map_or(&[][..], Vec::as_slice);
         runs.iter().filter_map(|id| Some((*id, self.facts.runs.get(id)?)))
     }
 
-    /// What did not fire of a task, up to an entry.
+    /// Returns a task's skipped ranges up to entry `index`.
     pub fn skips(&self, task: TaskId, index: u64) -> impl Iterator<Item = SkippedRange> + '_ {
         let skips = self.skips.get(&task).map_or(&[][..], Vec::as_slice);
         skips.iter().copied().filter(move |skip| skip.index <= index)
     }
 
-    /// The states in a window that may differ in a task's row or in one of its runs.
+    /// Returns one index for each distinct state of a task, its runs and its ledger in a window.
     pub fn task_states(&self, task: TaskId, window: Window) -> Vec<u64> {
         last_entries(self.changes_in(task, window).into_iter(), window)
     }
@@ -248,7 +252,7 @@ impl<'f, 'h> Tables<'f, 'h> {
         rows.chain(runs).chain(skips).filter(within).collect()
     }
 
-    /// The same for whatever a name stands for in it.
+    /// Like `task_states`, for every task that the name refers to during the window.
     pub fn name_states(&self, name: &str, window: Window) -> Vec<u64> {
         let tasks: BTreeSet<TaskId> =
             self.bindings_in(name, window).filter_map(NameBinding::task).map(|row| row.task).collect();
@@ -256,7 +260,7 @@ impl<'f, 'h> Tables<'f, 'h> {
         last_entries(changes.into_iter(), window)
     }
 
-    /// A run's attempts that had ended by an entry, as many as its history keeps.
+    /// Returns the attempts of a run that had ended by entry `index`, limited to the number that a run retains.
     pub fn attempts(&self, run: &RunFacts, index: u64) -> Vec<AttemptRecord> {
         let mut found: Vec<AttemptRecord> = Vec::new();
         for last in run.rows.iter().filter(|row| row.value.index <= index).filter_map(|row| row.value.last.as_ref()) {
@@ -270,7 +274,7 @@ impl<'f, 'h> Tables<'f, 'h> {
     }
 }
 
-/// The last entries of the states that begin with a window and with each of these changes in it, which ascend.
+/// Returns the last entry of each state in a window, given the ascending indexes at which the state changes.
 fn last_entries(changes: impl Iterator<Item = u64>, window: Window) -> Vec<u64> {
     changes.map(|change| change - 1).chain([window.last.max(window.first)]).collect()
 }

@@ -1,8 +1,12 @@
-//! How a task ends, or stops for a while. `remaining` starts at what the version says, falls by one with each scheduled
-//! fire and with nothing else, and at 0 the task is finished; a task is finished when it is used up, or when by the second
-//! opinion no occurrence is left, and not before; `pause_on_failure` pauses in the entry that recorded the last of so many
-//! failures in a row, 410 in the one that recorded it, and nothing else but a client pauses; a finished task stays, or
-//! stays for a day if it goes by itself (that it goes then is housekeeping's).
+//! Checks when tasks finish, pause and expire, by replaying the log's task and run rows.
+//!
+//! - `remaining` starts at the definition's value and drops by one for each scheduled fire and for nothing else. At 0
+//!   the task is finished.
+//! - A task finishes only when `remaining` is used up or the schedule oracle finds no further occurrence.
+//! - A task pauses in the entry that records a 410, or the last of `pause_on_failure` consecutive failures. Otherwise
+//!   only a client pauses it.
+//! - A finished task stays forever, or for its retention period (a day by default) if it expires. The `housekeeping`
+//!   checker verifies that it is then removed.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +20,7 @@ use crate::history::{Action, Event, RunRow, TaskRow};
 use crate::oracle::{self, Anchors};
 use crate::verdict::Finding;
 
-/// How far ahead the second opinion looks for an occurrence that a finished task still has.
+/// How far ahead the oracle looks for a remaining occurrence of a finished task.
 const HORIZON: Millis = Millis::from_hours(1);
 
 pub fn check(facts: &Facts) -> Finding {
@@ -39,7 +43,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("rows of tasks")
 }
 
-/// When clients may have done something to a task, by its name: from and to.
+/// For each task name, the intervals during which certain client requests may have taken effect.
 type RequestWindows<'h> = BTreeMap<&'h str, Vec<(u64, u64)>>;
 
 fn request_windows<'h>(facts: &Facts<'h>, is_match: impl Fn(&Action) -> bool) -> RequestWindows<'h> {
@@ -56,32 +60,32 @@ fn may_apply_at(windows: &RequestWindows, name: &str, t: u64) -> bool {
     windows.get(name).into_iter().flatten().any(|(from, to)| *from <= t && t <= *to)
 }
 
-/// The log from its beginning, entry by entry.
+/// The state of the log replay.
 struct Replay<'f, 'h> {
     facts: &'f Facts<'h>,
     pauses: RequestWindows<'h>,
-    /// Created as finished ones.
+    /// Requests that restore a task as finished.
     restored: RequestWindows<'h>,
     tasks: BTreeMap<TaskId, TaskState<'h>>,
-    /// Tasks that the entry must pause, and why.
+    /// The tasks that the current entry must pause, each with the time and the reason.
     pending_pauses: Vec<(u64, TaskId, String)>,
 }
 
-/// A task after what has been read.
+/// A task's state after the rows replayed so far.
 struct TaskState<'h> {
     row: &'h TaskRow,
     t: u64,
     created_at: Timestamp,
     version_at: Timestamp,
-    /// See [`Anchors::since`]. Where it may be either, the earlier one.
+    /// See [`Anchors::since`]. If there are two candidates, this is the earlier one.
     since: Timestamp,
-    /// What remained when the current version was written; the definition's number where a client saw it.
+    /// The current version's initial `remaining`, from the definition if known and otherwise from its first row.
     initial_remaining: Option<u32>,
-    /// Its scheduled fires.
+    /// The number of scheduled fires of the current version.
     fires: u32,
-    /// Its runs in a row that failed.
+    /// The number of consecutive failed runs.
     failures: u32,
-    /// The entry in which a run of it was answered 410, or failed as the last that is allowed.
+    /// The entry in which a run got a 410 or reached the limit on failures.
     auto_paused_at: Option<u64>,
     live: BTreeMap<RunId, ()>,
     last_end: Timestamp,
@@ -93,7 +97,7 @@ impl<'h> Replay<'_, 'h> {
         self.facts.spec(task, version)
     }
 
-    /// What the entry had to do and has not done.
+    /// Reports the pauses that the finished entry should have made but did not.
     fn finish_entry(&mut self, report: &mut Report) {
         for (t, task, why) in std::mem::take(&mut self.pending_pauses) {
             report.violated(t, format!("task {task} stays active, and {why}"));
@@ -202,7 +206,7 @@ impl<'h> Replay<'_, 'h> {
             let stopped = task.auto_paused_at == Some(row.index);
             let name = if row.name.is_empty() { row.task.to_string() } else { row.name.clone() };
             let by_client = may_apply_at(&self.pauses, &name, t);
-            // A version that nobody has seen may say that a failure pauses it.
+            // A version whose definition is unknown may have `pause_on_failure` set.
             let may_pause_on_failure = spec.is_none() && task.failures > 0;
             report.check(stopped || by_client || may_pause_on_failure, t, || {
                 format!(
@@ -240,7 +244,7 @@ impl<'h> Replay<'_, 'h> {
     }
 }
 
-/// What has finished stays as long as it says.
+/// Checks that the final state still has every finished task whose retention has not ended.
 fn check_final_state(facts: &Facts, replay: &Replay, report: &mut Report) {
     let reads = facts.history.events.iter().filter(|timed| matches!(timed.event, Event::FinalTask { .. }));
     let reads: Vec<u64> = reads.map(|timed| timed.t).collect();
@@ -250,11 +254,11 @@ fn check_final_state(facts: &Facts, replay: &Replay, report: &mut Report) {
     let now = facts.latest_clock(last);
     for (id, task) in &replay.tasks {
         let (Some(finished_at), Some(spec)) = (task.finished_at, replay.spec(*id, task.row.version)) else { continue };
-        // What has changed while the final state was read is told by neither.
+        // A task that changed while the final state was being read cannot be checked.
         if task.t >= first {
             continue;
         }
-        // A one-shot is counted from its decision, any other from the end of its last run.
+        // A one-time task's retention counts from its decision, and any other task's from the end of its last run.
         let since = if spec.is_one_shot() { finished_at } else { finished_at.max(task.last_end) };
         let expires = spec.is_one_shot() || spec.on_finish == OnFinish::Delete;
         let must_exist = !expires || since.saturating_add(retention) > now || !task.live.is_empty();
@@ -349,7 +353,8 @@ mod tests {
         refuses(NAME, begun(Some(Paused)));
     }
 
-    /// Fires and fails so many times, each in entries of its own, the task standing so after each.
+    /// Fires and ends one run for each pair, in separate entries. A pair gives the run's final state and the task's
+    /// status afterwards.
     fn failing(script: Script, states: &[(RunState, TaskStatus)]) -> Script {
         let mut script = with_task_row(script.entry(3), 3, Active, None);
         for (nth, (state, status)) in states.iter().enumerate() {
@@ -372,7 +377,7 @@ mod tests {
         refuses(NAME, failing(twice(), &[(Failed, Active), (Failed, Active)]));
         refuses(NAME, failing(twice(), &[(Failed, Paused)]));
         refuses(NAME, failing(twice(), &[(Failed, Active), (Succeeded, Active), (Failed, Paused)]));
-        // It is resumed before it fires again, and they are counted anew.
+        // Resuming the task resets the count of failures.
         let resumed = |then| failing(twice(), &[(Failed, Active), (Failed, Paused), (Failed, then)]);
         accepts(NAME, resumed(Active));
         refuses(NAME, resumed(Paused));
@@ -380,7 +385,7 @@ mod tests {
         let by_client = || twice().invoke(2, Action::Pause { name: "a".into(), if_version: None });
         accepts(NAME, failing(by_client(), &[(Failed, Paused)]));
         refuses(NAME, failing(by_client().refused(2), &[(Failed, Paused)]));
-        // Nobody knows what it says; that a success pauses it says nothing.
+        // With an unknown definition, a failure may pause the task, but a success may not.
         accepts(NAME, failing(Script::new(), &[(Failed, Paused)]));
         refuses(NAME, failing(Script::new(), &[(Succeeded, Paused)]));
     }

@@ -1,7 +1,7 @@
-//! What a history tells of each task: its versions with their definitions, and what became of its occurrences.
+//! Builds each task's timeline from a history: its versions, their definitions, and the decision for each occurrence.
 //!
-//! From the log where the history has it; else from the final state as the API told it, and then only as far back as
-//! that reaches.
+//! The timeline comes from the log if the history has one. Otherwise it comes from the final state read through the
+//! API, and reaches back only as far as that state does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,43 +13,45 @@ use super::operations::operations;
 use crate::history::{Action, Event, History, Outcome};
 use crate::oracle::{self, Anchors};
 
+/// Everything that a history records about one task.
 pub struct TaskTimeline<'h> {
     pub id: TaskId,
     pub namespace: &'h str,
     pub name: String,
     pub created_at: Timestamp,
-    /// Ascending. Without a log, the last one only.
+    /// In ascending order. Without a log, only the last version.
     pub versions: Vec<Version<'h>>,
-    /// What was decided of scheduled occurrences, by version and instant.
+    /// The decisions for scheduled occurrences, sorted by version and time.
     pub decisions: Vec<Decision>,
-    /// Runs of manual triggers, as far as they are seen.
+    /// The number of manually triggered runs in the history.
     pub triggered: u64,
     pub last: LastState,
     pub ledger: Option<&'h LedgerView>,
-    /// Whether the log told it.
+    /// Whether the timeline was built from the log.
     pub from_log: bool,
-    /// Only occurrences after this instant can be judged.
+    /// Only occurrences after this instant can be checked.
     pub checkable_after: Timestamp,
 }
 
 pub struct Version<'h> {
     pub number: u32,
     pub at: Timestamp,
-    /// The definition. Several, where it is not known which of the requests that got no answer wrote it.
+    /// The definition. There are several candidates if it is unknown which unanswered request wrote it.
     pub specs: Vec<&'h TaskSpec>,
-    /// From when on each of them has occurrences.
+    /// For each candidate definition, the time from which it has occurrences.
     pub since: Vec<Since>,
-    /// The furthest that was decided under it.
+    /// The highest watermark reached under this version.
     pub decided_until: Timestamp,
-    /// Its `remaining` fires are used up.
+    /// Whether its `remaining` fires are used up.
     pub is_exhausted: bool,
-    /// It has no occurrences: it was restored after it had finished, or leaves at that what had come once and for all.
+    /// Whether it has no occurrences, because the task was restored as finished or its one-time schedule had already
+    /// fired.
     pub starts_finished: bool,
-    /// The next occurrence with which it was written.
+    /// The next occurrence at the time the version was written.
     pub next: Option<Timestamp>,
-    /// When the next version, or the deletion of the task, ended it.
+    /// When the next version or the task's deletion ended this version.
     pub ended_at: Option<Timestamp>,
-    /// Whether its last row is paused, and when it was last resumed. A one-shot is held until then.
+    /// Whether its last row is paused. A paused one-time task keeps its occurrence until `resumed_at`.
     pub is_paused: bool,
     pub resumed_at: Option<Timestamp>,
 }
@@ -58,10 +60,11 @@ pub struct Version<'h> {
 #[derive(Clone, Copy, Debug)]
 pub struct Since {
     pub at: Timestamp,
-    /// It is known which definition was there before.
+    /// Whether the previous version's definition is known.
     pub certain: bool,
 }
 
+/// What happened to one occurrence, or to a range of skipped occurrences.
 #[derive(Clone, Copy, Debug)]
 pub struct Decision {
     pub version: u32,
@@ -69,9 +72,9 @@ pub struct Decision {
     pub last: Timestamp,
     pub count: u64,
     pub kind: DecisionKind,
-    /// When it was due by its run's row.
+    /// The due time in the run's row, if the occurrence fired.
     pub due_at: Option<Timestamp>,
-    /// Of the history.
+    /// The time of the decision in the history.
     pub t: u64,
 }
 
@@ -81,7 +84,7 @@ pub enum DecisionKind {
     Skipped(Reason),
 }
 
-/// A task as it was seen last.
+/// The last observed state of a task.
 #[derive(Clone, Copy)]
 pub struct LastState {
     pub status: TaskStatus,
@@ -102,12 +105,12 @@ impl TaskTimeline<'_> {
         }
     }
 
-    /// Whether it was named by its client. What the cluster named itself, it also drew a hash for.
+    /// Returns whether a client named the task. A task that the cluster named has a random hash.
     pub fn is_named(&self) -> bool {
         !self.name.is_empty() && self.name.parse::<TaskId>().is_err()
     }
 
-    /// The decisions made under a version.
+    /// Returns the decisions made under a version.
     pub fn decisions_of(&self, version: u32) -> &[Decision] {
         let from = self.decisions.partition_point(|decision| decision.version < version);
         let to = self.decisions.partition_point(|decision| decision.version <= version);
@@ -115,7 +118,7 @@ impl TaskTimeline<'_> {
     }
 }
 
-/// The tasks of a history, by id.
+/// Returns the timelines of all tasks in a history, sorted by task id.
 pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
     let specs = Specs::gather(history);
     let mut timelines: BTreeMap<TaskId, TaskTimeline> = BTreeMap::new();
@@ -183,7 +186,7 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
             // The first row of a run is its fire.
             Event::Run(row) if row.index == row.run.place().index() => {
                 let task = row.occurrence.task;
-                // The entry may write it again: a later command of it cancels the run.
+                // The entry may write the row again, if a later command in it cancels the run.
                 if !fired.insert(row.run) {
                     continue;
                 }
@@ -243,12 +246,13 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
     timelines.into_values().collect()
 }
 
+/// Builds a timeline from a task's final state and ledger, for histories without a log.
 fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTimeline<'h> {
     let scheduled = ledger.items.iter().filter(|entry| entry.origin == OriginView::Schedule);
     let decisions: Vec<Decision> = scheduled
         .filter_map(|entry| {
             let kind = match (entry.kind, entry.reason, entry.run) {
-                // One whose run had not begun in time has fired, too.
+                // A run that did not start in time still fired.
                 (Kind::Fired, _, Some(run)) | (_, Some(Reason::NotStarted), Some(run)) => DecisionKind::Fired(run),
                 (_, Some(reason), _) => DecisionKind::Skipped(reason),
                 _ => return None,
@@ -264,7 +268,7 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
         let oldest = decisions.first().map_or(decided_until, |oldest| just_before(oldest.first));
         checkable_after = checkable_after.max(oldest);
     }
-    // One that began finished, or that was changed when it had: nothing was decided of it since.
+    // The task was created as finished, or updated after it finished, so this version decided nothing.
     let starts_finished = view.state == TaskStatus::Finished
         && match view.version {
             1 => ledger.tally.total() == 0,
@@ -275,7 +279,7 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
         };
     let has_delay = view.spec.schedules.iter().any(|schedule| matches!(schedule, Schedule::Delay(_)));
     if view.version > 1 && has_delay {
-        // Nobody knows whether it goes on from a version before.
+        // It is unknown whether the delay counts from an earlier version.
         checkable_after = Timestamp::LAST;
     }
     TaskTimeline {
@@ -294,7 +298,7 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
             next: view.next.map(|next| next.scheduled_at),
             ended_at: None,
             is_paused: view.state == TaskStatus::Paused,
-            // Without a log, it may have been resumed at any time.
+            // Without a log, the task may have been resumed at any time.
             resumed_at: Some(Timestamp::LAST),
         }],
         decisions: decisions.into_iter().filter(|decision| decision.last > checkable_after).collect(),
@@ -310,10 +314,10 @@ fn just_before(instant: Timestamp) -> Timestamp {
     Timestamp::from_millis(instant.as_millis() - 1)
 }
 
-/// Which definition which version has.
+/// The definitions of task versions, as far as requests and responses reveal them.
 pub struct Specs<'h> {
     known: BTreeMap<(TaskId, u32), &'h TaskSpec>,
-    /// By name: sent at, and never answered.
+    /// The puts with an unknown outcome, by task name, each with the time at which it was sent.
     unanswered: BTreeMap<&'h str, Vec<(u64, &'h TaskSpec)>>,
 }
 
@@ -350,12 +354,14 @@ impl<'h> Specs<'h> {
         Self { known, unanswered }
     }
 
+    /// Returns the candidate definitions of a version written at `t`: the known one, or those of earlier unanswered
+    /// puts.
     pub fn candidates(&self, task: TaskId, version: u32, name: &str, t: u64) -> Vec<&'h TaskSpec> {
         if let Some(spec) = self.known.get(&(task, version)) {
             return vec![spec];
         }
         let mut found: Vec<&TaskSpec> = Vec::new();
-        // One that is called by its id may have been created without a name.
+        // A task whose name is its id may have been created without a name.
         let unnamed = self.unanswered.get("").filter(|_| name.parse::<TaskId>().is_ok());
         for (sent, spec) in self.unanswered.get(name).into_iter().chain(unnamed).flatten() {
             if *sent <= t && !found.contains(spec) {

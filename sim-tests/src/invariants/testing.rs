@@ -1,5 +1,7 @@
-//! Histories for the tests, built line by line. Task 1 is `a`, created by entry 3 or thereabouts; time begins at
-//! [`EPOCH`]; seconds and milliseconds count from there; node 1 owns everything; the bound on lateness is 2 s.
+//! Builds histories for the checkers' tests, one event at a time.
+//!
+//! By default task 1 is named `a` and is created by about entry 3, times count from [`EPOCH`], node 1 owns all shards,
+//! and the lateness bound is 2 s.
 
 use campanile_model::api::{
     Change, LedgerLineView, LedgerView, NextView, RunView, TaskView, TaskWritten, Triggered, WorkResult,
@@ -30,12 +32,12 @@ pub fn log_position(index: u64) -> u64 {
     LogPosition::new(Partition::FIRST, index, 0).0
 }
 
-/// The run that entry `index` fired.
+/// Returns the id of the run that entry `index` fired.
 pub fn run(index: u64) -> RunId {
     RunId(log_position(index))
 }
 
-/// A run that entry `index` fired on time, in its first attempt.
+/// Returns the row of a run that entry `index` fired on time, in its first attempt.
 pub fn fired(index: u64, due_s: i64) -> RunRow {
     RunRow {
         index,
@@ -55,7 +57,7 @@ pub fn fired(index: u64, due_s: i64) -> RunRow {
     }
 }
 
-/// A run of a trigger, at second 10.
+/// Returns the row of a run triggered manually at second 10.
 pub fn triggered(index: u64) -> RunRow {
     changed(&fired(index, 10), |row| row.occurrence.origin = Origin::Manual(1))
 }
@@ -85,7 +87,7 @@ pub fn retrying(row: &RunRow, index: u64, at_s: i64) -> RunRow {
     RunRow { index, state: RunState::Retrying, retry_at: Some(second(at_s)), ..row.clone() }
 }
 
-/// Ended when it was fired.
+/// Returns the row after entry `index` ended the run. `finished_at` is the time of the fire.
 pub fn ended(row: &RunRow, index: u64, state: RunState) -> RunRow {
     RunRow { index, state, retry_at: None, finished_at: Some(row.fired_at), ..row.clone() }
 }
@@ -102,7 +104,7 @@ pub fn record(row: &RunRow, result: AttemptResult) -> AttemptRecord {
     }
 }
 
-/// The webhook of an attempt that was sent at that second, to a target without headers or payload.
+/// Returns the webhook request of an attempt sent at second `at_s`, for a target without headers or payload.
 pub fn request(row: &RunRow, at_s: i64) -> Request {
     let OccurrenceId { task, scheduled_at, .. } = row.occurrence;
     let headers = [
@@ -133,7 +135,7 @@ pub fn spec() -> TaskSpec {
     TaskSpec::new(vec![Schedule::Every(Millis::from_secs(10))], target)
 }
 
-/// Where a definition's webhooks go.
+/// Returns a definition's HTTP target.
 pub fn webhook(spec: &mut TaskSpec) -> &mut HttpTarget {
     match &mut spec.target {
         Target::Http(target) => target,
@@ -158,7 +160,7 @@ pub fn put_with(change: impl FnOnce(&mut TaskSpec)) -> Action {
     }
 }
 
-/// A view of a run whose last attempt ended as its state says; only that attempt is recorded.
+/// Returns the API view of a run. It has only the last attempt, with the result that the run's state implies.
 pub fn view(row: &RunRow) -> RunView {
     let result = match row.state {
         RunState::Succeeded => Some(AttemptResult::Succeeded),
@@ -202,7 +204,7 @@ pub fn view(row: &RunRow) -> RunView {
     }
 }
 
-/// A history being written.
+/// A builder for a history.
 pub struct Script {
     t: u64,
     history: History,
@@ -243,13 +245,13 @@ impl Script {
         self
     }
 
-    /// The bound was this small.
+    /// Declares that the simulation lowered `bound` to `amount`.
     pub fn with_bound(mut self, bound: Bound, amount: u64) -> Self {
         self.history.header.bounds.insert(bound.name().to_owned(), amount);
         self
     }
 
-    /// What follows happens at this time.
+    /// Sets the time of the following events.
     pub fn at(mut self, ms: u64) -> Self {
         assert!(ms * 1000 >= self.t, "time goes back to {ms} ms");
         self.t = ms * 1000;
@@ -269,7 +271,7 @@ impl Script {
         self.entry_of(index, 1)
     }
 
-    /// An entry stamped now.
+    /// Appends a log entry with the current time as its timestamp.
     pub fn entry_of(self, index: u64, term: u64) -> Self {
         let time = millis((self.t / 1000) as i64);
         self.event(Event::Entry { index, term, time })
@@ -290,7 +292,7 @@ impl Script {
         }))
     }
 
-    /// The task is active and decided until that second.
+    /// Appends a row in which the task is active and decided until second `until_s`.
     pub fn task(self, index: u64, version: u32, until_s: i64) -> Self {
         self.task_row(index, version, TaskStatus::Active, until_s, None)
     }
@@ -299,7 +301,7 @@ impl Script {
         self.task_row(index, version, TaskStatus::Active, 0, Some(due_s))
     }
 
-    /// The task is decided until that second, with so many of each kind.
+    /// Appends a row in which the task is decided until second `until_s` and has this tally.
     pub fn task_counted(self, index: u64, until_s: i64, tally: Tally) -> Self {
         let mut script = self.task(index, 1, until_s);
         if let Some(Timed { event: Event::Task(row), .. }) = script.history.events.last_mut() {
@@ -312,7 +314,7 @@ impl Script {
         self.task_row(index, version, status, 0, None)
     }
 
-    /// Another task than the one that everything else is about, as entry `index` leaves it.
+    /// Appends a row, written by entry `index`, for a task other than the default one.
     pub fn other_task(self, number: u64, name: &str, index: u64, status: TaskStatus) -> Self {
         self.event(Event::Task(TaskRow {
             index,
@@ -327,7 +329,7 @@ impl Script {
         }))
     }
 
-    /// A task as its last row is read.
+    /// Returns the API view of a task's last row.
     pub fn task_view(&self, name: &str) -> TaskView {
         let stamp = |index: u64| {
             let mut stamps = self.history.events.iter().filter_map(|timed| match &timed.event {
@@ -360,7 +362,7 @@ impl Script {
         }
     }
 
-    /// An operation is answered with the task as its last row is.
+    /// Responds to an operation with the default task as of its last row.
     pub fn read(self, op: u64, change: impl FnOnce(&mut TaskView)) -> Self {
         let mut task = self.task_view("a");
         change(&mut task);
@@ -381,7 +383,7 @@ impl Script {
         self.event(Event::NodeRow { index, node: NodeId(node), incarnation, fence, up })
     }
 
-    /// The leader, of term 1, gives a node a lease for so many milliseconds.
+    /// Appends a lease that leader `by` grants to a node in term 1.
     pub fn lease(self, node: u64, incarnation: u64, by: u64, lasts_ms: u64) -> Self {
         self.lease_of_term(node, incarnation, by, 1, lasts_ms)
     }
@@ -399,7 +401,7 @@ impl Script {
         self.event(Event::Digest { node: NodeId(node), index, digest: digest.into() })
     }
 
-    /// A Raft state that is all zeros except for what is set.
+    /// Appends a Raft state that is all zeros except for what `set` changes.
     pub fn raft(self, node: u64, term: u64, set: impl FnOnce(&mut RaftState)) -> Self {
         let mut state = RaftState {
             node: NodeId(node),
@@ -417,7 +419,7 @@ impl Script {
         self.event(Event::Raft(state))
     }
 
-    /// A node has taken in a snapshot of that entry.
+    /// Appends the Raft state of a node that installed a snapshot at entry `index`.
     pub fn snapshot(self, node: u64, index: u64) -> Self {
         self.raft(node, 1, |state| {
             (state.last, state.committed, state.applied, state.snapshot) = (index, index, index, index);
@@ -467,7 +469,7 @@ impl Script {
         self.event(Event::FaultBegins { id, planned, nodes: Vec::new() })
     }
 
-    /// As [`Self::begin`], at one node.
+    /// Like [`Self::begin`], for a fault on one node.
     pub fn begin_at(self, node: u64, id: usize, fault: Fault) -> Self {
         let planned = PlannedFault { at: Millis(self.t / 1000), duration: None, fault };
         self.event(Event::FaultBegins { id, planned, nodes: vec![NodeId(node)] })
@@ -497,7 +499,7 @@ impl Script {
         self.returned(op, Outcome::Refused { status: 409, code: "conflict".into() })
     }
 
-    /// The operation on the task is acknowledged, with the next occurrence of its last row.
+    /// Acknowledges a write to the default task, with the latest next occurrence in its rows.
     pub fn wrote(self, op: u64, change: Change, version: u32) -> Self {
         let rows = self.history.events.iter().rev().filter_map(|timed| match &timed.event {
             Event::Task(row) if row.task == TASK => row.next,
@@ -519,7 +521,7 @@ impl Script {
         self.returned(op, Outcome::Written { task })
     }
 
-    /// An operator asks a node for a change.
+    /// Appends an operator's request to a node for a membership or leadership change.
     pub fn operator_request(self, call: u64, change: u64, node: u64, wanted: ClusterChange) -> Self {
         self.event(Event::ChangeRequested { call, change, node: NodeId(node), request: wanted })
     }
@@ -528,7 +530,7 @@ impl Script {
         self.event(Event::ChangeReturned { call, outcome: answer })
     }
 
-    /// A node knows of the voters that the entry `index` of term 1 made.
+    /// Appends a node's report of the voters set by entry `index` in term 1.
     pub fn members(self, node: u64, index: u64, voters: &[u64]) -> Self {
         let voters = voters.iter().copied().map(NodeId).collect();
         let (node, term, joint, learners) = (NodeId(node), 1, false, Vec::new());
@@ -548,7 +550,7 @@ impl Script {
         self.returned(op, Outcome::Run { run: Box::new(view(row)) })
     }
 
-    /// Task `number` in the end; 1 is the one that everything else is about.
+    /// Appends the final state of task `number`. Task 1 is the default task.
     pub fn final_task(self, number: u64, change: impl FnOnce(&mut TaskView)) -> Self {
         let mut task = TaskView {
             id: TaskId(TASK.0 + number - 1),
@@ -579,7 +581,7 @@ impl Script {
         self.event(Event::FinalRun { run: Box::new(run) })
     }
 
-    /// The task's ledger in the end, of which so many fires were folded.
+    /// Appends the task's final ledger, in which `fired` runs were compacted.
     pub fn compacted_ledger(self, fired: u64) -> Self {
         let folded = Tally { fired, ..Tally::default() };
         let items = Vec::new();
@@ -588,7 +590,7 @@ impl Script {
         self.event(Event::FinalLedger { ledger })
     }
 
-    /// The leader's rows: the task's, its definition, and what is changed.
+    /// Appends a sample of the leader's rows: the task and one definition, as modified by `change`.
     pub fn rows(self, index: u64, change: impl FnOnce(&mut Rows)) -> Self {
         let tasks = vec![TaskRows { task: TASK, fired: 0, ranges: 0, versions: 1 }];
         let (runs, first_key, first_timer, is_lease_first, contradictions) = Default::default();
@@ -600,7 +602,7 @@ impl Script {
         self.event(Event::Rows(rows))
     }
 
-    /// The task's ledger in the end, with a line for each of these runs, which have succeeded.
+    /// Appends the task's final ledger, with an entry for each of these runs, all successful.
     pub fn ledger(self, runs: &[RunRow]) -> Self {
         let entry = |run: &RunRow| LedgerLineView {
             kind: Kind::Fired,
@@ -624,7 +626,7 @@ impl Script {
         self.event(Event::Work(work))
     }
 
-    /// Changes what was written last.
+    /// Modifies the last event, if it is a workload event.
     pub fn edit_last(mut self, change: impl FnOnce(&mut WorkEvent)) -> Self {
         if let Some(Timed { event: Event::Work(work), .. }) = self.history.events.last_mut() {
             change(work);
@@ -632,7 +634,7 @@ impl Script {
         self
     }
 
-    /// A worker has had this run since then, for a second; it is of a task `a` for the queue `mail`.
+    /// Appends a worker's claim, sent at `asked_ms`, of a run of task `a` in queue `mail`. The lease lasts one second.
     pub fn claimed(self, worker: &str, fire: u64, index: u64, attempt: u32, asked_ms: u64) -> Self {
         self.claimed_of("a", worker, fire, index, attempt, asked_ms)
     }
@@ -653,7 +655,7 @@ impl Script {
         }))
     }
 
-    /// A run for the queue `mail` comes somewhere else, by an entry of now.
+    /// Appends a move of a run in queue `mail`, made at the current time.
     pub fn moved(self, fire: u64, priority: i8, to: RunStage) -> Self {
         let (run, queue, at) = (run(fire), "mail".into(), millis((self.t / 1000) as i64));
         let since = (to == RunStage::Queue).then_some(at);
@@ -682,7 +684,8 @@ impl Script {
     }
 }
 
-/// A quiet history with something for every checker: a task is put and fires, nodes agree, one takes in a snapshot.
+/// Returns a fault-free history that exercises most checkers: a task is put and fires, nodes agree, and one installs a
+/// snapshot.
 pub fn calm() -> History {
     let history = long(1);
     let runs = [fired(4, 10), attempt(&fired(6, 20), 2, 8)];
@@ -703,7 +706,7 @@ pub fn calm() -> History {
     script.ledger(&runs).done()
 }
 
-/// The same, with so many fires.
+/// Returns a fault-free history with `fires` runs that succeed at once, and one more that is retried.
 pub fn long(fires: u64) -> History {
     let mut script = Script::new()
         .started(1)
@@ -753,7 +756,7 @@ pub fn long(fires: u64) -> History {
         script = script.apply(1, index, index).deliver(nth + 1, &run).answer(nth + 1, 200);
         script = script.entry(index + 1).row(&done).apply(1, index + 1, 0);
     }
-    // One more, whose first attempt fails.
+    // One more run, whose first attempt fails.
     let (index, due) = (4 + 2 * fires, 10 + 10 * fires as i64);
     let run = fired(index, due);
     let delivery = fires + 1;
@@ -789,7 +792,7 @@ pub fn long(fires: u64) -> History {
     script = script.snapshot(1, last).snapshot(3, last).digest(1, last, "d").digest(3, last, "d");
     script = script.rows(last, |rows| rows.tasks[0].fired = fires);
     let whole = Event::FinalState { node: NodeId(1), read: FinalRead::Complete };
-    // It leads already.
+    // Node 1 is already the leader.
     script = script
         .operator_request(1, 1, 2, ClusterChange::TransferLeader { to: NodeId(1) })
         .operator_response(1, ChangeOutcome::Done);
@@ -802,6 +805,7 @@ fn finding(name: &str, script: Script) -> Finding {
     check(&Facts::new(&history))
 }
 
+/// Asserts that the checker checked something and found no violation.
 #[track_caller]
 pub fn accepts(name: &str, script: Script) {
     match finding(name, script) {
@@ -810,13 +814,14 @@ pub fn accepts(name: &str, script: Script) {
     }
 }
 
-/// As [`accepts`], where there may be nothing that the checker is about.
+/// Like [`accepts`], but the checker may also have nothing to check.
 #[track_caller]
 pub fn permits(name: &str, script: Script) {
     let found = finding(name, script);
     assert!(!matches!(found, Finding::Violated(_)), "{name} does not permit: {found:?}");
 }
 
+/// Asserts that the checker found a violation.
 #[track_caller]
 pub fn refuses(name: &str, script: Script) {
     match finding(name, script) {

@@ -1,6 +1,8 @@
-//! Invariant 1. An occurrence becomes at most one run, and a run is of one occurrence, no matter who tells of it: the log,
-//! receivers, answers, the final state. An attempt arrives at most once: a request is never sent twice, not even by a
-//! node that reads its tables again, and no network here doubles requests.
+//! Checks that an occurrence becomes at most one run, and that a run belongs to one occurrence.
+//!
+//! The checker compares all sources: the log, webhook receivers, API responses and the final state. Each attempt must
+//! also arrive at most once: a node never resends a request, even after reloading its tables, and the test networks do
+//! not duplicate requests.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +50,7 @@ mod tests {
     fn two_runs_of_one_occurrence_are_a_violation() {
         let (one, two) = (fired(5, 10), fired(6, 10));
         refuses(NAME, Script::new().entry(5).row(&one).entry(6).row(&two));
-        // Receivers see it too, and so does who reads the final state of real processes.
+        // With real processes, the duplicate shows in deliveries and in the final state.
         refuses(NAME, Script::new().real().deliver(1, &one).deliver(2, &two));
         refuses(NAME, Script::new().real().final_run(&one).final_run(&two));
         accepts(NAME, Script::new().real().deliver(1, &one).final_run(&one).final_run(&fired(6, 20)));

@@ -1,6 +1,7 @@
-//! Of what waits in a queue the most urgent goes first: by its priority, and by how long it has waited. By the log, entry for
-//! entry. Among runs of one priority, tasks take turns (see [`super::fair_turns`]). So a run may go before a more urgent one
-//! if another of that priority is less urgent than itself: it may have been the turn of that one.
+//! Checks that workers get the most urgent run in a queue first, where urgency combines priority and waiting time.
+//!
+//! The checker replays each queue entry by entry. Within one priority, tasks take turns (see [`super::fair_turns`]). So
+//! a run may overtake a more urgent run if that run's priority also has a less urgent one, whose turn it may have been.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,13 +26,14 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("runs that wait in a queue")
 }
 
-/// Its priority, and since when a run without one would have waited that is as urgent.
+/// A run's priority, and the time since which a run of priority 0 would have had to wait to be equally urgent.
 type Urgency = (i8, i64);
 
 #[derive(Default)]
 struct Queue {
     waiting: BTreeMap<RunId, Urgency>,
-    /// Since the last entry: who came, who went anywhere, and who of those to a worker.
+    /// The runs that entered the queue in the current entry. `departed` has the urgencies of all that moved, and
+    /// `claimed` the runs that went to a worker.
     entered: BTreeSet<RunId>,
     departed: Vec<Urgency>,
     claimed: Vec<(RunId, Urgency)>,
@@ -42,7 +44,7 @@ impl Queue {
         let now = (moved.priority, effective_since(moved.priority, moved.at));
         let before = self.waiting.remove(&moved.run);
         self.departed.push(before.unwrap_or(now));
-        // If the same entry has changed its priority, that may have been before it went or after.
+        // If the same entry changed the run's priority, the change may have come before or after the claim.
         if let Some(before) = before.filter(|before| moved.to == RunStage::Worker && before.0 == moved.priority) {
             self.claimed.push((moved.run, before));
         }
@@ -52,14 +54,14 @@ impl Queue {
         }
     }
 
-    /// An entry is over.
+    /// Checks the claims of the entry that has just ended.
     fn finish_entry(&mut self, t: u64, report: &mut Report) {
         let (entered, departed) = (std::mem::take(&mut self.entered), std::mem::take(&mut self.departed));
         let claimed = std::mem::take(&mut self.claimed);
         if claimed.is_empty() {
             return;
         }
-        // The least urgent of each priority.
+        // The least urgent run of each priority.
         let mut least_urgent: BTreeMap<i8, i64> = BTreeMap::new();
         for (priority, since) in self.waiting.values().chain(&departed) {
             let least_urgent = least_urgent.entry(*priority).or_insert(*since);
@@ -84,7 +86,7 @@ mod tests {
 
     const NAME: &str = "urgent_first";
 
-    /// Run 3 waits since the beginning, and run 4, with this priority, since then.
+    /// Queues run 3 at time 0, and run 4 with this priority at `came_ms`.
     fn queue(priority: i8, came_ms: u64) -> Script {
         Script::new().moved(3, 0, RunStage::Queue).entry(7).at(came_ms).moved(4, priority, RunStage::Queue).entry(8)
     }

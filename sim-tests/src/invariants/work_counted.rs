@@ -1,6 +1,9 @@
-//! Attempts of workers are counted without gaps. One that nobody has begun does not count; a claim that is asked for again
-//! is the same claim, but not for ever, and nobody gets time by it that a cancel has taken. What is to be done at most once
-//! is given to nobody when somebody has begun with it. (P5)
+//! Checks how workers' attempts are numbered and how repeated claims behave, using the responses that workers recorded.
+//!
+//! - Attempt numbers have no gaps, and an attempt that no worker started does not count.
+//! - An at-most-once run is not handed out again after a worker has started it.
+//! - A repeated claim returns the same runs, for a limited time.
+//! - The lease of a cancelled run is never extended beyond the grace period.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("work_counted");
     let worker_runs = WorkerRuns::new(facts);
     for (run, by_token) in &worker_runs.runs {
-        // Attempts before the next one, at least and at most, and whether somebody has begun, even if he gave the run back.
+        // The least and the most attempts that count so far, and whether any worker started the run, even if it then
+        // released it.
         let (mut least, mut most, mut is_started) = (0, 0, false);
         let mut before: Option<At<&Claimed>> = None;
         for lease in by_token.values() {
@@ -51,7 +55,7 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("workers")
 }
 
-/// Whether an attempt that was followed by another one counts: surely, and perhaps.
+/// Returns whether an attempt that was followed by another certainly counts, and whether it may count.
 fn attempt_counts(lease: &WorkerLease) -> (bool, bool) {
     let is_started = lease.heartbeats.iter().any(|response| matches!(response, HeartbeatOutcome::Renewed { .. }));
     let may_have_started = is_started || lease.heartbeats.contains(&HeartbeatOutcome::Unknown);
@@ -68,23 +72,23 @@ fn attempt_counts(lease: &WorkerLease) -> (bool, bool) {
     )
 }
 
-/// A run of a claim's answer: when it came, what it said, and what became of the run.
+/// One run in a claim response: the time of the response, the claimed run, and its lease.
 type ClaimedRun<'a> = (u64, &'a Claimed, &'a WorkerLease<'a>);
 
-/// Who asks for a claim again gets the runs that are still its own, and no others; but what it does not begin, for a while
-/// only.
+/// Checks that a repeated claim returns only the runs that it still holds, and returns an unstarted run only for a
+/// limited time.
 fn check_repeated_claims(facts: &Facts, worker_runs: &WorkerRuns, report: &mut Report) {
     let repeat_window_ms =
         ClaimRow::REPEAT_WINDOW_FACTOR * facts.history.header.time(Bound::ConfirmWithin, limits::CONFIRM_WITHIN).0;
     for (run, token, lease) in worker_runs.all() {
-        // No worker here asks again when it has begun.
+        // The workload's workers never repeat a claim after starting its runs.
         let (Some(since), Some(last)) = (facts.entry_time(token.index()), lease.claims.last()) else { continue };
         let until = facts.since_start(since) + repeat_window_ms * 1000 + 2 * facts.clock_error();
         report.check(last.value.sent_at <= until, last.t, || {
             format!("worker {} was given run {run} again, which it had not begun for so long", last.value.worker)
         });
     }
-    // The answers to one claim of one worker, by when it was asked for.
+    // The responses to each claim of each worker, by the time of the request.
     let mut claims: BTreeMap<(&str, &str), BTreeMap<u64, Vec<ClaimedRun>>> = BTreeMap::new();
     for (_, _, lease) in worker_runs.all() {
         for At { t, value: claim } in &lease.claims {
@@ -184,7 +188,7 @@ mod tests {
         refuses(NAME, first().with_bound(Bound::ConfirmWithin, 1000).at(4100).claimed("x", 9, 20, 1, 4001));
         let again = || first().at(15_500).claimed("x", 9, 20, 1, 15_500);
         refuses(NAME, again().at(15_600).claimed("x", 10, 21, 1, 15_600));
-        // By then others may come in its place.
+        // After that time, the claim may return other runs.
         accepts(NAME, again().at(16_100).claimed("x", 10, 21, 1, 16_100));
     }
 

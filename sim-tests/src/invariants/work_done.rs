@@ -1,6 +1,10 @@
-//! How a run ended is said by the worker that has it, and recorded once; and in the end all work is done. None is missed
-//! that a worker had begun, and none has failed that was claimed and never begun. Of webhooks just those are dead letters
-//! that failed for good, for as long as they are to stay; and who is called when a run has ended has long to answer. (P5)
+//! Checks how workers' runs end, by comparing the responses that workers recorded with the final state.
+//!
+//! - Only the worker that holds a run can complete it, and its result is recorded once.
+//! - Every triggered run has finished by the end.
+//! - A run that a worker started is never missed, and a run that was claimed but never started does not fail.
+//! - A webhook run is a dead letter exactly if it failed permanently, for as long as dead letters are retained.
+//! - A callback is retried for a long time before it is abandoned.
 
 use campanile_model::RunState;
 use campanile_model::api::WorkResult;
@@ -12,7 +16,7 @@ use super::report::Report;
 use crate::history::{CompletionOutcome, LateCompletion, ProcessAttempt};
 use crate::verdict::Finding;
 
-/// Who does not answer for a day is called once an hour at least.
+/// The fewest attempts of a callback before it is abandoned: at least one an hour for a day.
 const MIN_CALLBACK_ATTEMPTS: u32 = 24;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -53,7 +57,7 @@ pub fn check(facts: &Facts) -> Finding {
     }
     match worker_runs.closed {
         Some(closed) => check_final_state(facts, &worker_runs, closed, &mut report),
-        // Else nobody could say that there was nothing to find.
+        // Without the final states, the checker would pass without having checked them.
         None => {
             let has_converged = facts.healed.is_some_and(|healed| facts.converged >= Some(healed));
             if has_converged && !worker_runs.triggered.is_empty() {
@@ -64,10 +68,11 @@ pub fn check(facts: &Facts) -> Finding {
     report.finish_if_any("workers")
 }
 
-/// Who says again that it gives a run back is answered as the first time: while the run is there, and until another one
-/// gives it back.
+/// Checks that a repeated release gets the same response as the first, while the run exists and until another worker
+/// releases it.
 fn check_repeated_releases(facts: &Facts, worker_runs: &WorkerRuns, report: &mut Report) {
-    // What has ended may go soon, and nodes give back what an answer has no room for.
+    // With these limits lowered, finished runs may be removed early, and nodes release the runs that do not fit in a
+    // response.
     let relevant_bounds = [Bound::LedgerEntries, Bound::FinishedKept, Bound::DeletedKept, Bound::PageBytes];
     if relevant_bounds.iter().any(|bound| facts.history.header.bounds.contains_key(bound.name())) {
         return;
@@ -89,9 +94,9 @@ fn check_repeated_releases(facts: &Facts, worker_runs: &WorkerRuns, report: &mut
 }
 
 fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, report: &mut Report) {
-    // Where few ledger lines are kept, runs go with the others.
+    // With a lowered ledger limit, runs may be compacted early.
     let runs_are_retained = !facts.history.header.bounds.contains_key(Bound::LedgerEntries.name());
-    // A finished task goes with its runs after a while, which may be short.
+    // A finished task is removed with its runs after a retention period, which may be short.
     let retention = facts.history.header.bounds.get(Bound::FinishedKept.name()).map_or(u64::MAX, |ms| ms * 1000);
     let is_retained = |at: u64| closed.saturating_sub(at).saturating_add(facts.clock_error()) < retention;
     for (run, _) in worker_runs.triggered.iter().filter(|(_, at)| runs_are_retained && is_retained(**at)) {
@@ -133,7 +138,7 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         let is_missed = *state == RunState::Missed && is_started;
         report.check(!is_missed, closed, || format!("run {run} is missed, and a worker had begun it"));
         let has_failed = matches!(state, RunState::Failed | RunState::TimedOut);
-        // Who is to do a part alone may have gone, and the part has failed.
+        // A part assigned to one worker fails unstarted if that worker has gone.
         let is_idle = |lease: &WorkerLease| {
             lease.heartbeats.is_empty() && lease.completions.is_empty() && lease.first().value.part_of.is_none()
         };
@@ -142,7 +147,8 @@ fn check_final_state(facts: &Facts, worker_runs: &WorkerRuns, closed: u64, repor
         report.check(!failed_unstarted, closed, || {
             format!("run {run} is {}, and no worker had begun it", state.as_str())
         });
-        // Its order was not answered, and was given again when its idempotency key had ended: nobody knew what to revoke.
+        // The trigger got no response and was repeated after its idempotency key had expired, so the new run replaced
+        // this one without the client knowing its id.
         let is_replaced =
             !worker_runs.triggered.contains_key(run) && worker_runs.replaced_by.get(run).is_some_and(|to| to > run);
         let is_consistent = match state {
@@ -203,7 +209,7 @@ mod tests {
         let again = |script: Script, response| script.at(4000).completed(9, 20, 3900, Release, response);
         accepts(NAME, again(back(), CompletionOutcome::Accepted));
         refuses(NAME, again(back(), lost()));
-        // In the moment in which it was answered.
+        // The release is repeated at the instant of the first response.
         refuses(
             NAME,
             claimed().completed(9, 20, 1000, Release, CompletionOutcome::Accepted).completed(
@@ -266,7 +272,7 @@ mod tests {
         accepts(NAME, called(RunState::Cancelled, 4));
         refuses(NAME, called(RunState::Failed, MIN_CALLBACK_ATTEMPTS - 1));
         refuses(NAME, called(RunState::TimedOut, 4));
-        // Real machines may be watched for longer than that.
+        // A test of real processes may run for longer than a day.
         accepts(NAME, called(RunState::Failed, MIN_CALLBACK_ATTEMPTS));
     }
 

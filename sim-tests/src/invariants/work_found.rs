@@ -1,7 +1,8 @@
-//! In calm, a worker that asks for runs is given what there is: none that he may have waits beside him.
+//! Checks that, in a calm period, a claimable run does not wait while a worker is long-polling for runs.
 //!
-//! Of the queues in which nothing holds a run back. A worker that was not heard of a run comes after others, which takes a
-//! moment. One that cannot be doubted is held to less than that moment.
+//! The checker intersects the time that each run spent in its queue with each pending claim, for queues without limits.
+//! A worker on probation, which did not acknowledge an earlier claim, is served after other workers and so is allowed
+//! more time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +16,11 @@ use crate::history::{Claimed, Event, RunStage, StageChange, WorkEvent};
 use crate::verdict::Finding;
 use crate::workload::workers::{BURST_QUEUE, COMBINED_LIMITS_QUEUE, LIMIT_REMOVAL_QUEUE, RATE_QUEUE, REORDER_QUEUE};
 
-/// Until a worker has a run, or knows that it is not to work: entries and answers take a few milliseconds each.
+/// The longest time, in microseconds, until a worker gets a run or learns that it is paused. Entries and responses take
+/// a few milliseconds each.
 const CLAIM_TIMEOUT: u64 = 500_000;
-/// The same for a worker that has begun all that it was given, where no fault can have lost an answer. A node that does not
-/// call it finds the run by itself within a quarter of a second.
+/// The same limit for a worker that has started all its runs, before any fault can have lost a response. It is below
+/// the quarter second after which a node finds the run by polling, so a missed wake-up is detected.
 const TRUSTED_CLAIM_TIMEOUT: u64 = 100_000;
 
 pub fn check(facts: &Facts) -> Finding {
@@ -30,11 +32,12 @@ pub fn check(facts: &Facts) -> Finding {
         first_fault.is_none_or(|fault| fault.t > claim.to)
             && worker_runs.all().map(|(_, _, lease)| lease).filter(is_earlier).all(WorkerLease::is_started)
     };
-    // Runs that anybody may have since then, and when each was left for long; who asked, until there was an answer.
+    // Since when each run has been claimable, the finished waits of runs, and the intervals in which claims were
+    // pending.
     let (mut ready, mut waits, mut pending_claims) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
     for timed in &facts.history.events {
         match &timed.event {
-            // To the counter, the desk, the rack and the scales no worker comes, and the slow queue has a rate.
+            // No worker claims from the first four queues, and the last one has a rate limit.
             Event::Work(WorkEvent::StageChanged(StageChange { run, queue, to: RunStage::Queue, .. }))
                 if ![REORDER_QUEUE, LIMIT_REMOVAL_QUEUE, BURST_QUEUE, COMBINED_LIMITS_QUEUE, RATE_QUEUE]
                     .contains(&queue.as_str()) =>
@@ -45,7 +48,7 @@ pub fn check(facts: &Facts) -> Finding {
             Event::Work(WorkEvent::StageChanged(StageChange { run, .. })) => {
                 waits.extend(ready.remove(run).map(|from| (*run, Span { from, to: timed.t })));
             }
-            // A worker that is given something late has waited as well. It is told of each run in the answer.
+            // A claim that eventually returns runs has waited too. Its response yields one event for each run.
             Event::Work(
                 WorkEvent::EmptyClaim { worker, sent_at: asked }
                 | WorkEvent::Claimed(Claimed { worker, sent_at: asked, .. }),
@@ -83,7 +86,7 @@ mod tests {
 
     const NAME: &str = "work_found";
 
-    /// A run can be had from second 10 on until then; worker `x` asks from second 9 to 12, and gets nothing.
+    /// Makes a run claimable from second 10 until `ms`. Worker `x` polls from second 9 to 12, and gets nothing.
     fn found_at(script: Script, ms: u64) -> Script {
         let script = script.at(10_000).moved(3, 0, RunStage::Queue).at(ms).moved(3, 0, RunStage::Worker);
         script.at(12_000).work(WorkEvent::EmptyClaim { worker: "x".into(), sent_at: 9_000_000 })

@@ -1,6 +1,8 @@
-//! What workers leave is kept: an attempt is given the last checkpoint of those before it, and none that was sent when its
-//! attempt was over. A run that has succeeded has the output that was accepted, and no other; and who says it again is not
-//! refused, however he writes it. (P5)
+//! Checks that workers' checkpoints and outputs are preserved, using the responses that workers recorded.
+//!
+//! - An attempt receives the last checkpoint of the earlier attempts, and never one sent after its attempt had ended.
+//! - A successful run has exactly the output that was accepted.
+//! - Repeating a successful completion with the same output is not refused, however the output is formatted.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("work_kept");
     let worker_runs = WorkerRuns::new(facts);
     for (run, by_token) in &worker_runs.runs {
-        // Who is told to stop has left what he sent all the same.
+        // A checkpoint is stored even if the heartbeat's response says that the run is cancelled, so skip those runs.
         if !worker_runs.cancel_requested.contains_key(run) {
             check_checkpoints(*run, by_token, &mut report);
         }
@@ -27,10 +29,10 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 fn check_checkpoints(run: RunId, by_token: &BTreeMap<Token, WorkerLease>, report: &mut Report) {
-    // The last one that was surely taken, and those that may have been since.
+    // The last checkpoint that was certainly stored, and the later ones that may have been.
     let (mut last, mut possible): (Option<u64>, Vec<u64>) = (None, Vec::new());
     for (token, lease) in by_token {
-        // Where nothing was left there is nothing to look at, unless something is given.
+        // Without an earlier checkpoint there is nothing to check, unless the claim returns one.
         let has_any = last.is_some() || !possible.is_empty();
         for At { t, value: claimed } in lease.claims.iter().filter(|claim| has_any || claim.value.checkpoint.is_some())
         {
@@ -48,7 +50,7 @@ fn check_checkpoints(run: RunId, by_token: &BTreeMap<Token, WorkerLease>, report
             match response {
                 HeartbeatOutcome::Renewed { .. } => {
                     last = Some(*checkpoint);
-                    // Of attempts before this one nothing is taken any more.
+                    // Checkpoints of earlier attempts can no longer be stored.
                     possible.clear();
                 }
                 HeartbeatOutcome::Unknown => unsure.push(*checkpoint),
@@ -59,7 +61,7 @@ fn check_checkpoints(run: RunId, by_token: &BTreeMap<Token, WorkerLease>, report
     }
 }
 
-/// By what was told in the end, if it was asked for.
+/// Checks a run's completions against each other, and against its final output if the workload read it.
 fn check_output(
     run: RunId,
     by_token: &BTreeMap<Token, WorkerLease>,
@@ -103,7 +105,7 @@ mod tests {
     const NAME: &str = "work_kept";
     const RENEWED: HeartbeatOutcome = HeartbeatOutcome::Renewed { lasts_ms: 1000 };
 
-    /// Claimed at second `index`, as the first attempts of a run are, with this checkpoint.
+    /// Appends a first-attempt claim at second `index` that returns this checkpoint.
     fn claim_with(script: Script, index: u64, checkpoint: Option<u64>) -> Script {
         script.at(index * 1000).claimed("x", 9, index, 1, index * 1000).edit_last(|work| {
             if let WorkEvent::Claimed(Claimed { checkpoint: given, .. }) = work {
@@ -136,7 +138,7 @@ mod tests {
         refuses(NAME, claim_with(first(RENEWED), 21, None));
         refuses(NAME, claim_with(first(RENEWED), 21, Some(0)));
         accepts(NAME, claim_with(claim_with(first(RENEWED), 21, Some(6)), 22, Some(6)));
-        // Nobody knows what came of the second.
+        // The outcome of the second heartbeat is unknown.
         accepts(NAME, claim_with(first(HeartbeatOutcome::Unknown), 21, Some(5)));
         accepts(NAME, claim_with(first(HeartbeatOutcome::Unknown), 21, Some(6)));
         refuses(NAME, claim_with(first(HeartbeatOutcome::Unknown), 21, None));
@@ -152,7 +154,7 @@ mod tests {
         accepts(NAME, claim_with(next(RENEWED), 22, Some(7)));
         refuses(NAME, claim_with(next(RENEWED), 22, Some(6)));
         accepts(NAME, claim_with(next(HeartbeatOutcome::Over), 22, Some(6)));
-        // To whom it is said that somebody has cancelled the run, that may yet leave something.
+        // A heartbeat for a cancelled run may still store its checkpoint.
         permits(
             NAME,
             claim_with(first(HeartbeatOutcome::Over).work(WorkEvent::CancelRequested { run: run(9) }), 21, Some(6)),

@@ -1,6 +1,6 @@
-//! Cron expressions, read anew: each field becomes the set of its values, the two day fields their special rules.
+//! The oracle's own cron parser. Each field becomes a set of values; the two day fields also have special rules.
 //!
-//! It reads what the product accepts. It does not judge what the product refuses.
+//! It parses every expression that the product accepts. It is not a reference for what the product should reject.
 
 use chrono::{Datelike, NaiveDate};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -10,11 +10,12 @@ use super::ParseError;
 const MONTHS: [&str; 12] = ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
 const WEEKDAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 
-/// A field's place among the seven, its values, where an open `~` ends, and its names.
+/// Describes one of the seven cron fields.
 struct FieldRule {
     index: u8,
     min: u32,
     max: u32,
+    /// The upper end of a `~` range that gives none.
     spread_max: u32,
     names: &'static [&'static str],
 }
@@ -38,7 +39,7 @@ pub struct Cron {
     days: Days,
     months: Vec<bool>,
     weekdays: Weekdays,
-    /// `None`: every year.
+    /// `None` matches every year.
     years: Option<Vec<bool>>,
     /// The minute or hour field starts with `*`.
     pub follows_clock: bool,
@@ -47,10 +48,10 @@ pub struct Cron {
 /// The day-of-month field.
 #[derive(Default)]
 struct Days {
-    /// Begins with `*`, or is `?`.
+    /// The field starts with `*`, or is `?`.
     starred: bool,
     plain: Vec<bool>,
-    /// `L-3`.
+    /// `L-3`: three days before the last day of the month.
     before_last: Vec<u32>,
     last: bool,
     last_workday: bool,
@@ -69,7 +70,7 @@ struct Weekdays {
     last: Vec<u32>,
 }
 
-/// Takes `CRON_TZ=Zone` or `TZ=Zone` off the front.
+/// Splits a leading `CRON_TZ=Zone` or `TZ=Zone` from the expression.
 pub fn split_zone(text: &str) -> (Option<&str>, &str) {
     let text = text.trim();
     let Some(rest) = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) else { return (None, text) };
@@ -78,6 +79,7 @@ pub fn split_zone(text: &str) -> (Option<&str>, &str) {
 }
 
 impl Cron {
+    /// Parses an expression of five, six or seven fields. `spread` seeds the values that `~` selects.
     pub fn parse(expression: &str, spread: u64) -> Result<Self, ParseError> {
         let unreadable = || ParseError(format!("the cron expression {expression:?}"));
         let expanded = match expression.trim().to_ascii_lowercase().as_str() {
@@ -126,7 +128,7 @@ impl Cron {
         {
             return false;
         }
-        // Both restricted mean either.
+        // If both day fields are restricted, a date matches when either field does.
         let (day, weekday) = (self.days.matches(date), self.weekdays.matches(date));
         if self.days.starred || self.weekdays.starred { day && weekday } else { day || weekday }
     }
@@ -144,10 +146,11 @@ fn is_workday(date: NaiveDate) -> bool {
     (1..=5).contains(&weekday_of(date))
 }
 
-/// The workday nearest to a day of the date's month that lies in that month.
+/// Returns the workday nearest to `day` within the month of `date`.
 fn nearest_workday(date: NaiveDate, day: u32) -> Option<u32> {
     date.with_day(day)?;
-    // On Saturday the day before, on Sunday the day after; at the ends of the month two days the other way.
+    // A Saturday moves back one day and a Sunday forward one day. At the ends of the month, they move two days the
+    // other way.
     let candidates = [0i32, -1, 1, 2, -2].map(|offset| day.checked_add_signed(offset).filter(|day| *day >= 1));
     candidates.into_iter().flatten().find(|day| date.with_day(*day).is_some_and(is_workday))
 }
@@ -218,7 +221,7 @@ impl Weekdays {
     }
 }
 
-/// A field without special letters, as one truth for each value.
+/// Parses a field that has no special letters into one flag for each value.
 fn plain_set(rule: &FieldRule, text: &str, spread: u64) -> Option<Vec<bool>> {
     let mut set = vec![false; rule.max as usize + 1];
     for (position, item) in text.split(',').enumerate() {
@@ -227,13 +230,13 @@ fn plain_set(rule: &FieldRule, text: &str, spread: u64) -> Option<Vec<bool>> {
     Some(set)
 }
 
-/// `*`, `n`, `n-m`, `n~m`, each perhaps with `/step`.
+/// Adds one list item to `set`: `*`, `n`, `n-m` or `n~m`, each with an optional `/step`.
 fn add_item(rule: &FieldRule, item: &str, position: usize, spread: u64, set: &mut [bool]) -> Option<()> {
     let (base, step) = match item.split_once('/') {
         None => (item, None),
         Some((base, step)) => (base, Some(step.parse::<u32>().ok().filter(|step| *step > 0)?)),
     };
-    // Sunday's second number is no place to end.
+    // Weekday 7 is only an alias of Sunday, so an open range ends at 6.
     let last = if rule.index == WEEKDAY { 6 } else { rule.max };
     let (low, high) = if base == "*" {
         // Steps of years are counted from 1970.
@@ -253,7 +256,7 @@ fn add_item(rule: &FieldRule, item: &str, position: usize, spread: u64, set: &mu
         (low, parse_value(rule, high, low > 0)?)
     } else {
         let low = parse_value(rule, base, false)?;
-        // `5/15` goes on to the end of the field.
+        // `5/15` continues to the end of the field.
         let high = if step.is_none() { low } else { last.max(low) };
         (low, high)
     };
@@ -262,7 +265,7 @@ fn add_item(rule: &FieldRule, item: &str, position: usize, spread: u64, set: &mu
     if low <= high {
         (low..=high).step_by(step).for_each(|value| set[value as usize] = true);
     } else {
-        // What goes back goes on at the beginning; but years do not come again.
+        // A descending range wraps around, except for years and `~` ranges.
         let wraps = !base.contains('~') && usize::from(rule.index) + 1 < RULES.len();
         let values = wraps.then(|| (low..=last).chain(rule.min..=high))?;
         values.step_by(step).for_each(|value| set[value as usize] = true);
@@ -270,7 +273,7 @@ fn add_item(rule: &FieldRule, item: &str, position: usize, spread: u64, set: &mu
     Some(())
 }
 
-/// A number or a name. Sunday ends a range as 7, unless that begins with it.
+/// Parses a number or a name. `SUN` is 7 at the end of a range that does not start on Sunday.
 fn parse_value(rule: &FieldRule, text: &str, ends_range: bool) -> Option<u32> {
     let named = rule.names.iter().position(|name| *name == text);
     let value = match named {
@@ -314,7 +317,7 @@ mod tests {
         assert_eq!(days("0 0 13 * ?", 2026, 1), [13]);
         assert_eq!(days("0 0 0 ? JAN 5", 2026, 1), [2, 9, 16, 23, 30]);
         assert!(days("0 0 0 ? FEB 5 2026", 2026, 1).is_empty());
-        // A field that begins with a star is open, with a step too: odd days that are Fridays.
+        // A field that starts with `*` is a wildcard even with a step, so this matches odd days that are Fridays.
         assert_eq!(days("0 0 */2 * 5", 2026, 1), [9, 23]);
     }
 

@@ -1,9 +1,9 @@
-//! The second opinion on schedules: every occurrence a definition has in an interval, by walking through it.
+//! The schedule oracle: an independent implementation that lists a task's occurrences in an interval by brute force.
 //!
-//! It shares nothing with the product but the definition's type: no code of `campanile-timer`, no croner, no jiff; time
-//! zones are read by another library, though from the same data. It is slow and plain on purpose, and answers only for
-//! stretches of time, never "when next". It must not be asked by the product, nor repaired to agree with it where
-//! DESIGN says otherwise.
+//! It shares only the task definition types with the product: it uses no code from `campanile-timer`, croner or jiff,
+//! and reads the same time zone data with a different library. It is deliberately slow and simple, and never computes
+//! "the next occurrence". The product must never call it. Never change it to agree with the product where the
+//! documented behavior differs.
 
 mod cron;
 mod repeat;
@@ -11,19 +11,20 @@ mod zone;
 
 use campanile_model::{Dst, Millis, Schedule, TaskSpec, Timestamp};
 
-/// What a definition's times are counted from.
+/// The reference times from which a task's schedules are computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchors {
     pub created_at: Timestamp,
     pub version_at: Timestamp,
-    /// Occurrences come after this, and a delay counts from it: when the version was written, or before, if it left the schedules as
-    /// they were, and a delay was running or jitter held some back just then.
+    /// Occurrences come after this time, and a delay counts from it. It is the time that the version was written, or
+    /// earlier if the update left the schedules unchanged while a delay was running or jitter was holding back an
+    /// occurrence.
     pub since: Timestamp,
-    /// Chooses the values of cron's `~`, and how long jitter holds back.
+    /// The task's hash. It selects the values of cron's `~` and the length of the jitter.
     pub spread: u64,
 }
 
-/// How long jitter holds back what a task with this hash does.
+/// Returns the jitter of a task whose hash is `spread`.
 pub fn jitter(spec: &TaskSpec, spread: u64) -> Millis {
     Millis(match spec.jitter.0 {
         0 => 0,
@@ -31,17 +32,17 @@ pub fn jitter(spec: &TaskSpec, spread: u64) -> Millis {
     })
 }
 
-/// When an occurrence is due.
+/// Returns the time at which the occurrence scheduled for `at` is due, including jitter.
 pub fn due_at(spec: &TaskSpec, anchors: Anchors, at: Timestamp) -> Timestamp {
     at.max(anchors.since).saturating_add(jitter(spec, anchors.spread)).max(anchors.version_at)
 }
 
-/// A schedule that this implementation does not understand, though the product may.
+/// A schedule that the oracle cannot parse, although the product may accept it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the oracle cannot read {0}")]
 pub struct ParseError(String);
 
-/// The stable hash of a named task.
+/// Returns the stable hash of a named task.
 pub fn spread_of(namespace: &str, name: &str) -> u64 {
     let mut text = namespace.as_bytes().to_vec();
     text.push(0);
@@ -49,9 +50,9 @@ pub fn spread_of(namespace: &str, name: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&text)
 }
 
-/// Every occurrence after `after` and up to `until`, ascending; schedules that meet at an instant make one.
+/// Lists the occurrences in `(after, until]` in ascending order. Schedules that coincide produce one occurrence.
 ///
-/// Only `at` has occurrences at or before [`Anchors::since`].
+/// Only an `at` schedule can have an occurrence at or before [`Anchors::since`].
 pub fn occurrences(
     spec: &TaskSpec,
     anchors: Anchors,
@@ -67,7 +68,7 @@ pub fn occurrences(
             Schedule::At(at) => times.extend(Some(at.as_millis()).filter(|at| *at > after && *at <= until)),
             Schedule::Delay(delay) => {
                 let at = anchors.since.saturating_add(*delay).as_millis();
-                // No delay at all still comes after that.
+                // Even a zero delay ends strictly after `since`.
                 let at = at.max(anchors.since.as_millis() + 1);
                 times.extend(Some(at).filter(|at| *at > after && *at <= until));
             }
@@ -113,7 +114,7 @@ fn cron_occurrences(
     Ok(seconds.into_iter().map(|second| second * 1000).collect())
 }
 
-/// Whether a schedule has occurrences for ever.
+/// Returns whether a schedule has no last occurrence.
 pub fn is_endless(schedule: &Schedule) -> bool {
     match schedule {
         Schedule::At(_) | Schedule::Delay(_) => false,
@@ -123,7 +124,8 @@ pub fn is_endless(schedule: &Schedule) -> bool {
     }
 }
 
-/// Whether a definition must run out of occurrences: every schedule of it ends, or it ends as a whole.
+/// Returns whether a task can run out of occurrences: it has a count or an end time, or all of its schedules are
+/// finite.
 pub fn may_run_out(spec: &TaskSpec) -> bool {
     let ends = spec.remaining.is_some() || spec.end_at.is_some() || !spec.schedules.iter().any(is_endless);
     !spec.schedules.is_empty() && ends

@@ -1,4 +1,5 @@
-//! ISO 8601 repeats, read anew: the k-th occurrence is the start and k periods, counted from the start each time.
+//! The oracle's own implementation of ISO 8601 repeating intervals. Occurrence k is always computed as the start plus k
+//! periods.
 
 use chrono::{DateTime, Days, Months, NaiveDateTime};
 
@@ -11,11 +12,11 @@ struct Period {
     millis: i64,
 }
 
-/// Every occurrence after `after` and up to `until`, in milliseconds.
+/// Lists the occurrences in `(after, until]`. All times are Unix milliseconds.
 pub fn occurrences(text: &str, after: i64, until: i64) -> Result<Vec<i64>, ParseError> {
     let unreadable = || ParseError(format!("the repeat {text:?}"));
     let (count, start, period) = parse(text).ok_or_else(unreadable)?;
-    // No month is longer than 31 days and no day than 26 hours: up to there it need not be counted out.
+    // Skip ahead safely: no month is longer than 31 days, and no day is longer than 26 hours.
     let longest = i64::from(period.months) * 31 * 26 * 3_600_000 + i64::from(period.days) * 26 * 3_600_000;
     let mut k = ((after - start.instant) / (longest + period.millis).max(1) - 2).max(0);
     let mut times = Vec::new();
@@ -28,14 +29,14 @@ pub fn occurrences(text: &str, after: i64, until: i64) -> Result<Vec<i64>, Parse
 }
 
 struct Start {
-    /// In milliseconds.
+    /// Unix time in milliseconds.
     instant: i64,
     local: NaiveDateTime,
     zone: Zone,
 }
 
 impl Start {
-    /// `None` beyond the end of the calendar.
+    /// Adds `k` periods. Returns `None` if the result is out of range.
     fn plus(&self, period: &Period, k: i64) -> Option<i64> {
         let times = u32::try_from(k).ok()?;
         let base = if k == 0 || (period.months == 0 && period.days == 0) {
@@ -73,7 +74,7 @@ fn parse(text: &str) -> Option<(Option<u64>, Start, Period)> {
     Some((count, Start { instant, local, zone }, parse_period(period)?))
 }
 
-/// `P1Y2M3W4DT5H6M7.5S`; only the last number may have decimals, and only one of time.
+/// Parses a duration such as `P1Y2M3W4DT5H6M7.5S`. Only hours, minutes and seconds may have a fraction.
 fn parse_period(text: &str) -> Option<Period> {
     let (date, time) = match text.strip_prefix('P')?.split_once('T') {
         None => (text.strip_prefix('P')?, ""),
@@ -107,7 +108,7 @@ fn parse_period(text: &str) -> Option<Period> {
     (period.months > 0 || period.days > 0 || period.millis > 0).then_some(period)
 }
 
-/// `1Y2M` as its numbers and letters.
+/// Splits text such as `1Y2M` into pairs of number and unit.
 fn split_units(text: &str) -> Option<Vec<(&str, char)>> {
     let mut pairs = Vec::new();
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! Civil time as stretches between the changes of a clock, and cron's walk through them.
+//! Time zones for the oracle: splits time into periods with a constant UTC offset, and scans them for cron matches.
 
 use campanile_model::Dst;
 use chrono::NaiveDate;
@@ -7,10 +7,11 @@ use super::ParseError;
 use super::cron::Cron;
 
 const DAY: i64 = 86_400;
-/// No fold is longer: a walk that begins this much earlier knows what its clock has shown.
+/// No fold (repeated local time) is longer than this. A scan that starts this much earlier detects every repetition.
 const LONGEST_FOLD: i64 = 30 * 3600;
 
-/// A time zone. Its data are the product's, so that a difference is never one of releases; what is made of them is not.
+/// A time zone. It uses the product's zone data, so that a mismatch never comes from different data releases, but a
+/// different library interprets the data.
 pub struct Zone(tz::TimeZone);
 
 impl Zone {
@@ -23,22 +24,22 @@ impl Zone {
         tz::TimeZone::fixed(offset).ok().map(Self)
     }
 
-    /// The offset in seconds that holds at an instant.
+    /// Returns the UTC offset in seconds at a Unix time.
     pub fn offset_at(&self, second: i64) -> i64 {
         self.0.find_local_time_type(second).map_or(0, |found| i64::from(found.ut_offset()))
     }
 
-    /// The first instant at which the clock shows this. Never shown: as long after the gap's begin as it would have been
-    /// without it.
+    /// Returns the first Unix time at which the local clock shows `local`. A local time in a gap uses the offset from
+    /// before the gap.
     pub fn instant_of(&self, local: i64) -> i64 {
-        // Further than any offset and any change reach.
+        // Two days is more than any offset or any change of offset.
         let (before, after) = (self.offset_at(local - 2 * DAY), self.offset_at(local + 2 * DAY));
         let valid_offset = [before, after].into_iter().find(|offset| self.offset_at(local - offset) == *offset);
         local - valid_offset.unwrap_or(before)
     }
 }
 
-/// A stretch of time under one offset; `end` is not in it.
+/// A period with a constant UTC offset. `end` is exclusive.
 struct OffsetPeriod {
     start: i64,
     end: i64,
@@ -53,7 +54,7 @@ fn offset_periods(zone: &Zone, from: i64, to: i64) -> Vec<OffsetPeriod> {
         let offset = zone.offset_at(next);
         let before = periods.last().map_or(offset, |last| last.offset);
         if offset != before {
-            // The first second under the new offset.
+            // Bisect to find the first second with the new offset.
             let (mut low, mut high) = (second, next);
             while high - low > 1 {
                 let middle = low + (high - low) / 2;
@@ -69,7 +70,7 @@ fn offset_periods(zone: &Zone, from: i64, to: i64) -> Vec<OffsetPeriod> {
     periods
 }
 
-/// Every occurrence after the second `after` and up to `until`.
+/// Lists the occurrences of `cron` in `(after, until]`. All times are Unix seconds.
 pub fn scan(cron: &Cron, zone: &Zone, dst: Dst, after: i64, until: i64) -> Vec<i64> {
     let (fires_after_gap, fires_twice_in_fold) = match dst {
         Dst::Vixie => (!cron.follows_clock, cron.follows_clock),
@@ -77,7 +78,7 @@ pub fn scan(cron: &Cron, zone: &Zone, dst: Dst, after: i64, until: i64) -> Vec<i
         Dst::Twice => (false, true),
     };
     let mut times = Vec::new();
-    // The latest local time shown so far: what is before it is shown again.
+    // The latest local time reached so far. Any earlier local time is a repetition in a fold.
     let mut latest_local = i64::MIN;
     let mut previous_end = None;
     for OffsetPeriod { start, end, offset } in offset_periods(zone, after - LONGEST_FOLD, until + 1) {
@@ -104,7 +105,7 @@ pub fn scan(cron: &Cron, zone: &Zone, dst: Dst, after: i64, until: i64) -> Vec<i
     times
 }
 
-/// Calls for every local second in `from..to` that the expression matches.
+/// Calls `on_match` for every local second in `from..to` that the expression matches.
 fn each_match(cron: &Cron, from: i64, to: i64, mut on_match: impl FnMut(i64)) {
     for day in from.div_euclid(DAY)..=(to - 1).div_euclid(DAY) {
         let Some(date) = NaiveDate::from_epoch_days(i32::try_from(day).unwrap_or(i32::MAX)) else { return };

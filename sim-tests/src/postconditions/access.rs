@@ -1,4 +1,4 @@
-//! Tokens, roles and secrets are what the last command about them has said.
+//! Postconditions of the commands that change tokens, roles and secrets.
 
 use campanile_model::{AccessToken, Command, Grant, Level, Role, Secret, TaskId, built_in_role};
 use campanile_store::keys::{NAMES, Subspace};
@@ -74,7 +74,7 @@ pub(super) fn is_granted(state: RowView, role: &str) -> bool {
     tokens(state).iter().flat_map(|token| &token.grants).any(|grant| grant.role == role)
 }
 
-/// A version that was replaced may have gone, with the last of its runs.
+/// Checks the re-encryption of a task version's secrets. A superseded version may have been removed with its last run.
 fn check_reencrypted(step: &Step, (task, version): (TaskId, u32), sealed: &[(String, String)]) {
     let may_be_gone = step.task(task).is_none_or(|task| task.version != version) && step.reply_counts(0);
     let Some(mut expected) = step.before.specs.get(&(task, version)).filter(|_| !may_be_gone).cloned() else { return };

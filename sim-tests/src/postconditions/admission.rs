@@ -1,5 +1,5 @@
-//! A run that comes to limits that it shares with others goes at once if they have room, and else stands in line. Who goes next
-//! from there, and when, is the business of `fair_lines` and `paced_lines`.
+//! Checks admission under shared limits: a run proceeds at once if its limits have capacity, and otherwise joins a wait
+//! queue. The `fair_lines` and `paced_lines` checkers cover the order and timing of wait queues.
 
 use campanile_model::{IdempotencyRow, Millis, RateLimit, Run, RunPolicyState, RunState, WaitQueue};
 use campanile_store::keys::{self, IDEM, NAMES, Subspace, TtlKeyKind};
@@ -7,13 +7,13 @@ use campanile_store::keys::{self, IDEM, NAMES, Subspace, TtlKeyKind};
 use super::Step;
 use super::stored::{PARTITION, RowView, key_of};
 
-/// docs/guide/flow.md: what a rate allows in this time may begin at once after a pause.
+/// After an idle period, the runs that a rate allows in this time may start at once.
 const BURST: Millis = Millis(250);
 /// Nanoseconds in a millisecond.
 const NANOS_PER_MILLI: u128 = 1_000_000;
 
 pub(super) fn check(step: &Step) {
-    // What one of several has found, rows do not tell.
+    // If a command wrote several runs, the rows do not show what each one found.
     let (1, Some(run)) = (step.written.runs.len(), step.written.runs.values().next().and_then(|rows| rows.first()))
     else {
         return;
@@ -21,7 +21,7 @@ pub(super) fn check(step: &Step) {
     let Some(flow) = run.flow.as_deref().filter(|_| run.shards().is_none()) else { return };
     let is_admitted = run.state == RunState::Running || run.is_in_queue();
     let has_arrived = step.before.runs.get(&run.id).is_none_or(|before| before.state == RunState::Retrying);
-    // Else other limits may hold than those that it has fired under.
+    // For an older version, the limits may differ from those that the run fired under.
     let is_current = step.task(run.task).is_some_and(|task| task.version == run.version);
     if has_arrived && is_current && (is_admitted || run.waits_for_limit()) {
         check_admission(step, (run, flow), is_admitted);
@@ -60,8 +60,8 @@ fn check_admission(step: &Step, (run, flow): (&Run, &RunPolicyState), is_admitte
     }
 }
 
-/// When the next attempt of a key would begin if all began apart, in nanoseconds. Its row has that in its lower half, and in its
-/// upper half how far apart they lay then.
+/// Returns a key's next rate slot in nanoseconds, assuming even spacing. The row's fingerprint has that time in its low
+/// half, and the spacing at the time of writing in its high half.
 fn next_rate_slot(state: RowView, namespace: &str, rate: &RateLimit) -> u128 {
     let row = state.get::<IdempotencyRow>(IDEM, &keys::ttl_key(PARTITION, TtlKeyKind::Rate, namespace, &rate.key));
     row.map_or(0, |row| {

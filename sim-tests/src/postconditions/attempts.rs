@@ -1,4 +1,5 @@
-//! How attempts end, and what comes after them: outcomes that nodes report, and what the leader does about retries and leases.
+//! Postconditions of the end of an attempt: outcomes that nodes report, and the leader's decisions about retries and
+//! leases.
 
 use campanile_model::{
     AttemptAction, AttemptItem, AttemptResult, Command, Lease, NodeId, Outcome, OutcomeItem, Reply, Run, RunState,
@@ -16,13 +17,14 @@ pub(super) fn check(step: &Step) {
         }
         (Command::Attempts { lines }, Reply::Lines { done }) => {
             step.require(*done as usize <= lines.len(), || format!("{done} of {} lines took effect", lines.len()));
-            // A timer of a line may ring too early, or for who has left it: then that is all.
+            // A wait queue's timer may expire too early, or for a run that has left. Such an item may write rows
+            // without being counted.
             let has_changed = !step.written.runs.is_empty() || !step.written.ended.is_empty();
             let is_in_wait_queue =
                 |item: &AttemptItem| step.before.runs.get(&item.run).is_some_and(Run::waits_for_limit);
             let is_counted = if *done > 0 { has_changed } else { !has_changed || lines.iter().any(is_in_wait_queue) };
             step.require_all([("it answers that lines took effect just if some did", is_counted)]);
-            // Parts end in the train of their whole, and a follower may take another run's place.
+            // Child runs are cancelled with their parent, and a successor may replace another run.
             let may_cancel_others =
                 lines.iter().any(|item| matches!(item.action, AttemptAction::Parts | AttemptAction::Follow));
             for (_, item, before) in step.unique_items(lines, |item| item.run) {
@@ -46,7 +48,7 @@ fn check_outcome(step: &Step, item: &OutcomeItem, before: Option<&Run>, is_accep
     }
 }
 
-/// The attempt that a run was at has ended so, with this status and error.
+/// Checks that a run's current attempt ended with this outcome, status and error.
 pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, reported: (Option<i32>, &str)) {
     let Some(run) = step.first_write(before.id) else {
         return step.require(false, || format!("nothing has come of {outcome:?} for run {}", before.id));
@@ -59,7 +61,7 @@ pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, r
         Outcome::TimedOut => (AttemptResult::TimedOut, RunState::TimedOut),
         Outcome::Missed => (AttemptResult::Failed, RunState::Missed),
     };
-    // Who was asked to stop may succeed all the same.
+    // A run that was asked to stop may still succeed.
     let state =
         if cancel_deadline(before).is_some() && state != RunState::Succeeded { RunState::Cancelled } else { state };
     let retry_at = match outcome {
@@ -129,7 +131,7 @@ fn check_expired_lease(step: &Step, action: AttemptAction, (before, lease): (&Ru
             ("what was begun does not go back as if it were not", run == before)
         }
         AttemptAction::Return => {
-            // From its second return on, it waits before it can be claimed again.
+            // From its second return on, a run waits before it can be claimed again.
             let is_requeued =
                 run.is_in_queue() || (run.returns() > 1 && !run.state.is_finished() && run.lease().is_none());
             ("it goes back", is_requeued && run.attempt + 1 == before.attempt)

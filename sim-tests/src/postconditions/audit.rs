@@ -1,4 +1,5 @@
-//! The audit has one row for each thing that a caller has changed or was refused (P15), and loses only what is old or too much.
+//! Postconditions of the audit log. It gets one row for each change or rejection of a caller (P15), and loses only rows
+//! that are too old or over its size limit.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// A row, and after it a row for each secret that the written task names.
+/// Returns `row`, followed by a row for each secret that the written task names.
 fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
     let mut rows = vec![row.clone()];
     if let (Command::PutTask(put), Some(_)) = (step.command, row.version)
@@ -48,7 +49,7 @@ fn with_secrets_used(step: &Step, row: AuditRow) -> Vec<AuditRow> {
     rows
 }
 
-/// What is to be written down of the command itself.
+/// Returns the audit row that the command itself must produce, if any.
 fn expected_row(step: &Step) -> Option<AuditRow> {
     let by = step.actor.filter(|by| by.name != "cluster")?;
     let action = step.command.audit_action().filter(|action| action.right != Right::Work)?;
@@ -75,9 +76,9 @@ fn expected_row(step: &Step) -> Option<AuditRow> {
     })
 }
 
-/// With the name of a task that was called by its id, and with who has made the caller's token.
+/// Adds the name of a task that was addressed by id, and the creator of the caller's token.
 fn with_names(step: &Step, mut row: AuditRow) -> AuditRow {
-    // What was refused before the log is called by its route.
+    // A request that was rejected before it reached the log has its route as the action.
     let is_of_task = row.did.ends_with("_task") || row.did.contains("/tasks/") || row.did == "cancel_runs";
     let task = row.to.parse::<TaskId>().ok().filter(|_| is_of_task).and_then(|id| step.task(id));
     if let Some(task) = task.filter(|task| Some(&task.namespace) == row.namespace.as_ref() && !task.name.is_empty()) {
@@ -92,7 +93,8 @@ fn with_names(step: &Step, mut row: AuditRow) -> AuditRow {
     row
 }
 
-/// What is old goes; and where there is too much, the oldest of him who has the most, down to an equal share.
+/// Checks that a trim removes expired rows. Over capacity, it removes the oldest rows of the largest bucket, down to an
+/// equal share.
 fn check_trim(step: &Step, removed: &[&[u8]], (before, capacity, max_rows): (Timestamp, usize, u32)) {
     let all: Vec<(&[u8], AuditRow)> = step.old_rows().rows(NAMES, &prefix_of(Subspace::Audit));
     let mut buckets: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();

@@ -1,5 +1,7 @@
-//! The effects of a command tell of all that it has changed. They are hints only, but nobody reads the tables before half a minute
-//! has passed or the leader has changed: what is not told is late by as much, and under faults that is excused.
+//! Checks that a command's effects announce everything that it changed.
+//!
+//! Effects are only hints, but components reread the tables only after 30 seconds or a leader change. A missing effect
+//! causes a delay that other checkers would excuse under faults.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use campanile_seam::sim::Hint;
 
 use super::Step;
 
-/// Paused tasks are looked at together, so long after a multiple of so much.
+/// Paused tasks are checked together, at this offset from a multiple of this interval.
 const PAUSED_CHECK_TIMES: (Millis, Millis) = (Millis(2700), Millis::from_secs(5));
 
 pub(super) fn check(step: &Step) {
@@ -33,7 +35,7 @@ pub(super) fn check(step: &Step) {
 
 fn check_run_effects(step: &Step, before: Option<&Run>, run: &Run) {
     let effects = &step.written.effects;
-    // What is new of it is told so.
+    // A condition that has just become true must have its effect.
     let announces = |condition: &dyn Fn(&Run) -> bool, effect: Hint| {
         let was_true = before.is_some_and(|before| condition(before) && before.token == run.token);
         !condition(run) || was_true || effects.contains(&effect)
@@ -107,8 +109,8 @@ fn check_task_effects(step: &Step, before: Option<&TaskState>, task: &TaskState)
     }
 }
 
-/// Whether a paused task of which something is `due` may be looked at then: with the others, and the more seldom the longer it has
-/// been paused.
+/// Returns whether `at` is a valid time to check a paused task with an occurrence at `due`. Paused tasks are checked
+/// together, and less often the longer they have been paused.
 fn is_valid_check_time(step: &Step, task: &TaskState, due: Timestamp, at: Timestamp) -> bool {
     let (offset, every) = PAUSED_CHECK_TIMES;
     let paused_for = task.open_line.map_or(Millis(0), |open| step.time.since(open.first));

@@ -1,5 +1,5 @@
-//! Keys that count for a time: an `Idempotency-Key` brings its first answer again and nothing else, a `dedup` key is its run's, and
-//! none goes before its time.
+//! Postconditions of expiring keys. An `Idempotency-Key` returns its first reply and has no other effect, a `dedup` key
+//! belongs to its run, and no key is removed early.
 
 use campanile_model::{Command, Dedup, DedupMode, Idempotency, IdempotencyRow, Reply, Run, RunReply, limits};
 use campanile_seam::knob;
@@ -46,7 +46,7 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// All there is to say of a command whose key is remembered.
+/// Checks a command whose idempotency key is already stored. No other postcondition applies to it.
 pub(super) fn check_repeated(step: &Step, row: &IdempotencyRow) {
     let is_same =
         idempotency_of(step.command).is_some_and(|(_, idempotency)| idempotency.fingerprint == row.fingerprint);
@@ -54,7 +54,7 @@ pub(super) fn check_repeated(step: &Step, row: &IdempotencyRow) {
     step.require_all([("it is answered as before, and not done again", holds)]);
 }
 
-/// The `Idempotency-Key` of a command, and its namespace.
+/// Returns a command's namespace and `Idempotency-Key`.
 pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> {
     let (namespace, idempotency) = match command {
         Command::PutTask(put) => (&put.task.namespace, &put.idempotency),
@@ -66,7 +66,7 @@ pub(super) fn idempotency_of(command: &Command) -> Option<(&str, &Idempotency)> 
     Some((namespace, idempotency.as_ref()?))
 }
 
-/// What is remembered under that key.
+/// Returns the unexpired row stored under the command's idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
     unexpired_row(step, &keys::namespaced_key(PARTITION, namespace, &idempotency.key))
@@ -76,7 +76,7 @@ fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
     step.old_rows().get::<IdempotencyRow>(IDEM, key).filter(|row| row.expires_at > step.time)
 }
 
-/// Whether a namespace had as many keys of a kind as it may have. Those of requests are of none.
+/// Returns whether a namespace was at its limit for a kind of key. `None` means idempotency keys.
 pub(super) fn is_full(step: &Step, namespace: &str, kind: Option<TtlKeyKind>) -> bool {
     let all = step.old_rows().keys(IDEM, &keys::namespaced_key(PARTITION, namespace, ""));
     let limit = match kind {
@@ -93,12 +93,12 @@ fn check_dedup_key(step: &Step, run: &Run) {
         Some((keys::ttl_key(PARTITION, TtlKeyKind::Dedup, &flow.namespace, key), *ttl, *mode))
     };
     let Some((key, ttl, mode)) = key_of(run) else { return };
-    // Of several, rows do not tell what each has found.
+    // If several new runs share a key, the rows do not show what each one found.
     if step.new_runs().filter_map(key_of).filter(|(other, ..)| *other == key).count() > 1 {
         return;
     }
     let reply = Reply::Run(RunReply { run: run.id, occurrence: run.occurrence() });
-    // Who comes after it may make the time longer.
+    // A later trigger may extend the key's lifetime.
     let is_held = |row: IdempotencyRow| row.reply == reply && row.expires_at >= step.time.saturating_add(ttl);
     let was_free = match unexpired_row(step, &key).map(|row| row.reply) {
         Some(Reply::Run(earlier)) => {

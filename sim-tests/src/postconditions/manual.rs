@@ -1,4 +1,4 @@
-//! What somebody asks of a task or a run by hand is done, and answered as it was done.
+//! Postconditions of clients' commands on tasks and runs: each takes effect, and its reply matches what was written.
 
 use campanile_model::{
     Command, Level, Millis, Origin, PutMode, Reply, Run, RunContext, RunId, RunSource, RunState, TaskChange, TaskId,
@@ -67,7 +67,7 @@ fn check_started(step: &Step, run: &Run) {
         _ => return,
     };
     let triggers = step.before.tasks.get(&run.task).map_or(0, |task| task.triggers) + 1;
-    // One that comes in another's place has that one's, if it is given none.
+    // A retry without a payload inherits that of the original run.
     let stored_payload = step.new_rows().run_blob(run.id, RunBlob::Payload);
     let payload_matches = run.own_payload == stored_payload.is_some()
         && match payload {

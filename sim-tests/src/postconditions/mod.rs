@@ -1,9 +1,10 @@
-//! What must be true after each command of the log, of the rows that it wrote, of its reply and of its effects (Hoare, 1969;
-//! Meyer's contracts). The invariants read a history, which has the rows of one namespace, and few of their fields. This
-//! follows all rows but timers, whole; that is too much for a history, so it judges while the first node applies.
+//! Postconditions of each command in the log, over the rows that it wrote, its reply and its effects.
 //!
-//! It says what is so afterwards, and never how it comes about: it must not become a second `apply`. It must not panic, whatever
-//! a planted bug writes.
+//! The invariants read a history, which has only a few fields of one namespace's rows. This module tracks all rows
+//! except timers in full. That is too much for a history, so it checks each entry while the first node applies it.
+//!
+//! A postcondition states the result, never how it is computed: this module must not become a second `apply`. It must
+//! not panic, whatever a planted bug writes.
 
 mod access;
 mod admission;
@@ -38,53 +39,55 @@ use campanile_store::keys::{NAMES, Subspace};
 
 use self::stored::{RawRows, RowView};
 
-/// Builds before this level did some things otherwise, and so does this one beside them.
+/// The lowest feature level that is checked. At lower levels, the current build imitates the different behaviour of
+/// older builds.
 const FIRST_CHECKED_LEVEL: Level = Level::GRACE;
 
-/// The rows, as the log has left them so far.
+/// Tracks the rows that the log has written so far, and checks each new entry against them.
 #[derive(Default)]
 pub struct Tracker {
-    /// The feature level, once it is one that is judged.
+    /// The feature level, once it has reached `FIRST_CHECKED_LEVEL`.
     level: Option<Level>,
     tasks: BTreeMap<TaskId, TaskState>,
     specs: BTreeMap<(TaskId, u32), TaskSpec>,
-    /// Those that are live, or whose parts are; and all for workers, who may still speak of them.
+    /// Runs that are live or still list child tasks, and all queue runs, because workers may still refer to them.
     runs: BTreeMap<RunId, Run>,
     workers: BTreeMap<WorkerName, WorkerState>,
     nodes: BTreeMap<NodeId, NodeState>,
     stored: RawRows,
 }
 
+/// The result of checking one log entry.
 #[derive(Default)]
 pub struct CheckResult {
-    /// How many postconditions have.
+    /// How many postconditions held.
     pub held: u64,
     pub violations: Vec<String>,
 }
 
-/// What one command has written, in that order, and its effects.
+/// The rows that one command wrote, in order, and its effects.
 #[derive(Default)]
 struct Writes {
     tasks: Vec<TaskState>,
     removed_tasks: Vec<TaskId>,
     specs: Vec<((TaskId, u32), TaskSpec)>,
     runs: BTreeMap<RunId, Vec<Run>>,
-    /// Runs that had ended before.
+    /// Rewritten rows of runs that had already ended.
     ended: Vec<Run>,
     workers: BTreeMap<WorkerName, Option<WorkerState>>,
     nodes: BTreeMap<NodeId, NodeState>,
-    /// Only what has changed by it.
+    /// Only the rows that the command changed.
     stored: RawRows,
     effects: Vec<Hint>,
 }
 
-/// One command, and all around it.
+/// One command with its reply, its writes and the state before it.
 struct Step<'a> {
     index: u64,
     time: Timestamp,
     level: Level,
     command: &'a Command,
-    /// Who is behind it, if it says so.
+    /// The authenticated caller, if the command names one.
     actor: Option<&'a Actor>,
     reply: &'a Reply,
     before: &'a Tracker,
@@ -93,7 +96,7 @@ struct Step<'a> {
 }
 
 impl Tracker {
-    /// Takes in the next entry of the log.
+    /// Checks the next log entry, and adds its writes to the tracked state.
     pub fn check_entry(&mut self, index: u64, entry: &Entry, replies: &[Reply], rows: Vec<Row>) -> CheckResult {
         let (result, mut rows) = (RefCell::default(), rows.into_iter());
         for (command, reply) in entry.commands.iter().zip(replies) {
@@ -141,7 +144,7 @@ impl Tracker {
 }
 
 impl Writes {
-    /// Takes what the next command did.
+    /// Consumes the rows of the next command.
     fn of_next_command(rows: &mut impl Iterator<Item = Row>) -> Self {
         let mut written = Self::default();
         for row in rows {
@@ -162,7 +165,7 @@ impl Writes {
         written
     }
 
-    /// What is refused, or was done before, may stand there.
+    /// Returns whether only audit rows were written, which is all that a rejected or repeated command may write.
     fn is_audit_only(&self) -> bool {
         let Self { tasks, removed_tasks, specs, runs, ended, workers, nodes, stored, .. } = self;
         let rows =
@@ -199,29 +202,29 @@ impl Step<'_> {
         nodes::check(self);
     }
 
-    /// The rows that are neither tasks, live runs, workers nor nodes, before this command.
+    /// Returns the rows other than tasks, live runs, workers and nodes, as they were before this command.
     fn old_rows(&self) -> RowView<'_> {
         RowView::new(&self.before.stored, None)
     }
 
-    /// The same after it.
+    /// Returns the same rows after this command.
     fn new_rows(&self) -> RowView<'_> {
         RowView::new(&self.before.stored, Some(&self.written.stored))
     }
 
-    /// What has to hold, in words, and whether it does.
+    /// Checks conditions, each given as a description and whether it holds.
     fn require_all<const N: usize>(&self, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
             self.require(holds, || format!("not so: {condition}; {:?} is answered {:?}", self.command, self.reply));
         }
     }
 
-    /// Whether it answers that so many lines, rows or keys were done.
+    /// Returns whether the reply reports `done` processed items, rows or keys.
     fn reply_counts(&self, done: usize) -> bool {
         *self.reply == Reply::Lines { done: done as u32 }
     }
 
-    /// The task that the command names, and the version that it has to have.
+    /// Returns the task that the command names, and the version that it requires.
     fn target_task(&self) -> Option<(TaskName, Option<u32>)> {
         Some(match self.command {
             Command::PutTask(put) => {
@@ -238,7 +241,7 @@ impl Step<'_> {
         })
     }
 
-    /// The task that a client meant by this name.
+    /// Finds the task with this name or id, as it was before the command. Deleted tasks are ignored.
     fn find_task(&self, TaskName { namespace, name }: &TaskName) -> Option<&TaskState> {
         let id = name.parse::<TaskId>().ok();
         let matches = |task: &TaskState| id.map_or(!name.is_empty() && task.name == *name, |id| id == task.id);
@@ -246,13 +249,13 @@ impl Step<'_> {
         tasks.find(|task| matches(task) && task.namespace == *namespace && task.status != TaskStatus::Deleted)
     }
 
-    /// The runs that it has made, as it wrote them first.
+    /// Returns the runs that the command created, each as first written.
     fn new_runs(&self) -> impl Iterator<Item = &Run> {
         let new = self.written.runs.iter().filter(|(id, _)| !self.before.runs.contains_key(id));
         new.filter_map(|(_, rows)| rows.first())
     }
 
-    /// `what` is made only if it does not hold.
+    /// Records whether one condition holds. `describe` is called only for a violation.
     fn require(&self, holds: bool, describe: impl FnOnce() -> String) {
         let mut result = self.result.borrow_mut();
         if holds {
@@ -262,19 +265,19 @@ impl Step<'_> {
         }
     }
 
-    /// Of a run: what has to hold, in words, and whether it does.
+    /// Checks conditions about a run, each given as a description and whether it holds.
     fn require_of_run<const N: usize>(&self, run: &Run, conditions: [(&str, bool); N]) {
         for (condition, holds) in conditions {
             self.require(holds, || format!("not so of run {}: {condition}; it is {run:?}", run.id));
         }
     }
 
-    /// As this command wrote it first: later on it may end in another one's train.
+    /// Returns the run as this command first wrote it. The same command may later end it together with another run.
     fn first_write(&self, run: RunId) -> Option<&Run> {
         self.written.runs.get(&run)?.first()
     }
 
-    /// As it is after this command.
+    /// Returns the run as it is after this command.
     fn run(&self, run: RunId) -> Option<&Run> {
         self.written.runs.get(&run).and_then(|rows| rows.last()).or_else(|| self.before.runs.get(&run))
     }
@@ -288,8 +291,8 @@ impl Step<'_> {
         written.map(|(_, spec)| spec).or_else(|| self.before.specs.get(&(task, version)))
     }
 
-    /// The lines that are alone with their runs, each with its place and its run as it was: what one of several did, rows
-    /// do not tell.
+    /// Returns each item that is the only one for its run, with its index and the run's previous row. If several items
+    /// name one run, the rows do not show what each did.
     fn unique_items<'l, L>(&self, items: &'l [L], run_of: impl Fn(&L) -> RunId) -> Vec<(usize, &'l L, Option<&Run>)> {
         let mut counts: BTreeMap<RunId, usize> = BTreeMap::new();
         items.iter().for_each(|item| *counts.entry(run_of(item)).or_default() += 1);
@@ -298,7 +301,7 @@ impl Step<'_> {
     }
 }
 
-/// Until when a worker may go on with a run that was cancelled.
+/// Returns the time until which a worker may continue a cancelled run.
 fn cancel_deadline(run: &Run) -> Option<Timestamp> {
     run.flow.as_ref()?.cancelled_by
 }

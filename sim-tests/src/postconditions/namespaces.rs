@@ -1,4 +1,5 @@
-//! A namespace is what was last said of it, has no more than its quota allows, and takes all that is its own with it.
+//! Postconditions of namespaces: settings match the last command, quotas hold, and a deletion removes everything in the
+//! namespace.
 
 use campanile_model::{
     Command, Counts, DEFAULT_NAMESPACE, Json, Namespace, NamespaceChange, NetworkRules, Origin, Reply, TaskChange,
@@ -69,7 +70,7 @@ pub(super) fn is_too_long(state: RowView, namespace: &str, payload: &Option<Json
     allowed.zip(payload.as_ref()).is_some_and(|(allowed, payload)| payload.len() > allowed as usize)
 }
 
-/// No task comes beyond the quota, and no run by hand. What is due fires all the same.
+/// Checks that no new task or manual run exceeds the quota. Scheduled runs fire regardless.
 fn check_quota(step: &Step) {
     for task in step.written.tasks.iter().filter(|task| !step.before.tasks.contains_key(&task.id)) {
         let fits = |row: Namespace| row.quota().tasks.is_none_or(|limit| row.counts.tasks <= limit);

@@ -1,4 +1,5 @@
-//! Nodes come and go as the log says, shards move as listed and no others, and those who have to act on it hear of it.
+//! Postconditions of node and shard commands: node rows match the command, only the listed shards move, and effects
+//! announce the changes.
 
 use campanile_model::{Command, NodeId, NodeState, ShardId, ShardOwner, ShardTable};
 use campanile_seam::sim::Hint;
@@ -39,7 +40,7 @@ pub(super) fn check(step: &Step) {
     check_shard_moves(step, shards);
 }
 
-/// After the command.
+/// Returns a node's row after the command.
 fn node_row<'s>(step: &'s Step, id: NodeId) -> Option<&'s NodeState> {
     step.written.nodes.get(&id).or_else(|| step.before.nodes.get(&id))
 }

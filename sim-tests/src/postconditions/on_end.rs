@@ -1,4 +1,5 @@
-//! What runs bring about: those that follow them, a call back, the end of the run whose parts they are, and a part for each worker.
+//! Postconditions of what a run causes: successors, callbacks, the end of a fan-out's parent, and a broadcast's child
+//! run for each worker.
 
 use campanile_model::{
     AttemptAction, Command, Json, OnEndState, Origin, Overlap, Run, RunId, RunState, Target, TaskName, TaskSpec,
@@ -43,7 +44,7 @@ fn check_successors(step: &Step, run: &Run) {
     let caused = |other: &&Run| other.flow.as_ref().is_some_and(|flow| flow.caused_by == Some(run.id));
     let started: Vec<&Run> = step.new_runs().filter(caused).collect();
     let quota = open.as_ref().map(|row| row.quota()).unwrap_or_default();
-    // Nothing can keep these from it.
+    // No limit key, overlap policy or quota can stop such a task from getting a run.
     let is_unlimited = |task: &TaskState| {
         let has_keys = task
             .flow
@@ -82,7 +83,7 @@ fn is_callback_of(call: &TaskSpec, run: &Run, run_spec: &TaskSpec) -> bool {
     is_about && has_trace && run_spec.callback.clone().map(Target::Http).as_ref() == Some(&call.target)
 }
 
-/// Each part counts once, and the last one ends its whole.
+/// Checks that each child run counts once, and that the last one ends the parent.
 fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[Run]) {
     let Some(((old_counts, new_counts), (total, needed))) = before.parts().zip(parent.parts()).zip(parent.shards())
     else {
@@ -96,7 +97,7 @@ fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[
     let succeeded = children_of(parent.id).filter(|run| run.state == RunState::Succeeded).count() as u32;
     let expected =
         (old_counts.succeeded + succeeded, old_counts.failed + children_of(parent.id).count() as u32 - succeeded);
-    // It may have ended before them, by another line.
+    // Another item may have ended the parent before its child runs.
     if total == 0 || (parent.state.is_finished() && new_counts.succeeded + new_counts.failed < total) {
         return;
     }
@@ -111,7 +112,7 @@ fn check_child_counts(step: &Step, (before, parent): (&Run, &Run), processed: &[
     );
 }
 
-/// A run for every worker has a part for just those that are there and meant.
+/// Checks that a broadcast has a child run for exactly the active workers that match it.
 fn check_broadcast(step: &Step, parent: &Run) {
     let Some((task, spec)) = step.task(parent.task).zip(step.spec(parent.task, parent.version)) else { return };
     let Some((queue, broadcast)) = spec.target.queue().zip(spec.broadcast.as_ref()) else { return };

@@ -1,5 +1,5 @@
-//! Queues: a claim gets all that the limits of its queues allow and no more, is remembered, and whoever waits is called when there
-//! is something for him.
+//! Postconditions of queues. A claim gets exactly what its queues' limits allow and is remembered, and waiting workers
+//! are woken when a run becomes claimable.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(super) fn check(step: &Step) {
                     route.labels.is_empty() || row.selectors().iter().any(|selector| selector.labels == route.labels)
                 };
                 let wakes = |effect: &Hint| matches!(effect, Hint::QueueReady(_, queue, _) if *queue == route.queue);
-                // Nodes say in which of their queues they look, before anything waits there.
+                // Nodes register for an internal queue before any run waits in it.
                 let is_new_internal =
                     route.queue.starts_with('@') && old.queue(&route.namespace, &route.queue).is_none();
                 new.queue(&route.namespace, &route.queue).is_some_and(has_selector)
@@ -48,7 +48,7 @@ pub(super) fn check(step: &Step) {
     }
     for (key, exists) in step.written.stored.with_prefix(NAMES, &prefix_of(Subspace::Queue)) {
         let Some((namespace, name)) = keys::parse_subspace_key(key).filter(|_| exists) else { continue };
-        // What waits beside it for one worker is under its limits.
+        // The private queues of single workers fall under this queue's limits.
         let private = new.keys(NAMES, &key_of(Subspace::Queue, namespace, &format!("{name}@")));
         let private = private.into_iter().filter_map(keys::parse_subspace_key).map(|(_, name)| name);
         private.chain([name]).for_each(|name| check_wakeups(step, namespace, name));
@@ -58,26 +58,26 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// Whether a run waited in a queue or beside it, or a worker had one from there.
+/// Returns whether a run waited in this queue or one of its private queues, or was leased from there.
 pub(super) fn is_in_use(step: &Step, namespace: &str, queue: &str) -> bool {
     let mut active = step.before.runs.values().filter(|run| run.is_in_queue() || run.lease().is_some());
     active
         .any(|run| run.work.as_ref().is_some_and(|work| work.route.namespace == namespace && work.route.queue == queue))
 }
 
-/// What waits under this name, and the limits that hold for it.
+/// Returns the queue of this name, with the limits of its shared queue applied.
 fn effective_queue(state: RowView, namespace: &str, name: &str) -> Option<Queue> {
     let shared = state.queue(namespace, parse_private_queue(name).map_or(name, |(shared, _)| shared))?;
     Some(state.queue(namespace, name)?.with_limits_of(&shared))
 }
 
-/// How many runs in a queue are for a worker with these labels.
+/// Returns how many runs in a queue a worker with these labels may claim.
 fn waiting_for(row: &Queue, labels: &Labels) -> u64 {
     let others = row.selectors().iter().filter(|selector| !labels_match(&selector.labels, labels));
     others.fold(row.waiting, |left, selector| left.saturating_sub(selector.waiting))
 }
 
-/// Where there is something to be claimed that was not before, somebody is called who may have it.
+/// Checks that an eligible worker is woken when a run has become claimable.
 fn check_wakeups(step: &Step, namespace: &str, name: &str) {
     let (old, Some(new)) =
         (effective_queue(step.old_rows(), namespace, name), effective_queue(step.new_rows(), namespace, name))
@@ -147,7 +147,7 @@ fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
     }
 }
 
-/// How many runs it has taken under the limits of each queue.
+/// Checks the new leases, and returns how many runs the claim took under the limits of each queue.
 fn check_leases<'s>(step: &'s Step, claim: &Claim) -> BTreeMap<&'s str, u64> {
     let mut taken = BTreeMap::new();
     for run in step.written.runs.keys().filter_map(|id| step.before.runs.get(id)).filter(|run| run.is_in_queue()) {
@@ -175,14 +175,14 @@ fn confirm_within() -> Millis {
     knob!(ConfirmWithin, limits::CONFIRM_WITHIN)
 }
 
-/// The claims that are remembered of a worker, with their places.
+/// Returns a worker's remembered claims, each with its slot.
 fn claims<'s>(state: RowView<'s>, claim: &Claim) -> impl Iterator<Item = (usize, ClaimRow)> + use<'s> {
     let worker = key_of(Subspace::Worker, &claim.worker.namespace, &claim.worker.name);
     let row = move |slot: usize| Some((slot, state.get(NAMES, &keys::claim_key(&worker, slot as u8))?));
     (0..limits::CLAIMS_REMEMBERED).filter_map(row)
 }
 
-/// What a worker got by an earlier claim of this id, and may go on with.
+/// Returns the runs that a worker got from an earlier claim with this id, and may continue.
 fn still_held(step: &Step, claim: &Claim, worker: &WorkerState, id: &str) -> Vec<(RunId, Token)> {
     let is_this_claim =
         |(slot, _): &(usize, ClaimRow)| !id.is_empty() && worker.claims.get(*slot).is_some_and(|stored| stored == id);

@@ -1,5 +1,5 @@
-//! A command that is refused has written nothing. What it says of the rows is so: else it may be refused for ever, and those who
-//! ask go away without a word.
+//! Postconditions of rejected commands. They write only audit rows, and the error code must be true of the rows.
+//! Otherwise a valid command could be rejected forever without any checker noticing.
 
 use campanile_model::{
     Code, Command, FanOut, Json, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId, TaskState, TaskStatus,
@@ -16,7 +16,8 @@ pub(super) fn check(step: &Step, code: Code) {
     step.require(has_cause, || format!("it is refused with {code:?} without a cause: {:?}", step.command));
 }
 
-/// Whether a refusal has its cause, if it is about a run. So do the others, each for its own.
+/// Returns whether a rejection about a run is justified, or `None` for any other rejection. The next three functions do
+/// the same for tasks, namespaces and access.
 fn run_cause(step: &Step, code: Code) -> Option<bool> {
     let (namespace, run) = target_run(step.command)?;
     let live = step.before.runs.get(&run).filter(|run| !run.state.is_finished());
@@ -117,7 +118,7 @@ fn access_cause(step: &Step, code: Code) -> Option<bool> {
     })
 }
 
-/// Whether it asks for something of which its namespace has enough.
+/// Returns whether the command would exceed a quota or limit of its namespace.
 fn is_over_quota(step: &Step, namespace: &str) -> bool {
     let Some(row) = step.old_rows().namespace(namespace) else { return false };
     let is_over =
@@ -146,7 +147,7 @@ fn is_over_quota(step: &Step, namespace: &str) -> bool {
     command_exceeds || (keys::idempotency_of(step.command).is_some() && is_full(None))
 }
 
-/// The run that a command names, and in which namespace.
+/// Returns the namespace and run that a command names.
 fn target_run(command: &Command) -> Option<(&str, RunId)> {
     match command {
         Command::CancelRun { namespace, run }

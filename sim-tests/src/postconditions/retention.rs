@@ -1,4 +1,5 @@
-//! What has ended stays until it is its turn to go, and goes then: ledger lines with their runs, dead letters, tasks.
+//! Postconditions of retention. Ledger entries with their runs, dead letters and tasks are removed when they are due,
+//! and no earlier.
 
 use campanile_model::{
     Command, DELETED_KEPT, FINISHED_KEPT, HTTP_QUEUE, Json, LedgerRow, OnFinish, Reply, Run, RunId, RunSource,
@@ -12,7 +13,7 @@ use campanile_store::keys::{self, LEDGER, NAMES, Subspace};
 use super::Step;
 use super::stored::{RowView, key_of, prefix_of};
 
-/// Of a ledger that is longer than its task wants, the leader is reminded after so many lines again.
+/// While a ledger exceeds its task's retention, the leader is notified again after this many entries.
 const TRIM_NOTICE_EVERY: u32 = 64;
 
 pub(super) fn check(step: &Step) {
@@ -35,7 +36,7 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// The leader hears of a ledger that grows beyond what is kept, and of a task that is to go.
+/// Checks that effects announce a ledger that has outgrown its retention, and a task that is due for removal.
 fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
     let effects = &step.written.effects;
     if before.version == task.version {
@@ -56,7 +57,7 @@ fn check_gc_effects(step: &Step, before: &TaskState, task: &TaskState) {
     }
 }
 
-/// From when on a task goes if nothing of it is needed any more.
+/// Returns the time from which a task is removed if none of its runs is still needed.
 fn removable_at(task: &TaskState) -> Option<Timestamp> {
     let ended = match task.status {
         TaskStatus::Deleted => return Some(Timestamp::MIN),
@@ -94,7 +95,7 @@ fn check_expiry(step: &Step, id: TaskId, max_lines: u32) {
     step.require_all([("it goes if nothing of it is needed, and is looked at again if not", holds)]);
 }
 
-/// Whether a run was live, or something was to follow it, or its queue kept it as a dead letter.
+/// Returns whether a run was live, still had successors to start, or was retained as a dead letter.
 fn is_needed(step: &Step, task: &TaskState, run: RunId) -> bool {
     step.old_rows().ended_run(run).is_none_or(|run| run.is_on_end_due() || is_retained_dead_letter(step, task, &run))
 }
@@ -105,7 +106,8 @@ fn is_retained_dead_letter(step: &Step, task: &TaskState, run: &Run) -> bool {
     is_young && task.status != TaskStatus::Deleted && is_dead_letter(step.old_rows(), &task.namespace, run)
 }
 
-/// The oldest lines go that lie wholly before an instant and are not needed. Answers how many have.
+/// Checks that a trim removes the oldest ledger entries that end before `before` and are not needed. Returns how many
+/// it removed.
 fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) -> usize {
     let entries = step.old_rows().rows::<LedgerRow>(LEDGER, &keys::task_key(task.id));
     let is_old = |(key, row): &(&[u8], LedgerRow)| match row {
@@ -115,14 +117,14 @@ fn check_trim(step: &Step, task: &TaskState, before: Timestamp, max_lines: u32) 
     let run_of = |row: &LedgerRow| if let LedgerRow::Fired { run } = row { Some(*run) } else { None };
     let runs = || entries.iter().filter_map(|(_, row)| step.old_rows().ended_run(run_of(row)?));
     let removed = step.written.stored.removed(LEDGER, &[]);
-    // Of too many dead letters the first go.
+    // With too many dead letters the oldest are removed too, which is not checked here.
     if runs().filter(|run| is_retained_dead_letter(step, task, run)).nth(limits::DEAD_KEPT as usize).is_some() {
         return removed.len();
     }
     let is_removable =
         |(_, (_, row)): &(usize, &(&[u8], LedgerRow))| run_of(row).is_none_or(|run| !is_needed(step, task, run));
     let removable: Vec<_> = entries.iter().take_while(|entry| is_old(entry)).enumerate().filter(is_removable).collect();
-    // Runs that are needed may hide lines behind them.
+    // Entries of needed runs use up the scan limit, and may hide later entries.
     let scanned = removable.iter().filter(|(index, _)| *index < max_lines as usize + task.live.len()).count();
     let are_oldest = removable.iter().take(removed.len()).map(|(_, (key, _))| *key).eq(removed.iter().copied());
     let count_matches = (scanned.min(max_lines as usize)..=max_lines as usize).contains(&removed.len());
@@ -138,7 +140,7 @@ pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool
     state.bytes(NAMES, &keys::dead_letter_key(&key_of(Subspace::Queue, namespace, queue_of(run)), run.id)).is_some()
 }
 
-/// What fails for good is a dead letter until it is started again or purged, or goes.
+/// Checks that a permanently failed run is a dead letter until it is replayed, purged or removed.
 fn check_dead_letters(step: &Step) {
     let (old_rows, new_rows) = (step.old_rows(), step.new_rows());
     let namespace = |run: &Run| step.task(run.task).map_or("", |task| &task.namespace);

@@ -1,4 +1,5 @@
-//! Every row of a run, whatever command writes it: it agrees with itself, with the row before it, and at first with its definition.
+//! Postconditions of every run row, whichever command writes it. A row must be consistent with itself and with the
+//! previous row, and a first row with the task's definition.
 
 use campanile_model::{Admission, LEASE_CLOCK_MARGIN, NodeId, Run, RunState, TaskId, TaskSpec};
 
@@ -19,7 +20,7 @@ pub(super) fn check(step: &Step) {
     step.written.ended.iter().for_each(|run| check_children_cancelled(step, run));
 }
 
-/// Nothing is left to be done of the parts that a cancelled run does not list any more.
+/// Checks that child tasks which a cancelled parent no longer lists have nothing left to run.
 fn check_children_cancelled(step: &Step, parent: &Run) {
     let Some((old_parts, new_parts)) = step.before.runs.get(&parent.id).and_then(Run::parts).zip(parent.parts()) else {
         return;
@@ -120,7 +121,7 @@ fn check_transition(step: &Step, before: &Run, run: &Run) {
     let is_new_attempt = run.state == RunState::Running && !(was_running && run.token == before.token);
     let is_over = was_running && (run.state != RunState::Running || is_new_attempt);
     let record = run.attempts.last().filter(|last| before.attempts.last() != Some(last));
-    // A worker gives it back, or its shard had no owner.
+    // An attempt may go unrecorded if a worker releases it, or if its shard had no owner.
     let may_not_count = before.lease().is_some() || before.owner == NodeId::default();
     let is_recorded = record.map_or(may_not_count, |record| {
         (record.number, record.token, record.node) == (before.attempt, before.token, before.node().unwrap_or_default())

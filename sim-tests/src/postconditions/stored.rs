@@ -1,4 +1,5 @@
-//! The rows that the simulator is told of as the disk has them, and what they say. One that cannot be read is not there.
+//! Raw rows, as the simulator receives them from the store, with typed accessors. A row that cannot be decoded counts
+//! as absent.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use campanile_store::RunBlob;
 use campanile_store::engine::Family;
 use campanile_store::keys::{self, NAMES, NAMESPACES, RUNS, Subspace};
 
-/// The only one there is.
+/// The only partition.
 pub const PARTITION: Partition = Partition::FIRST;
 
-/// Rows by their keys. Among changes, one without a value was taken away.
+/// Rows by key. In a set of changes, `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 #[derive(Default)]
@@ -22,7 +23,7 @@ impl RawRows {
         self.0.entry(family).or_default().insert(key, value);
     }
 
-    /// Leaves out what was so before.
+    /// Drops the writes that change nothing compared with `before`.
     pub fn keep_changes_of(&mut self, before: &Self) {
         for (family, rows) in &mut self.0 {
             rows.retain(|key, value| before.row(*family, key).flatten() != value.as_deref());
@@ -51,7 +52,7 @@ impl RawRows {
         self.0.iter().flat_map(|(family, rows)| rows.keys().map(|key| (*family, key.as_slice())))
     }
 
-    /// The keys that begin so, in their order, and whether each has a value.
+    /// Returns the keys with this prefix in order, each with whether it has a value.
     pub fn with_prefix<'s>(
         &'s self,
         family: Family,
@@ -63,23 +64,24 @@ impl RawRows {
         rows.map(|(key, value)| (key.as_slice(), value.is_some()))
     }
 
-    /// Those of them that were taken away.
+    /// Returns the deleted keys with this prefix.
     pub fn removed(&self, family: Family, prefix: &[u8]) -> Vec<&[u8]> {
         self.with_prefix(family, prefix).filter(|(_, exists)| !exists).map(|(key, _)| key).collect()
     }
 }
 
-/// What the keys of all rows of a kind begin with.
+/// Returns the key prefix of all rows of a kind.
 pub fn prefix_of(kind: Subspace) -> [u8; 2] {
     keys::subspace_prefix(PARTITION, kind)
 }
 
-/// The key of a row of a kind; without a name, what all of the namespace begin with. Tokens and roles have no namespace.
+/// Returns the key of a row. With an empty name, it is the prefix of the namespace's rows of that kind. Tokens and
+/// roles have no namespace.
 pub fn key_of(kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
     keys::subspace_key(PARTITION, kind, namespace, name)
 }
 
-/// Rows, perhaps with changes on top of them.
+/// A view of the rows, optionally with changes applied on top.
 #[derive(Clone, Copy)]
 pub struct RowView<'a> {
     rows: &'a RawRows,
@@ -99,7 +101,7 @@ impl<'a> RowView<'a> {
         codec::decode(self.bytes(family, key)?).ok()
     }
 
-    /// The keys that begin so, in their order.
+    /// Returns the existing keys with this prefix, in order.
     pub fn keys(self, family: Family, prefix: &[u8]) -> Vec<&'a [u8]> {
         let both =
             [Some(self.rows), self.changes].into_iter().flatten().flat_map(|rows| rows.with_prefix(family, prefix));
@@ -110,17 +112,17 @@ impl<'a> RowView<'a> {
         latest.into_iter().filter(|(_, exists)| *exists).map(|(key, _)| key).collect()
     }
 
-    /// The same with their rows.
+    /// Returns the decoded rows with this prefix, in key order.
     pub fn rows<T: Versioned>(self, family: Family, prefix: &[u8]) -> Vec<(&'a [u8], T)> {
         self.keys(family, prefix).into_iter().filter_map(|key| Some((key, self.get(family, key)?))).collect()
     }
 
-    /// A row of a kind that lies beside the names.
+    /// Returns a row from one of the subspaces of the `names` column family.
     pub fn subspace_row<T: Versioned>(self, kind: Subspace, namespace: &str, name: &str) -> Option<T> {
         self.get(NAMES, &key_of(kind, namespace, name))
     }
 
-    /// How many of those a namespace has.
+    /// Returns how many rows of a kind a namespace has.
     pub fn count(self, kind: Subspace, namespace: &str) -> usize {
         self.keys(NAMES, &key_of(kind, namespace, "")).len()
     }
@@ -141,7 +143,7 @@ impl<'a> RowView<'a> {
         self.get(RUNS, &keys::run_key(run))
     }
 
-    /// What a run has left, as its row has it: that ends with the text.
+    /// Returns the raw row of a run's payload, output or other blob. The row ends with the JSON text.
     pub fn run_blob(self, run: RunId, kind: RunBlob) -> Option<&'a [u8]> {
         self.bytes(RUNS, &keys::run_blob_key(run, kind))
     }

@@ -1,5 +1,5 @@
-//! Rows of tasks and their definitions: a version is what was put, a part is what its whole says, and a fire goes on to the next
-//! occurrence.
+//! Postconditions of task rows and definitions. A version matches what was put, a child task matches its parent, and a
+//! fire advances the task to its next occurrence.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// No change of a task overtakes an occurrence that is due.
+/// Checks that no change of a task overtakes a due occurrence.
 fn check_nothing_due(step: &Step) {
     use Command::{DeleteTask, PauseTask, PutTask, ResumeTask};
     let (PutTask(_) | PauseTask(_) | ResumeTask(_) | DeleteTask(_), Reply::Task(reply)) = (step.command, step.reply)
@@ -59,7 +59,7 @@ fn check_new_version(step: &Step, before: Option<&TaskState>, task: &TaskState) 
     step.require(is_next && is_fresh && matches_spec, || format!("the new version is not what was put: {task:?}"));
 }
 
-/// docs/guide/flow.md: each part is done as the task says of its runs.
+/// Checks that a child task of a fan-out inherits its parent's policies.
 fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     let Some(run) = step.run(part.of) else { return };
     let Some(parent) = step.spec(run.task, run.version) else { return };
@@ -67,7 +67,7 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
         let keys = (spec.concurrency.clone(), spec.rate_limit.clone());
         (spec.target.clone(), spec.priority, spec.timeout, spec.retry, spec.delivery, keys)
     };
-    // What only one worker may do gets an end, if it has none.
+    // A child task for a specific worker gets a deadline if the parent has none.
     let gets_deadline = spec.for_worker.is_some() && parent.deadline.is_none();
     let deadlines_match = match gets_deadline {
         true => spec.deadline.is_some() && parent.start_by.is_none_or(|start_by| spec.start_by == Some(start_by)),
@@ -87,7 +87,7 @@ fn check_child_spec(step: &Step, part: Part, spec: &TaskSpec) {
     );
 }
 
-/// A line that is about its task as it is takes effect.
+/// Checks that a fire takes effect if it matches the task's current state.
 fn check_fire(step: &Step, item: &FireItem) {
     let Some(before) = step.before.tasks.get(&item.task) else { return };
     let is_due = before.next.is_some_and(|next| next.scheduled_at == item.scheduled_at && next.due_at <= step.time);

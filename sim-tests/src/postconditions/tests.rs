@@ -1,5 +1,5 @@
-//! One run in a queue, taken through a claim, a beat and its end as `apply` would, and then with one thing wrong each time. That
-//! the product meets all postconditions, and that planted bugs do not, the simulator shows.
+//! Takes one queue run through a claim, a heartbeat and its completion as `apply` would, and then with one error at a
+//! time. The simulator shows that the product meets all postconditions and that planted bugs do not.
 
 use campanile_model::codec::Trailing;
 use campanile_model::*;
@@ -16,7 +16,7 @@ mod raw_rows;
 const NOW: Timestamp = Timestamp::from_millis(100_000);
 const INDEX: u64 = 9;
 
-/// A command, its reply, the run as it leaves it, and its effects.
+/// A command, its reply, the resulting run, its effects and its other rows.
 struct Applied {
     command: Command,
     reply: Reply,
@@ -159,7 +159,7 @@ fn complete(token: Token) -> Applied {
     }
 }
 
-/// What is unmet when that is done to this run.
+/// Returns the violations when this command is applied to this run.
 fn violations(before: Run, Applied { command, reply, run, effects, others }: Applied) -> Vec<String> {
     let (runs, workers) = ([(before.id, before)].into(), [(worker(), worker_row())].into());
     let mut tracker = Tracker { level: Some(Level::NEWEST), runs, workers, ..Tracker::default() };

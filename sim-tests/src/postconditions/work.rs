@@ -1,5 +1,5 @@
-//! What workers say: a claim gives what it answers and no more, a beat renews just the attempt that it names, a completion ends just
-//! that. And workers are remembered for as long as they are heard.
+//! Postconditions of workers' commands. A claim leases exactly the runs in its reply, a heartbeat or completion affects
+//! only the attempt that it names, and workers are remembered for as long as they are seen.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ use campanile_store::RunBlob;
 use super::attempts::check_attempt_ended;
 use super::{Step, cancel_deadline};
 
-/// `campanile worker list` shows when a worker was heard to within so much.
+/// The precision of a worker's last-seen time in `campanile worker list`.
 const LAST_SEEN_PRECISION: Millis = Millis::from_secs(5);
-/// Nodes have said by then that they do what is in a new queue.
+/// Nodes register for a new internal queue within this time.
 const REGISTRATION_DELAY: Millis = Millis::from_secs(2);
 
 pub(super) fn check(step: &Step) {
@@ -43,7 +43,7 @@ pub(super) fn check(step: &Step) {
         }
         (Command::HearWorkers { workers }, Reply::Lines { done }) => {
             let are_seen = step.written.workers.values().flatten().all(|row| row.heard_at == step.time);
-            // One may be named twice.
+            // A worker may be listed twice.
             let is_counted = (step.written.workers.len()..=workers.len()).contains(&(*done as usize));
             step.require(are_seen && is_counted, || format!("{done} were heard: {:?}", step.written.workers));
         }
@@ -58,7 +58,7 @@ pub(super) fn check(step: &Step) {
     }
 }
 
-/// Its row after the command.
+/// Returns a worker's row after the command.
 fn worker<'s>(step: &'s Step, name: &WorkerName) -> Option<&'s WorkerState> {
     step.written.workers.get(name).map_or_else(|| step.before.workers.get(name), Option::as_ref)
 }
@@ -73,14 +73,14 @@ fn check_forgotten(step: &Step, name: &WorkerName) {
     });
 }
 
-/// The lease of this attempt, if a worker of that namespace has it.
+/// Returns the lease of this attempt, if a worker in the caller's namespace holds it.
 fn lease_of<'r>(run: &'r Run, caller: &WorkerName, token: Token) -> Option<&'r Lease> {
     let is_same_namespace = run.work.as_ref().is_some_and(|work| work.route.namespace == caller.namespace);
     run.lease().filter(|_| is_same_namespace && run.token == token)
 }
 
-/// Whether nothing can be said against it that this worker speaks of that attempt. What nodes do is not for others to speak of, even
-/// under a node's name.
+/// Returns whether this worker certainly holds this attempt. An attempt that a node executes never counts, even if the
+/// caller uses the node's name.
 fn is_lease_holder(run: &Run, caller: &WorkerName, token: Token) -> bool {
     run.node().is_none() && lease_of(run, caller, token).is_some_and(|lease| lease.worker == caller.name)
 }
@@ -94,7 +94,7 @@ fn check_claim(step: &Step, claim: &Claim, runs: &[LeasedRun]) {
     });
     step.require(is_registered, || format!("worker {} is not written down as it says it is", claim.worker.name));
     if let Some(row) = worker(step, &claim.worker) {
-        // Those that it has named lately count, too.
+        // Queues that the worker has named recently count too.
         let named =
             claim.queues.iter().chain(row.other_queues.iter().flat_map(|others| others.iter()).map(|(queue, _)| queue));
         let queue_rows: Vec<_> =
@@ -247,12 +247,12 @@ fn check_completion(step: &Step, (caller, item): (&WorkerName, &CompleteItem), b
     }
 }
 
-/// The nodes that cannot do a run, with the one that has it.
+/// Returns the nodes that cannot execute a run, including the one that holds it.
 fn refusing_nodes(run: &Run) -> BTreeSet<NodeId> {
     run.work.iter().flat_map(|work| excluded_nodes(&work.route.labels)).chain(run.node()).collect()
 }
 
-/// Whether a node is there that has not refused a run and does what waits in its queue, or has yet to say whether it does.
+/// Returns whether a node that has not refused the run serves its queue, or may not have registered for it yet.
 fn has_other_candidate(step: &Step, run: &Run) -> bool {
     let route = run.work.as_ref().map(|work| &work.route);
     let Some(route) = route.filter(|route| route.worker.is_none() && cancel_deadline(run).is_none()) else {

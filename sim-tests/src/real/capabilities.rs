@@ -1,4 +1,5 @@
-//! Which faults real processes on this machine can be given, and the account of those they cannot.
+//! Decides which faults can be injected into real processes on this machine, and counts the omitted ones with their
+//! reasons.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,12 @@ use crate::plan::Plan;
 use crate::scenario::{Scenario, faults};
 use crate::workload::generate;
 
-/// Faults that need nodes with networks of their own.
+/// Faults that need a network namespace for each node.
 pub const NEED_NETWORK: [&str; 7] =
     ["partition", "one_way", "isolate", "leader_in_minority", "leader_in_majority", "flap", "swizzle"];
-/// Faults that need nodes with disks of their own.
+/// Faults that need a separate disk for each node.
 pub const NEED_DISKS: [&str; 1] = ["disk_full"];
-/// Faults that every machine can do.
+/// Faults that work on every machine.
 const ALWAYS_SUPPORTED: [&str; 14] = [
     "kill",
     "power_cut",
@@ -33,13 +34,13 @@ const ALWAYS_SUPPORTED: [&str; 14] = [
     "receiver_moody",
 ];
 
-/// The kinds that a scenario may strike with.
+/// Returns the fault kinds that a scenario may use, explicit or generated.
 pub fn fault_kinds(scenario: &Scenario) -> Vec<String> {
     let explicit = scenario.faults.iter().map(|planned| planned.fault.name().to_owned());
     explicit.chain(swarm_kinds(scenario)).collect()
 }
 
-/// The kinds that its swarm may draw.
+/// Returns the fault kinds that the scenario's swarm may generate.
 fn swarm_kinds(scenario: &Scenario) -> Vec<String> {
     match &scenario.swarm {
         None => Vec::new(),
@@ -49,10 +50,10 @@ fn swarm_kinds(scenario: &Scenario) -> Vec<String> {
 }
 
 pub struct Capabilities {
-    /// Why there is no network to cut.
+    /// The reason why network faults are unavailable, if they are.
     no_network: Option<String>,
     no_disks: Option<String>,
-    /// Planned faults by kind and reason.
+    /// The number of omitted faults, by kind and reason.
     omitted: BTreeMap<(String, String), u64>,
 }
 
@@ -66,7 +67,7 @@ impl Capabilities {
         }
     }
 
-    /// Why a kind cannot be done here.
+    /// Returns the reason why a fault kind cannot be injected here, or `None` if it can.
     fn unsupported_reason(&self, kind: &str) -> Option<String> {
         if ALWAYS_SUPPORTED.contains(&kind) {
             return None;
@@ -89,7 +90,7 @@ impl Capabilities {
         Some(why.to_owned())
     }
 
-    /// Lets the swarm draw only what can be done, so that a seed strikes as often as it is meant to.
+    /// Restricts the swarm to supported fault kinds, so that a seed still generates faults at the intended rate.
     pub fn restrict(&mut self, scenario: &mut Scenario) {
         let kinds = swarm_kinds(scenario);
         let Some(swarm) = &mut scenario.swarm else { return };
@@ -107,7 +108,7 @@ impl Capabilities {
         }
     }
 
-    /// Takes out what cannot be done.
+    /// Removes unsupported faults from the plan, and anything that begins after `span`.
     pub fn prune(&mut self, plan: &mut Plan, span: Millis) {
         let late = || format!("it begins after the span of {span}");
         plan.faults.retain(|planned| {
@@ -130,7 +131,7 @@ impl Capabilities {
         });
     }
 
-    /// One more planned fault that was not done as asked.
+    /// Counts a planned fault that was not injected as requested.
     pub fn record_omitted(&mut self, kind: &str, why: String) {
         *self.omitted.entry((kind.to_owned(), why)).or_default() += 1;
     }

@@ -1,4 +1,4 @@
-//! Disks of the nodes' own, small enough to be filled: memory file systems, mounted where the nodes keep their data.
+//! Gives each node a tmpfs as its data directory, small enough for the `disk_full` fault to fill.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,19 +7,20 @@ use std::process::Command;
 
 use campanile_model::NodeId;
 
-/// Room for what a short run writes, and for the least that a node wants free.
+/// Enough for the writes of a short run plus the node's minimum free space.
 const SIZE: &str = "256m";
 const MIN_FREE: &str = "32MiB";
-/// What takes the space when a disk is to be full.
+/// The name of the file that fills the disk.
 const BALLAST: &str = "ballast";
 
-/// Dropping it unmounts them.
+/// The mounted file systems. Dropping this value unmounts them.
 pub struct Disks {
     mounted: Vec<PathBuf>,
 }
 
 impl Disks {
-    /// One for each node, in the order of their ids; else why not.
+    /// Mounts one file system on each directory, given in order of node id. The error says why mounting is not
+    /// possible.
     pub fn mount(data_dirs: &[PathBuf]) -> Result<Self, String> {
         unmount_stale();
         let mut disks = Self { mounted: Vec::new() };
@@ -34,7 +35,7 @@ impl Disks {
         Ok(disks)
     }
 
-    /// A small disk has little to spare.
+    /// Returns the `serve` flags that lower the minimum free space to suit a small disk.
     pub fn serve_args() -> Vec<String> {
         vec!["--min-free-disk".into(), MIN_FREE.into()]
     }
@@ -44,11 +45,11 @@ impl Disks {
         Some(self.mounted.get(index)?.join(BALLAST))
     }
 
-    /// Leaves not a byte.
+    /// Fills the node's disk to the last byte.
     pub fn fill(&self, node: NodeId) -> io::Result<()> {
         let Some(path) = self.ballast(node) else { return Ok(()) };
         let mut ballast = File::create(path)?;
-        // Large pieces, then small ones into what these leave.
+        // Write large chunks first, then fill the remainder with smaller ones.
         for chunk_size in [1 << 20, 1 << 12, 1] {
             let zeros = vec![0; chunk_size];
             loop {
@@ -62,7 +63,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Gives the space back.
+    /// Frees the space that `fill` used.
     pub fn free(&self, node: NodeId) -> io::Result<()> {
         match self.ballast(node).map(fs::remove_file) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -79,10 +80,10 @@ impl Drop for Disks {
     }
 }
 
-/// Mounts carry it, and the process they are of.
+/// The prefix of each mount's name. The id of the owning process follows it.
 const MOUNT_PREFIX: &str = "campanile-sim-";
 
-/// Those of a process that was killed before it could clean up.
+/// Unmounts the disks of processes that were killed before they could clean up.
 fn unmount_stale() {
     let Ok(mounts) = fs::read_to_string("/proc/mounts") else { return };
     for line in mounts.lines() {
@@ -95,7 +96,8 @@ fn unmount_stale() {
     }
 }
 
-/// Lazily: a process on its way out may still hold a file. Nobody can be told of a failure.
+/// Unmounts lazily, because an exiting process may still have a file open. Ignores errors, since no caller can report
+/// them.
 fn unmount(data_dir: &Path) {
     let _ = run(Command::new("umount").arg("--lazy").arg(data_dir));
 }
@@ -125,7 +127,7 @@ mod tests {
         disks.fill(NodeId(1)).unwrap();
         assert_eq!(write().unwrap_err().kind(), io::ErrorKind::StorageFull);
         disks.free(NodeId(1)).unwrap();
-        // As at the end of a fault that has been ended already.
+        // Freeing twice is harmless.
         disks.free(NodeId(1)).unwrap();
         write().unwrap();
         drop(disks);

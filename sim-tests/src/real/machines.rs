@@ -1,4 +1,5 @@
-//! The processes: what is done to them, and the record of it. What is not running is never killed, paused or told twice.
+//! Starts, kills, pauses and stops the node processes, and records each step in the history. Repeating an operation, or
+//! signalling a node that is not running, does nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,24 +14,24 @@ use super::source_node::SourceNodes;
 use crate::history::{Event, NodeEvent};
 use crate::workload::recorder::Recorder;
 
-/// What the line of a panic says on standard error.
+/// Text that identifies a panic message in a node's log.
 const PANICKED: &str = "' panicked at ";
 
-/// What a node in all troubles may log, on the whole of a run.
+/// The most that a node may log per second, averaged over a run, whatever the faults.
 const LOG_BYTES_PER_SECOND: u64 = 256 << 10;
 
 pub struct Machines {
     cluster: ProcessCluster,
     recorder: Recorder,
     source_nodes: SourceNodes,
-    /// Told to stop, and not done with it.
+    /// Nodes that were sent SIGTERM and have not exited yet.
     stopping: BTreeSet<NodeId>,
-    /// The next node that is killed or stopped takes what runs its commands along: every other one does.
+    /// Whether the next kill or pause also hits the node's command runner process. It alternates.
     with_runner: bool,
 }
 
 impl Machines {
-    /// Of a cluster that has just been started.
+    /// Wraps a cluster that has just been started.
     pub fn new(cluster: ProcessCluster, recorder: Recorder, source_nodes: SourceNodes) -> Self {
         let machines = Self { cluster, recorder, source_nodes, stopping: BTreeSet::new(), with_runner: true };
         for node in machines.cluster.ids() {
@@ -50,12 +51,12 @@ impl Machines {
         self.recorder.record(Event::Node { node, what: event });
     }
 
-    /// API addresses.
+    /// Returns the API address of each node.
     pub fn apis(&self) -> BTreeMap<NodeId, String> {
         self.all().into_iter().map(|node| (node, self.cluster.node(node).api.clone())).collect()
     }
 
-    /// Clients of one node each.
+    /// Returns one client for each node.
     pub fn clients(&self) -> BTreeMap<NodeId, Client> {
         self.all().into_iter().map(|node| (node, self.client(node))).collect()
     }
@@ -76,7 +77,7 @@ impl Machines {
         self.all().into_iter().filter(|node| self.is_running(*node)).collect()
     }
 
-    /// Whether it was told to stop and still runs.
+    /// Returns whether the node was asked to stop and is still running.
     pub fn is_stopping(&self, node: NodeId) -> bool {
         self.stopping.contains(&node)
     }
@@ -118,14 +119,14 @@ impl Machines {
 
     pub fn resume(&mut self, node: NodeId) -> Result<()> {
         if self.is_running(node) && self.cluster.node(node).is_paused() {
-            // Recorded before: what it does next is not to precede it.
+            // Record first, so that the node's next events come after this one.
             self.record(node, NodeEvent::Resumed);
             self.cluster.cont(node)?;
         }
         Ok(())
     }
 
-    /// Tells it to stop, which it does when it is done draining.
+    /// Asks the node to shut down gracefully. It exits after draining.
     pub fn terminate(&mut self, node: NodeId) -> Result<()> {
         if self.is_running(node) && self.stopping.insert(node) {
             self.cluster.terminate(node)?;
@@ -133,7 +134,7 @@ impl Machines {
         Ok(())
     }
 
-    /// Nodes that have ended by themselves since this was last asked.
+    /// Records and returns the nodes that have exited on their own since the last call.
     pub fn reap(&mut self) -> Result<Vec<NodeId>> {
         let ended = self.cluster.exited()?;
         for (node, status) in &ended {
@@ -150,7 +151,7 @@ impl Machines {
         Ok(ended.into_iter().map(|(node, _)| node).collect())
     }
 
-    /// Records what has panicked, as the nodes' logs tell. To be asked once.
+    /// Records the panics found in the nodes' logs. Call it only once.
     pub fn record_panics(&self) -> Result<()> {
         for node in self.all() {
             let log = &self.cluster.node(node).log;
@@ -162,8 +163,7 @@ impl Machines {
         Ok(())
     }
 
-    /// Records how much the nodes have logged in a run of this length. A node that repeats itself without end is one that
-    /// does so with a whole core.
+    /// Records the size of each node's log and its limit for a run of `seconds`. An oversized log reveals a busy loop.
     pub fn record_logs(&self, seconds: u64) -> Result<()> {
         for node in self.all() {
             let log = &self.cluster.node(node).log;

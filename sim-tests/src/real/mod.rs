@@ -1,9 +1,10 @@
-//! The black box: the program `campanile` itself, as separate processes with RocksDB and sockets, under the faults that a
-//! real machine can be made to have. The same plans, clients, receiver, histories and checkers as in the simulator.
+//! Black-box testing: runs the `campanile` binary as separate processes with RocksDB and sockets, and injects the
+//! faults that a real machine allows. It uses the same plans, clients, receiver, histories and checkers as the
+//! simulator.
 //!
-//! Time is real here, so a seed decides what is asked and done, never what comes of it. What cannot be done on this
-//! machine is left out and listed in the history's header; it is never passed over in silence. Nothing looks into a node
-//! other than through its HTTP API, its signals and its exit status.
+//! Time is real, so a seed determines the operations and faults but never their outcome. A fault that this machine
+//! cannot inject is omitted and listed in the history's header, never skipped silently. Nodes are observed only from
+//! outside: through the HTTP API, signals, logs and exit status.
 
 mod capabilities;
 mod disks;
@@ -47,28 +48,28 @@ use sandbox::Sandbox;
 use source_node::SourceNodes;
 pub use worker_process::WorkerProcess;
 
-/// After the faults have ended, what is due fires within this time; as in the simulator.
+/// After the faults end, a due occurrence must fire within this time. The simulator uses the same bound.
 const LATENESS_BOUND: Millis = Millis::from_secs(15);
-/// How long the nodes may take to agree at the start.
+/// How long the nodes may take to converge at the start.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long they may take to agree and to owe nothing once the faults are over.
+/// How long the nodes may take to converge and finish all runs after the faults end.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long workers may take to finish what was ordered.
+/// How long the workers may take to finish the remaining runs.
 const WORKERS_TIMEOUT: Duration = Duration::from_secs(180);
-/// How often the final state is tried to be read.
+/// The number of attempts to read the final state.
 const FINAL_READ_ATTEMPTS: u32 = 5;
-/// So that what is drawn on the way does not repeat what the plan was drawn from.
+/// Mixed into the seed, so that random choices during the run are independent of the plan.
 const SEED_SALT: u64 = 0x5245_414c;
 
-/// Drives a cluster of real processes. `say` is told now and then how far it is. Ends early, with nothing left behind,
-/// when this process is told to stop.
+/// Runs a scenario against a cluster of real processes, and reports its progress to `progress`. On SIGINT, SIGTERM or
+/// SIGHUP it cleans up and returns an error.
 pub fn drive(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResult> {
     ensure!(job.scenario.span.0 > 0, "the span is empty");
     ensure!(job.scenario.pace == TimeScale::Normal, "real processes have no coarse pace: their time is everybody's");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         tokio::select! {
-            // Before anything is made that would be left behind.
+            // Install the signal handlers before creating anything that needs cleanup.
             biased;
             signal = stop_signal() => bail!("ended by {}", signal?),
             result = run(job, progress) => result,
@@ -90,7 +91,7 @@ async fn stop_signal() -> Result<&'static str> {
 async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResult> {
     let mut scenario = job.scenario.clone();
     if scenario.nodes == NODES_FROM_SEED {
-        // Real processes are slow: they are as many as a seed has most often.
+        // Real processes are slow, so use the most common cluster size instead of a random one.
         scenario.nodes = Scenario::default().nodes;
     }
     let sandbox = Sandbox::prepare(&scenario)?;
@@ -146,16 +147,16 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
             ensure!(timeout(WORKERS_TIMEOUT, workload).await.is_ok(), "the workers did not come to an end");
             pool.await??;
         }
-        // Long enough for every fire that is due to show, and for every client to have given up.
+        // Wait long enough for every due fire to appear and for every client to time out.
         nemesis.wait(LATENESS_BOUND.to_std(), progress).await?;
-        // What has not come to rest and cannot be read has not converged, and the checkers say so.
+        // If the cluster is not idle or cannot be read, `Converged` is not recorded, and the checkers report that.
         if nemesis.converge(&healed, CONVERGE_TIMEOUT, progress).await?
             && read_final(&mut nemesis, &recorder, progress).await?
         {
             recorder.record(Event::Converged);
         }
     }
-    // However it ended: whether two did one thing at one time is known.
+    // Record the evidence of concurrent execution whether or not the cluster converged.
     sandbox.record_commands(&recorder)?;
     worker_pool::record_logs(&sandbox.worker_log_dir(), &recorder)?;
     nemesis.machines.record_panics()?;
@@ -186,7 +187,8 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
     Ok(RealResult { history: History { header, events: recorder.take() }, plan })
 }
 
-/// Reads the final state from the leader. Leadership may move meanwhile: then it is read again from the start.
+/// Reads the final state from the leader, and starts over if the read fails, for example on a leader change. Returns
+/// whether it succeeded.
 async fn read_final(nemesis: &mut Nemesis<'_>, recorder: &Recorder, progress: &dyn Fn(&str)) -> Result<bool> {
     for _ in 0..FINAL_READ_ATTEMPTS {
         progress("reading the final state");
@@ -211,7 +213,8 @@ fn now() -> Timestamp {
     Timestamp::from_millis(Micros::now().0.div_euclid(1000))
 }
 
-/// A recorder whose time begins with a whole millisecond of the wall clock, and that millisecond.
+/// Starts a recorder whose time zero is a whole millisecond of the wall clock. Returns the recorder and that
+/// millisecond.
 fn start_recorder() -> (Recorder, Timestamp) {
     let wall = Micros::now().0;
     let sub_millis = Duration::from_micros(wall.rem_euclid(1000).unsigned_abs());
@@ -220,10 +223,10 @@ fn start_recorder() -> (Recorder, Timestamp) {
     (Recorder::since(start), Timestamp::from_millis(wall.div_euclid(1000)))
 }
 
-/// How far the wall clock, which the nodes read, has come away from the recorder's since the beginning.
+/// Returns how far the wall clock, which the nodes use, has drifted from the recorder's clock since the start.
 fn clock_error_ms(recorder: &Recorder, epoch: Timestamp) -> i64 {
     let recorded = recorder.now() / 1000;
     let drift = now().millis_from(epoch) - i64::try_from(recorded).unwrap_or(i64::MAX);
-    // A millisecond is what rounding makes.
+    // Rounding alone can account for one millisecond.
     if drift.abs() <= 1 { 0 } else { drift.abs() }
 }

@@ -1,4 +1,5 @@
-//! Looks at every node's `/cluster` all the time: who leads, how far each is. What faults that strike "the leader" go by.
+//! Polls `/cluster` on every node to track the leader and each node's progress. Faults aimed at the leader or a
+//! follower use it to find their node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,17 +13,17 @@ use tokio::time::{Instant, sleep};
 use crate::history::{Event, NodeEvent};
 use crate::workload::recorder::Recorder;
 
-/// Between two looks at a node.
+/// The interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A view older than this says nothing of the node.
+/// A view older than this is ignored.
 const MAX_VIEW_AGE: Duration = Duration::from_millis(500);
-/// A busy log moves between two looks at two nodes.
+/// How many entries a node may lag and still count as caught up. A busy log advances between the polls of two nodes.
 const MAX_LAG: u64 = 20;
 
 #[derive(Default)]
 struct State {
     views: BTreeMap<NodeId, (Instant, ClusterView)>,
-    /// The highest term whose leader has been written down.
+    /// The highest term whose leader has been recorded.
     recorded_term: u64,
 }
 
@@ -31,7 +32,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// The clients speak to one node each and never try twice.
+    /// Starts polling. Each client must talk to a single node and must not retry.
     pub fn start(clients: BTreeMap<NodeId, Client>, recorder: &Recorder) -> Self {
         let state: Arc<Mutex<State>> = Arc::default();
         for (node, client) in clients {
@@ -40,20 +41,21 @@ impl Monitor {
         Self { state }
     }
 
-    /// What the nodes say that answer, of those asked at this moment or later.
+    /// Returns the recent views that were requested at or after `since`.
     fn views(&self, since: Instant) -> BTreeMap<NodeId, ClusterView> {
         let state = lock(&self.state);
         let fresh = state.views.iter().filter(|(_, (at, _))| *at >= since && at.elapsed() < MAX_VIEW_AGE);
         fresh.map(|(node, (_, view))| (*node, view.clone())).collect()
     }
 
-    /// The node that says it leads, in the highest term.
+    /// Returns the node that claims to be the leader in the highest term.
     pub fn leader(&self) -> Option<NodeId> {
         let since = Instant::now().checked_sub(MAX_VIEW_AGE)?;
         leader_view(&self.views(since)).map(|view| view.node)
     }
 
-    /// Whether these nodes have one leader, are equally far, and owe nothing, as they have said since a moment.
+    /// Returns whether the views requested since `since` show that `nodes` have the same leader, have caught up and
+    /// have no live runs.
     pub fn has_converged(&self, nodes: &[NodeId], since: Instant) -> bool {
         let views = self.views(since);
         let Some(leader) = leader_view(&views) else { return false };
@@ -66,7 +68,7 @@ impl Monitor {
     }
 }
 
-/// The view of the node that says it leads, in the highest term.
+/// Returns the view of the node that claims to be the leader in the highest term.
 fn leader_view(views: &BTreeMap<NodeId, ClusterView>) -> Option<&ClusterView> {
     let term = views.values().map(|view| view.term).max()?;
     views.values().find(|view| view.term == term && view.leader == Some(view.node))
@@ -79,7 +81,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 async fn poll(node: NodeId, client: Client, state: Arc<Mutex<State>>, recorder: Recorder) {
     loop {
         let requested_at = Instant::now();
-        // A node that is down or does not answer leaves its last view to age.
+        // If the node is down or does not respond, its last view stays and becomes stale.
         if let Ok(view) = client.cluster().await {
             let mut state = lock(&state);
             if view.leader == Some(node) && view.term > state.recorded_term {

@@ -1,4 +1,4 @@
-//! Does to the processes what the plan says, and undoes it.
+//! Injects the planned faults into real processes, and repairs them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,21 +19,21 @@ use crate::workload::operators::Operators;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 
-/// Between the end of a node by itself and its restart.
+/// The delay before a node that exited on its own is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(1500);
-/// Between two looks at processes, and at whether the nodes agree.
+/// How often to check for exited processes and for convergence.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two lines about how far it is.
+/// The interval between progress lines: one second, in microseconds.
 const PROGRESS_INTERVAL_US: u64 = 1_000_000;
 
-/// A step of a fault: what is done now, and what later.
+/// A scheduled action of the nemesis. A `usize` is the fault's index in the plan.
 enum Step {
     Begin(usize),
     End(usize),
-    /// A repeating fault strikes again.
+    /// Applies a repeating fault again.
     Repeat(usize),
     Restart(NodeId),
-    /// Isolation of a flapping or swizzled node ends.
+    /// Reconnects a node that a `flap` or `swizzle` fault isolated.
     Rejoin(usize, NodeId),
 }
 
@@ -42,7 +42,7 @@ enum Step {
 struct ActiveFault {
     nodes: Vec<NodeId>,
     links: Vec<(NodeId, NodeId)>,
-    /// Nodes that are to be started again at its end.
+    /// Nodes to restart when the fault ends.
     down: Vec<NodeId>,
 }
 
@@ -56,14 +56,14 @@ pub struct Nemesis<'s> {
     plan: Vec<PlannedFault>,
     rng: SmallRng,
     active: BTreeMap<usize, ActiveFault>,
-    /// Links that are cut, and by how many faults.
+    /// The cut links, each with the number of faults that cut it.
     cuts: BTreeMap<(NodeId, NodeId), u32>,
-    /// Steps to come, by time in microseconds and order of planning.
+    /// Pending steps, keyed by time in microseconds and then by sequence number.
     pending: BTreeMap<(u64, u64), Step>,
     sequence: u64,
-    /// Nodes that stay down for good.
+    /// Nodes that are never restarted.
     lost: Vec<NodeId>,
-    /// Planned faults that found nothing to strike.
+    /// The names of planned faults that found no node to affect.
     omitted: Vec<&'static str>,
     last_progress_us: u64,
 }
@@ -78,7 +78,7 @@ impl<'s> Nemesis<'s> {
         plan: Vec<PlannedFault>,
         rng: SmallRng,
     ) -> Self {
-        // No node joins or leaves here, so nobody needs to know where its peers would look for it.
+        // The membership never changes here, so operators need no peer addresses.
         let operators = Operators::new(recorder.clone(), |_| String::new());
         let (active, cuts, pending, sequence, lost, omitted, last_progress_us) = Default::default();
         Self {
@@ -104,7 +104,7 @@ impl<'s> Nemesis<'s> {
         self.monitor.leader()
     }
 
-    /// Kinds of planned faults that found nothing to strike, one for each time.
+    /// Returns the name of each planned fault that found no node to affect.
     pub fn omitted(&self) -> &[&'static str] {
         &self.omitted
     }
@@ -118,7 +118,7 @@ impl<'s> Nemesis<'s> {
         self.recorder.now() + u64::try_from(after.as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Carries the plan out for so long.
+    /// Runs the plan for `span`.
     pub async fn run(&mut self, span: Duration, progress: &dyn Fn(&str)) -> Result<()> {
         for id in 0..self.plan.len() {
             self.schedule(self.plan[id].at.to_std(), Step::Begin(id));
@@ -126,12 +126,12 @@ impl<'s> Nemesis<'s> {
         self.run_until(self.time_after(span), "under faults", progress).await
     }
 
-    /// Goes on without new faults; what ends by itself is started again.
+    /// Waits for `span` without starting new faults. Restarts nodes that exit on their own.
     pub async fn wait(&mut self, span: Duration, progress: &dyn Fn(&str)) -> Result<()> {
         self.run_until(self.time_after(span), "after the faults", progress).await
     }
 
-    /// Waits until these nodes agree and owe nothing. Whether they came to it within the bound.
+    /// Waits until `nodes` have the same leader, have caught up and have no live runs. Returns `false` on timeout.
     pub async fn converge(&mut self, nodes: &[NodeId], timeout: Duration, progress: &dyn Fn(&str)) -> Result<bool> {
         let (started, end) = (Instant::now(), self.time_after(timeout));
         while self.recorder.now() < end {
@@ -144,7 +144,7 @@ impl<'s> Nemesis<'s> {
         Ok(false)
     }
 
-    /// Nodes whose state is asked for at one index have the same, or a replica has gone astray.
+    /// Records each node's state digest. Digests at the same index must be equal, or a replica has diverged.
     pub async fn record_digests(&self, nodes: &[NodeId]) {
         for node in nodes {
             let (node, response) = (*node, self.machines.client(*node).digest().await);
@@ -193,7 +193,7 @@ impl<'s> Nemesis<'s> {
         }
     }
 
-    /// Starts a node again, unless a fault keeps it down. One that has been told to stop is waited for.
+    /// Restarts a node unless a fault keeps it down. Retries later if the node is still shutting down.
     fn restart(&mut self, node: NodeId) -> Result<()> {
         if self.lost.contains(&node) || self.active.values().any(|active| active.down.contains(&node)) {
             return Ok(());
@@ -229,7 +229,7 @@ impl<'s> Nemesis<'s> {
             self.cut(from, to)?;
         }
         self.recorder.record(Event::FaultBegins { id, planned: planned.clone(), nodes: active.nodes.clone() });
-        // What strikes at once and lasts is done only now, so that the record of it comes after that of the fault.
+        // Record the fault before applying it, so that the events it causes come after it in the history.
         self.active.insert(id, active);
         self.inject(id, &planned.fault)?;
         self.receiver.begin(id, &planned.fault);
@@ -242,7 +242,7 @@ impl<'s> Nemesis<'s> {
         Ok(())
     }
 
-    /// Whom a fault strikes; none if there is nobody.
+    /// Selects the nodes and links that a fault affects. Returns `None` if no running node matches.
     fn select_targets(&mut self, fault: &Fault) -> Result<Option<ActiveFault>> {
         let all = self.machines.all();
         let others = |node: NodeId| -> Vec<NodeId> { all.iter().copied().filter(|other| *other != node).collect() };
@@ -326,7 +326,7 @@ impl<'s> Nemesis<'s> {
             Fault::LoseNode { .. } => {
                 self.lost.extend(&nodes);
                 nodes.into_iter().try_for_each(|node| self.machines.kill(node))?;
-                // It never ends.
+                // This fault is never repaired.
                 self.active.remove(&id);
             }
             Fault::Pause { .. } => nodes.into_iter().try_for_each(|node| self.machines.pause(node))?,
@@ -335,7 +335,7 @@ impl<'s> Nemesis<'s> {
                 nodes.into_iter().try_for_each(|node| disks.fill(node))?;
             }
             Fault::TransferLeader => {
-                // Both were there a moment ago, when the fault was found to strike.
+                // `select_targets` has just found both nodes, but the leader may have changed since.
                 let leader = self.leader().and_then(|leader| self.machines.apis().remove_entry(&leader));
                 if let (Some(leader), Some(to)) = (leader, nodes.first().copied()) {
                     let operators = self.operators.clone();
@@ -347,7 +347,7 @@ impl<'s> Nemesis<'s> {
         Ok(())
     }
 
-    /// A repeating fault strikes its next node.
+    /// Applies a repeating fault to its next node.
     fn repeat(&mut self, id: usize) -> Result<()> {
         let Some(active) = self.active.get_mut(&id) else { return Ok(()) };
         let fault = &self.plan[id].fault;
@@ -408,7 +408,7 @@ impl<'s> Nemesis<'s> {
         Ok(())
     }
 
-    /// Ends every fault. The nodes that run afterwards: all but the lost.
+    /// Ends every fault. Returns the nodes that run afterwards, which are all except the lost ones.
     pub fn end_all(&mut self) -> Result<Vec<NodeId>> {
         self.pending.clear();
         for id in self.active.keys().copied().collect::<Vec<_>>() {
@@ -422,7 +422,7 @@ impl<'s> Nemesis<'s> {
         Ok(nodes)
     }
 
-    /// Cuts are counted, so that faults may overlap.
+    /// Cuts a link. Cuts are counted so that faults can overlap.
     fn cut(&mut self, from: NodeId, to: NodeId) -> Result<()> {
         let network = self.sandbox.network().map_err(|why| anyhow!("no link to cut: {why}"))?;
         let count = self.cuts.entry((from, to)).or_default();

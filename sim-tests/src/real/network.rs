@@ -1,8 +1,8 @@
-//! Networks of the nodes' own: a namespace for each node, joined by a bridge on which this machine is the receiver's and
-//! the clients' place. Needs root and `ip`, and nothing of any firewall.
+//! Gives each node its own network namespace. A bridge joins the namespaces and the host, which runs the clients and
+//! the webhook receiver. Needs root and the `ip` command, but no firewall.
 //!
-//! A link is cut one way by telling the sender a wrong hardware address of the other: what it sends is lost without a
-//! word, as on a bad wire; the other way, and the ways to clients and receivers, stay open.
+//! To cut a link in one direction, the sender gets a wrong MAC address for the destination, so its packets are silently
+//! lost. The reverse direction and the links to the host keep working.
 
 use std::fs::{self, File};
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,18 +13,18 @@ use anyhow::{Context, Result, ensure};
 use campanile_bench::cluster::NodeNetwork;
 use campanile_model::NodeId;
 
-/// Networks there can be on one machine, `10.213.N.0/24` each.
+/// The maximum number of networks on one machine. Network N is `10.213.N.0/24`.
 const MAX_NETWORKS: u8 = 200;
-/// Its files are the locks on these numbers; what stands without a lock belongs to a process that was killed.
+/// Holds one lock file for each network number. A network whose file is not locked was left behind by a killed process.
 const LOCK_DIR: &str = "/run/campanile-sim";
-/// Of any scenario.
+/// The largest cluster that a scenario can have.
 const MAX_NODES: u8 = 7;
-/// This machine on each of them.
+/// The last byte of the host's address in each network.
 const HOST: u8 = 254;
-/// A hardware address that nobody has.
+/// A MAC address that no interface has.
 const UNUSED_MAC: &str = "02:ca:ff:00:00:00";
 
-/// Dropping it takes the namespaces and the bridge away.
+/// The namespaces and their bridge. Dropping this value removes them.
 pub struct Network {
     number: u8,
     nodes: u8,
@@ -32,7 +32,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Builds one for so many nodes; else why not.
+    /// Creates a network for `nodes` nodes. The error says why that is not possible.
     pub fn build(nodes: u32) -> Result<Self, String> {
         let build = || {
             remove_stale();
@@ -76,7 +76,7 @@ impl Network {
         Ok(())
     }
 
-    /// What `from` sends no longer reaches `to`.
+    /// Drops everything that `from` sends to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) -> Result<()> {
         self.set_neighbour(from, to, UNUSED_MAC)
     }
@@ -85,17 +85,18 @@ impl Network {
         self.set_neighbour(from, to, &self.mac(to))
     }
 
-    /// Has `from` send what is for `to` to this hardware address, connections that stand included.
+    /// Makes `from` send its packets for `to` to the given MAC address. This also affects open connections.
     fn set_neighbour(&self, from: NodeId, to: NodeId, mac: &str) -> Result<()> {
         let (namespace, to) = (self.namespace(from), self.address(to));
         ip(&format!("-n {namespace} neighbour replace {to} lladdr {mac} nud permanent dev eth0"))
     }
 
-    /// This machine, as nodes see it.
+    /// Returns the host's address as the nodes see it.
     pub fn host(&self) -> IpAddr {
         self.ip(HOST)
     }
 
+    /// Returns a node's address, and the command prefix that runs a program in its namespace.
     pub fn placement(&self, node: NodeId) -> NodeNetwork {
         let enter = ["ip", "netns", "exec", &self.namespace(node)].map(str::to_owned).to_vec();
         NodeNetwork { address: self.address(node), exec_prefix: enter }
@@ -121,7 +122,7 @@ impl Network {
         format!("csim{}-{node}", self.number)
     }
 
-    /// The bridge's end of a node's cable.
+    /// Returns the name of the bridge's end of a node's veth pair.
     fn port(&self, node: NodeId) -> String {
         format!("csim{}p{node}", self.number)
     }
@@ -129,18 +130,18 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Nobody can be told of a failure, and what is not there need not be taken away.
+        // Ignore errors: `drop` cannot report them, and setup may not have created everything.
         for node in self.ids() {
             let _ = ip(&format!("link delete {}", self.port(node)));
             let _ = ip(&format!("netns delete {}", self.namespace(node)));
         }
-        // It was the first to come and is the last to go, and only then is the number free.
+        // The bridge is created first and deleted last. Only then is the number released.
         let _ = ip(&format!("link delete {}", bridge(self.number)));
         let _ = self.lock.unlock();
     }
 }
 
-/// Takes away what processes have left that were killed: nobody holds their locks.
+/// Removes networks that killed processes left behind, which are those whose lock is free.
 fn remove_stale() {
     let Ok(files) = fs::read_dir(LOCK_DIR) else { return };
     for file in files.flatten() {
@@ -167,7 +168,7 @@ fn ip(arguments: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// What the nodes' end of the cable does with what is for another node.
+    /// Returns the ARP table of a namespace.
     fn neighbours(namespace: &str) -> String {
         let output = Command::new("ip").args(["-n", namespace, "neighbour"]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()

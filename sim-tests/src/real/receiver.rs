@@ -1,4 +1,4 @@
-//! The receiver's socket. What it does with a request is shared with the simulator.
+//! The socket of the webhook receiver for real processes. The request handling is shared with the simulator.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::source_node::SourceNodes;
 use crate::workload::receiver::Receiver;
 
-/// Serves for ever.
+/// Accepts and serves connections forever.
 pub async fn serve(listener: TcpListener, receiver: Receiver, source_nodes: SourceNodes) {
     loop {
         match listener.accept().await {
@@ -19,7 +19,7 @@ pub async fn serve(listener: TcpListener, receiver: Receiver, source_nodes: Sour
                 tokio::spawn(serve_connection(stream, receiver.clone(), source_nodes.clone()));
             }
             Ok(_) => {}
-            // Out of file descriptors, or a connection reset before it was taken: the next may fare better.
+            // File descriptors ran out, or a connection was reset before `accept`. Try again shortly.
             Err(_) => sleep(Duration::from_millis(10)).await,
         }
     }
@@ -30,6 +30,6 @@ async fn serve_connection(stream: TcpStream, receiver: Receiver, source_nodes: S
     let Ok(to) = stream.local_addr() else { return };
     let node = source_nodes.node(from, to);
     let service = service_fn(|request| receiver.respond(request, node));
-    // A node that was killed breaks its connections; what it sent before has been recorded.
+    // A killed node breaks its connections. Its earlier requests are already recorded.
     let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }

@@ -1,5 +1,5 @@
-//! Where the nodes live for a run: a directory, and where the scenario has a use for them and the machine allows it,
-//! networks and disks of their own. All of it is gone when this value is.
+//! The environment of one run with real processes: a temporary directory, plus a network namespace and a disk for each
+//! node if the scenario needs them and the machine allows them. Dropping the sandbox removes everything.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -19,18 +19,18 @@ use crate::scenario::Scenario;
 use crate::workload::recorder::Recorder;
 use crate::workload::workers::COLLISIONS_FILE;
 
-/// As often as a node may be told to take them, so that they are taken, and read at restarts, in a short run.
+/// The most frequent snapshots that a node accepts, so that even a short run takes snapshots and restarts from them.
 const SNAPSHOT_ARGS: [&str; 4] = ["--snapshot-log-bytes", "1MiB", "--snapshot-interval", "10s"];
 
-/// Folders beside those of the nodes.
+/// Subdirectories next to the nodes' data directories.
 const LOCK_DIR: &str = "locks";
 const WORKER_LOG_DIR: &str = "smiths";
 
-/// What a part of the site is, or why there is none.
+/// A resource of the sandbox, or the reason why it is unavailable.
 type Resource<T> = Result<T, String>;
 
 pub struct Sandbox {
-    // Dropped in this order: what is mounted in the directory before it.
+    // Field order matters: the disks must be unmounted before the directory is removed.
     network: Resource<Network>,
     disks: Resource<Disks>,
     directory: TempDir,
@@ -64,20 +64,20 @@ impl Sandbox {
         self.network.is_ok()
     }
 
-    /// Where commands lock their runs.
+    /// Returns the directory in which commands lock a file for their run.
     pub fn lock_dir(&self) -> PathBuf {
         self.directory.path().join(LOCK_DIR)
     }
 
-    /// Where workers that are processes write down what they do.
+    /// Returns the directory for the logs of the worker processes.
     pub fn worker_log_dir(&self) -> PathBuf {
         self.directory.path().join(WORKER_LOG_DIR)
     }
 
-    /// Tells which runs commands were started for, and which of them were done twice at one time.
+    /// Records the runs for which a command started, and those for which two commands ran at the same time.
     pub fn record_commands(&self, recorder: &Recorder) -> Result<()> {
         let collisions = match fs::read_to_string(self.lock_dir().join(COLLISIONS_FILE)) {
-            // Nobody has complained.
+            // No command reported a collision.
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             result => result.context("reading what commands complained of")?,
         };
@@ -86,7 +86,7 @@ impl Sandbox {
         }
         for lock in fs::read_dir(self.lock_dir()).context("reading the locks of commands")? {
             let lock = lock?;
-            // A command that could not lock its file has left it empty.
+            // A command that could not lock its file leaves it empty.
             let has_run = lock.metadata().is_ok_and(|file| file.len() > 0);
             if let Some(run) = lock.file_name().to_str().and_then(|name| name.parse().ok()).filter(|_| has_run) {
                 recorder.record(Event::Work(WorkEvent::NodeExecuted { run, token: Token::default(), ended: None }));
@@ -95,7 +95,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// This machine's address as the nodes see it.
+    /// Returns the host's address as the nodes see it.
     pub fn host(&self) -> IpAddr {
         self.network.as_ref().map_or(Ipv4Addr::LOCALHOST.into(), Network::host)
     }

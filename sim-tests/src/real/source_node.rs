@@ -1,5 +1,5 @@
-//! Which node a connection to the receiver comes from: by its address where nodes have addresses of their own, else by
-//! the process that holds the other end, as `/proc` tells.
+//! Identifies the node that opened a connection to the webhook receiver: by source address if each node has its own,
+//! and otherwise by finding the process that owns the socket in `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::NodeId;
 
-/// Clones are the same.
+/// Maps connections to nodes. Clones share their state.
 #[derive(Clone)]
 pub struct SourceNodes {
     by_address: bool,
@@ -20,7 +20,7 @@ impl SourceNodes {
         Self { by_address, processes: Arc::default() }
     }
 
-    /// A node runs as this process from now on.
+    /// Records the current process id of a node.
     pub fn set(&self, node: NodeId, pid: u32) {
         self.processes().insert(node, pid);
     }
@@ -29,7 +29,8 @@ impl SourceNodes {
         self.processes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node at the other end of a connection to `to`, or 0 where nobody can tell: the process may be gone already.
+    /// Returns the node that connected from `from` to `to`, or node 0 if it is unknown, for example because the process
+    /// has exited.
     pub fn node(&self, from: SocketAddr, to: SocketAddr) -> NodeId {
         let (SocketAddr::V4(from), SocketAddr::V4(to)) = (from, to) else { return NodeId(0) };
         if self.by_address {
@@ -44,9 +45,12 @@ impl SourceNodes {
     }
 }
 
-/// The socket that is connected from this address to that one, as links in `/proc/PID/fd` name it. (One address may have
-/// several, to different places, and those that wait for their end belong to nobody.) Columns are as proc(5) has them:
-/// the second and third are the two addresses with their bytes in the machine's order, the tenth the socket's inode.
+/// Finds the socket connected from `from` to `to` in the text of `/proc/net/tcp`. Returns its name as it appears in
+/// `/proc/PID/fd`.
+///
+/// Both addresses must match, because one local address can have several sockets, including unowned ones that are
+/// closing. As proc(5) describes, columns two and three are the addresses in native byte order, and column ten is the
+/// inode.
 fn find_socket(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> Option<String> {
     let encode = |end: SocketAddrV4| format!("{:08X}:{:04X}", u32::from_ne_bytes(end.ip().octets()), end.port());
     let ends = [encode(from), encode(to)];

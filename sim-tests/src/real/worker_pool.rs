@@ -1,5 +1,6 @@
-//! The processes that work at the workshop's forge: each is killed and started again, or stands still for longer than its leases
-//! last, in turns, for as long as there are orders. Then they finish what there is.
+//! Runs the worker processes and injects faults into them. While the workload produces runs, each process is
+//! alternately killed and restarted, or suspended, often for longer than its leases. The processes then finish the
+//! remaining runs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,17 +25,17 @@ use crate::workload::recorder::Recorder;
 use crate::workload::workers::ActiveWindow;
 
 const WORKERS: u64 = 3;
-/// How long they work in peace, and how long they are struck, in milliseconds.
+/// How long a worker runs undisturbed, and how long a fault lasts, in milliseconds.
 const HEALTHY_MS: Range<u64> = 2000..6000;
 const FAULT_MS: Range<u64> = 500..7000;
-/// How often somebody looks whether there are orders.
+/// How often to check the state of the workload and of a stopping process.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long one may take to end when it is told to.
+/// How long a worker may take to exit after SIGTERM.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// What they do is in files of this kind, and what they complain of in others.
+/// The file extension of a worker's step log. Its standard error goes to a `.log` file.
 const LOG_EXTENSION: &str = "jsonl";
 
-/// Has them work until the workshop is over, with their logs in a folder.
+/// Runs the worker processes until the workload is over. Their logs go to `folder`.
 pub async fn run(
     nodes: Vec<String>,
     folder: PathBuf,
@@ -65,7 +66,7 @@ pub async fn run(
 struct ManagedWorker {
     name: String,
     log: PathBuf,
-    /// API addresses, with commas between them.
+    /// API addresses, separated by commas.
     nodes: String,
     program: PathBuf,
     launcher: Arc<Launcher>,
@@ -139,7 +140,7 @@ impl ManagedWorker {
         if was_killed { self.start() } else { self.signal(Signal::CONT) }
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status if the process has exited.
     fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.process()?.try_wait()?)
     }
@@ -155,12 +156,12 @@ impl ManagedWorker {
 
 impl Drop for ManagedWorker {
     fn drop(&mut self) {
-        // Nobody can be told here, and the launcher's end kills it in any case.
+        // `drop` cannot report errors, and the process is killed anyway when the launcher exits.
         let _ = self.kill();
     }
 }
 
-/// For so many milliseconds, or until there are no orders any more.
+/// Sleeps for `millis` milliseconds, or until the workload stops producing runs.
 async fn sleep_while_producing(window: &ActiveWindow, millis: u64) {
     let until = Instant::now() + Duration::from_millis(millis);
     while window.is_producing() && Instant::now() < until {
@@ -168,9 +169,9 @@ async fn sleep_while_producing(window: &ActiveWindow, millis: u64) {
     }
 }
 
-/// Writes into the history what they did, as their logs in the folder tell.
+/// Reads the workers' logs in `folder`, and records their attempts and late completions in the history.
 pub fn record_logs(folder: &Path, recorder: &Recorder) -> Result<()> {
-    // What the machine's clock showed when the recorder began.
+    // The monotonic time at which the recorder started.
     let epoch = monotonic().saturating_sub(recorder.now());
     for log in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let log = log?.path();
@@ -180,7 +181,7 @@ pub fn record_logs(folder: &Path, recorder: &Recorder) -> Result<()> {
         }
         let text = fs::read_to_string(&log).with_context(|| format!("reading {}", log.display()))?;
         let mut attempts: BTreeMap<(RunId, Token), ProcessAttempt> = BTreeMap::new();
-        // One that was killed may have left half a line.
+        // A killed worker may have left a partial line.
         for line in text.lines().filter_map(|line| serde_json::from_str::<LogLine>(line).ok()) {
             match line {
                 LogLine::Step { run, token, at } => {
@@ -199,7 +200,7 @@ pub fn record_logs(folder: &Path, recorder: &Recorder) -> Result<()> {
     Ok(())
 }
 
-/// Copies their logs into a directory that is there.
+/// Copies the workers' logs into an existing directory.
 pub fn copy_logs(folder: &Path, directory: &Path) -> Result<()> {
     for log in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let log = log?;

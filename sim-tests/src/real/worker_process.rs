@@ -1,7 +1,8 @@
-//! A worker that is a process of its own: the SDK's, which works at the forge blow by blow, and writes each of them down.
+//! A worker that runs as its own process, built on the SDK. It performs each run in short steps and logs every step.
 //!
-//! It may be killed or stand still at any moment. So it writes at once, by the clock that all processes of the machine have. Of a
-//! run that it loses half way it says afterwards that it has failed, which nobody may believe when another one has the run.
+//! The process can be killed or suspended at any moment, so it writes each line immediately, using the machine-wide
+//! monotonic clock. If it loses a run midway, it afterwards reports the run as failed. The cluster must reject that
+//! report if another worker holds the run.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -23,17 +24,17 @@ use tokio::time::sleep;
 use crate::history::LateCompletion;
 use crate::workload::workers::{NAMESPACE, PROCESS_QUEUE};
 
-/// Runs at one time.
+/// The number of concurrent runs.
 const CAPACITY: u32 = 2;
-/// It often stands still for longer.
+/// Shorter than many of the injected pauses, so that leases expire.
 const LEASE: Duration = Duration::from_secs(2);
-/// A run takes so many blows, so far apart.
+/// The number of steps in a run, and the interval between them.
 const STEPS: u32 = 15;
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
-/// What it is at may take so long to end when the process is told to.
+/// How long runs in progress may take to finish after SIGTERM.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A line of its log. Times are those of [`monotonic`].
+/// A line of the worker's log. Times come from [`monotonic`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "snake_case")]
 pub enum LogLine {
@@ -41,7 +42,7 @@ pub enum LogLine {
     LateCompletion(LateCompletion),
 }
 
-/// Microseconds by a clock that every process of the machine has.
+/// Returns the machine-wide monotonic clock in microseconds.
 pub fn monotonic() -> u64 {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default().as_micros() as u64
 }
@@ -50,7 +51,7 @@ pub fn monotonic() -> u64 {
 pub struct WorkerProcess {
     #[arg(long)]
     name: String,
-    /// API addresses
+    /// API addresses of the nodes, separated by commas
     #[arg(long, value_delimiter = ',', required = true)]
     nodes: Vec<String>,
     #[arg(long)]
@@ -58,7 +59,7 @@ pub struct WorkerProcess {
 }
 
 impl WorkerProcess {
-    /// Works until it is told to stop.
+    /// Runs the worker until it receives SIGTERM.
     pub fn run(self) -> Result<()> {
         Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(self.run_async())
     }
@@ -91,12 +92,13 @@ struct Shared {
 }
 
 impl Shared {
-    /// As a whole, and before anything else happens.
+    /// Writes a whole line, without buffering.
     fn write(&self, line: &LogLine) -> io::Result<()> {
         let line = serde_json::to_string(line)? + "\n";
         (&self.log).write_all(line.as_bytes())
     }
 
+    /// Reports a lost run as failed, and logs whether the cluster accepted the report.
     async fn complete_late(self: Arc<Self>, run: RunId, token: Token) {
         let failed = CompleteRun {
             run,
@@ -126,7 +128,7 @@ async fn handle_job(shared: Arc<Shared>, job: Job) -> Result<(), JobError> {
     Ok(())
 }
 
-/// A run that it is at.
+/// An attempt in progress. Dropping it unfinished sends a late completion.
 struct ActiveAttempt {
     shared: Arc<Shared>,
     run: RunId,
@@ -142,7 +144,7 @@ impl ActiveAttempt {
 
 impl Drop for ActiveAttempt {
     fn drop(&mut self) {
-        // Without a runtime the process is at its end.
+        // Without a runtime, the process is exiting.
         if let (false, Ok(runtime)) = (self.is_done, Handle::try_current()) {
             runtime.spawn(self.shared.clone().complete_late(self.run, self.token));
         }

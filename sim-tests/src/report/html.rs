@@ -1,4 +1,4 @@
-//! The timeline as one HTML file that needs no network: the page, its style, its script and the data, in one.
+//! Renders the timeline as one self-contained HTML file, with its style, script and data inline.
 
 use super::timeline::Timeline;
 use super::{Summary, text};
@@ -10,13 +10,13 @@ const SCRIPT: &str = include_str!("page.js");
 
 pub fn html(history: &History, summary: &Summary) -> String {
     let timeline = Timeline::new(history, summary);
-    // Every value of the timeline has a JSON form.
+    // Serializing a timeline cannot fail.
     let data = serde_json::to_string(&timeline).unwrap_or_else(|error| format!("{:?}", error.to_string()));
     let title = match summary.seed {
         Some(seed) => format!("{}, seed {seed}", summary.scenario),
         None => summary.scenario.clone(),
     };
-    // One pass, so that what is put in is not looked at again.
+    // Substitute in one pass, so that inserted text is never scanned for placeholders.
     let mut page = String::with_capacity(PAGE.len() + STYLE.len() + SCRIPT.len() + data.len());
     let mut rest = PAGE;
     while let Some((before, after)) = rest.split_once("{{") {
@@ -27,7 +27,7 @@ pub fn html(history: &History, summary: &Summary) -> String {
             "style" => page.push_str(STYLE),
             "script" => page.push_str(SCRIPT),
             "verdict" => page.push_str(&escape_html(&text(summary))),
-            // Inside a script element nothing but `<` could end it.
+            // Escape `<`, the only character that could close the script element.
             "data" => page.push_str(&data.replace('<', "\\u003c")),
             _ => {}
         }

@@ -2,18 +2,18 @@
 
 use std::fmt::Write;
 
-/// A line of the table that CI shows.
+/// One JUnit test case.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Case {
     pub name: String,
     pub seconds: f64,
-    /// Why it failed: a sentence, then all there is to say.
+    /// The failure: a one-line message, then the details.
     pub failure: Option<(String, String)>,
-    /// Why it could not be judged.
+    /// Why the case was skipped.
     pub skipped: Option<String>,
 }
 
-/// One suite.
+/// Renders `cases` as one test suite.
 pub fn junit(suite: &str, cases: &[Case]) -> String {
     let failures = cases.iter().filter(|case| case.failure.is_some()).count();
     let skipped = cases.iter().filter(|case| case.skipped.is_some()).count();
@@ -46,7 +46,7 @@ pub fn junit(suite: &str, cases: &[Case]) -> String {
     out
 }
 
-/// Characters that XML gives a meaning, and those it forbids.
+/// Escapes XML's special characters and replaces those that it forbids.
 fn escape_xml(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,4 +1,4 @@
-//! What a judged history looks like: a summary as data, and its forms for people, programs and CI.
+//! Reports on a checked history: a summary as data, rendered as text, HTML or JUnit XML.
 
 mod html;
 mod junit;

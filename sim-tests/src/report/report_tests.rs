@@ -1,4 +1,4 @@
-//! Reports of small histories.
+//! Tests of the report formats, on small histories.
 
 use campanile_model::NodeId;
 
@@ -54,7 +54,7 @@ fn html_page_is_self_contained_and_escapes_names() {
         let allowed = "http://www.w3.org/2000/svg";
         assert!(!page.replace(allowed, "").contains(forbidden), "{forbidden}");
     }
-    // A name in braces is a name.
+    // A scenario name that looks like a placeholder is not substituted.
     assert!(page.contains("&amp; {{script}}, seed 7 · Campanile</title>"));
     let data = page.split_once("type=\"application/json\">").unwrap().1.split_once("</script>").unwrap().0;
     let data: serde_json::Value = serde_json::from_str(data).unwrap();

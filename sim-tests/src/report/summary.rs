@@ -1,4 +1,4 @@
-//! A judged history in a screenful, as data: what `--json` prints, and what a sweep reads of its child processes.
+//! The summary of a checked history. `--json` prints it, and a sweep reads it from each child process.
 
 use std::collections::BTreeMap;
 
@@ -26,39 +26,39 @@ pub struct Summary {
     pub facts: RunDetails,
     pub nodes: usize,
     pub observed_ms: u64,
-    /// Occurrences that a schedule made due and that fired.
+    /// Scheduled occurrences that fired.
     pub fired: u64,
     /// Occurrences that did not fire, by reason.
     pub lapsed: BTreeMap<String, u64>,
     pub deliveries: u64,
     pub operations: Outcomes,
-    /// Requests that were planned and not sent: nobody knew what they would have been about.
+    /// Requests that were planned but not sent, because the client did not know what to refer to.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub not_sent: u64,
-    /// Calls of operators that ask for a change of members or of leadership.
+    /// Operator requests to change the membership or the leader.
     #[serde(default, skip_serializing_if = "Outcomes::is_none")]
     pub changes: Outcomes,
     pub elections: u64,
-    /// Of scheduled fires, by the true clock.
+    /// The worst lateness of a scheduled fire, by the true clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worst_lateness_ms: Option<i64>,
-    /// How often each fault struck.
+    /// How often each kind of fault was injected.
     pub faults: BTreeMap<String, u64>,
-    /// Bounds of the product that were other than usual.
+    /// The product's bounds that differed from their defaults.
     #[serde(default, skip_serializing_if = "Bounds::is_empty")]
     pub bounds: Bounds,
-    /// Faults that were asked for and not done, or not as asked.
+    /// Faults that were requested but not injected, or not as requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<OmittedFault>,
-    /// Rare things, and how often they happened.
+    /// How often each coverage mark was hit.
     pub marks: BTreeMap<String, u64>,
-    /// Commands of the log by kind, those that there were none of as well.
+    /// Log commands by kind, including kinds with a count of zero.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub commands: BTreeMap<String, u64>,
     pub findings: Vec<FindingLine>,
 }
 
-/// What the history does not say of its own making.
+/// Details of a run that its history does not contain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,20 +68,21 @@ pub struct RunDetails {
     pub trace_hash: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub simulated_ms: Option<u64>,
-    /// What it cost.
+    /// Elapsed real time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub real_ms: Option<u64>,
-    /// What it cost of a processor: less than `real_ms` on a machine that does other things too.
+    /// CPU time, which is less than `real_ms` on a busy machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_ms: Option<u64>,
-    /// What it did.
+    /// Counts of the work done, such as messages and syncs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work: Option<WorkCounts>,
-    /// The command line that runs it again.
+    /// The command that replays the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<String>,
 }
 
+/// Requests counted by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     pub done: u64,
@@ -94,7 +95,7 @@ impl Outcomes {
         *self == Self::default()
     }
 
-    /// Of so many calls: one that never returned is as one whose outcome is unknown.
+    /// Sets `unknown` to the calls that neither succeeded nor were refused, including those that never returned.
     fn count_unknown(&mut self, calls: u64) {
         self.unknown = calls.saturating_sub(self.done + self.refused);
     }
@@ -104,6 +105,7 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
+/// One checker's name and result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FindingLine {
     pub name: String,
@@ -190,7 +192,7 @@ impl Summary {
         })
     }
 
-    /// The names of what was violated, each once, in the order of the findings.
+    /// Returns the names of the violated checks, without duplicates, in the order of the findings.
     pub fn failed_checks(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for violation in self.violations() {
@@ -219,7 +221,7 @@ impl FindingLine {
     }
 }
 
-/// The JSON word of a value.
+/// Returns the string that a value serializes to in JSON.
 fn json_name(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,

@@ -1,4 +1,4 @@
-//! The verdict for people.
+//! Renders a summary as text.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use super::{Judgement, Outcomes, Summary};
 use crate::history::{OmittedFault, Source};
 use crate::scenario::TimeScale;
 
-/// Violations of one invariant that are shown; the rest are counted.
+/// The maximum number of violations shown per checker. The rest are only counted.
 const MAX_SHOWN: usize = 5;
 
 pub fn text(summary: &Summary) -> String {
@@ -110,7 +110,7 @@ fn format_counts(counts: &BTreeMap<String, u64>) -> String {
     counts.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Kinds of faults, with counts where they were planned, by why they were left out.
+/// Groups the skipped kinds of faults by reason. A kind that was planned is followed by its count.
 fn by_reason(left_out: &[OmittedFault]) -> BTreeMap<&str, Vec<String>> {
     let mut reasons = BTreeMap::<&str, Vec<String>>::new();
     for OmittedFault { fault, count, why } in left_out {

@@ -1,4 +1,5 @@
-//! What the HTML page draws: a history as lanes, bands and marks. Times are in microseconds since the start.
+//! The data that the HTML page draws: a lane per node, a band per fault and a tick per event. Times are in microseconds
+//! since the start.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,9 @@ use crate::expectations::{fires, lateness_ms};
 use crate::history::{Action, ChangeOutcome, Event, History, NodeEvent, Outcome};
 use crate::verdict::Violation;
 
-/// Messages are drawn this long before the first violation and after it, in microseconds.
+/// Messages are drawn for this many microseconds before and after the first violation.
 const MESSAGE_WINDOW: u64 = 3_000_000;
-/// More than this many messages are a black bar.
+/// The maximum number of messages drawn. More would be unreadable.
 const MAX_MESSAGES: usize = 5000;
 
 #[derive(Serialize)]
@@ -28,7 +29,7 @@ pub struct Timeline<'h> {
     violations: Vec<&'h Violation>,
     nodes: Vec<Lane>,
     faults: Vec<Band>,
-    /// The tasks' names; marks name them by their place here.
+    /// Task names. Fires and lapses refer to a task by its index here.
     tasks: Vec<String>,
     fires: Vec<Fire>,
     lapses: Vec<Lapse>,
@@ -39,7 +40,7 @@ pub struct Timeline<'h> {
     converged: Vec<u64>,
 }
 
-/// A node over time.
+/// A node's state and leadership over time.
 #[derive(Serialize)]
 struct Lane {
     node: NodeId,
@@ -56,6 +57,7 @@ struct Span {
     kind: &'static str,
 }
 
+/// The period during which a fault was active.
 #[derive(Serialize)]
 struct Band {
     name: &'static str,
@@ -74,11 +76,12 @@ struct Fire {
     run: RunId,
     occurrence: String,
     node: NodeId,
-    /// How its run ended, as far as the history goes.
+    /// The run's last state in the history.
     state: &'static str,
     attempts: u32,
 }
 
+/// Occurrences that did not fire.
 #[derive(Serialize)]
 struct Lapse {
     t: u64,
@@ -179,7 +182,7 @@ impl<'h> Timeline<'h> {
     }
 }
 
-/// Every task that the history names, with the name clients gave it where it says so.
+/// Returns every task in the history with its name, or with its id if the history has no name for it.
 fn task_names(history: &History) -> BTreeMap<TaskId, String> {
     let mut names: BTreeMap<TaskId, String> = BTreeMap::new();
     for timed in &history.events {
@@ -227,7 +230,8 @@ fn fire_ticks(history: &History, task_index: &BTreeMap<TaskId, usize>) -> Vec<Fi
     fires(history).into_iter().map(tick).collect()
 }
 
-/// Up, down or paused, and who believes to lead. Two may believe it at once: that is what a partition looks like.
+/// Builds each node's lane: when it was up, down or paused, and when it believed that it was the leader. During a
+/// partition, two nodes may believe that at once.
 fn lanes(history: &History, end: u64) -> Vec<Lane> {
     #[derive(Default)]
     struct LaneBuilder {
@@ -270,7 +274,7 @@ fn lanes(history: &History, end: u64) -> Vec<Lane> {
             }
             Event::Node { node, what } => {
                 let (kind, label) = match what {
-                    // Of a process that has died of it, its end follows.
+                    // If the failure killed the process, a later event records that.
                     NodeEvent::Crashed { how } => ("up", format!("broke: {how}")),
                     NodeEvent::Started | NodeEvent::Resumed | NodeEvent::Leads { .. } => ("up", "up".to_string()),
                     NodeEvent::Paused => ("paused", "paused".into()),
@@ -370,15 +374,15 @@ fn operations(history: &History, end: u64) -> Vec<Operation> {
     operations
 }
 
-/// What a request asks for, and of what.
+/// Describes a request by its action and its task or run.
 fn describe_action(action: &Action) -> String {
-    // An action is plain data: it always becomes JSON.
+    // An action is plain data, so serializing it cannot fail.
     let action = serde_json::to_value(action).unwrap_or_default();
     let subject = action["name"].as_str().or(action["run"].as_str()).unwrap_or_default();
     format!("{} {subject}", action["do"].as_str().unwrap_or_default())
 }
 
-/// Those around the failure; where nothing failed, the first ones.
+/// Returns the messages around the failure, or the first ones if nothing failed.
 fn messages(history: &History, failure: Option<u64>) -> Vec<Message<'_>> {
     let window = failure.map_or(0..=u64::MAX, |t| t.saturating_sub(MESSAGE_WINDOW)..=t + MESSAGE_WINDOW);
     let messages = history.events.iter().filter(|timed| window.contains(&timed.t)).filter_map(|timed| {

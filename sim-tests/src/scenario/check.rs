@@ -1,5 +1,5 @@
-//! What a scenario must be beyond its grammar: faults that exist and strike nodes that exist, numbers that mean
-//! something, expectations that can be met.
+//! Validates a parsed scenario: faults and nodes must exist, numbers must be in range, and expectations must be
+//! achievable.
 
 use campanile_model::{Code, Millis, NodeId, Rejection, TaskSpec};
 use campanile_seam::sim::{Bound, Mark};
@@ -10,10 +10,10 @@ use crate::history::{Action, UNNAMED};
 use crate::plan::{Fault as Kind, NodeRole, NodeSelector, PlannedFault};
 use crate::workload::generate;
 
-/// What is wrong, and where.
+/// A validation error and its position in the scenario file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ValidationError {
-    /// Keys and indices from the top of the file.
+    /// The keys and array indices that lead to the value from the top of the file.
     pub path: Vec<String>,
     pub message: String,
 }
@@ -37,7 +37,7 @@ fn unknown_name<'c>(what: &str, given: &str, known: impl IntoIterator<Item = &'c
     }
 }
 
-/// One entry of `[[faults]]`.
+/// Parses entry `i` of `[[faults]]`.
 pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
     let error_at = |field: Option<&str>, message: String| {
         let mut path = vec!["faults".to_string(), i.to_string()];
@@ -76,7 +76,7 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
             _ => return Err(error_at(Some("node"), "`node` is a node's id, or leader, follower or any".into())),
         }
     }
-    // Field by field first, so that an error has its place.
+    // Parse the durations one by one first, so that an error points at its field.
     for field in ["at", "for", "every", "sync", "min", "max", "by"] {
         if let Some(value) = table.get(field) {
             value.clone().try_into::<Millis>().map_err(|error| error_at(Some(field), error.message().into()))?;
@@ -87,7 +87,7 @@ pub fn parse_fault(i: usize, table: &toml::Table) -> Result<PlannedFault> {
         .map_err(|error: toml::de::Error| error_at(None, error.message().into()))
 }
 
-/// The whole.
+/// Validates a whole scenario.
 pub fn validate(scenario: &Scenario) -> Result {
     let Scenario { nodes, span, .. } = scenario;
     require(*nodes == NODES_FROM_SEED || (1..=7).contains(nodes), &["nodes"], || {
@@ -116,7 +116,7 @@ pub fn validate(scenario: &Scenario) -> Result {
     check_expectations(scenario)
 }
 
-/// Bounds that there are, and none so small that promises cannot be kept.
+/// Checks that each bound exists and is large enough for the product's guarantees to hold.
 fn check_bounds(scenario: &Scenario) -> Result {
     for (name, amount) in &scenario.bounds {
         let path = ["bounds", name.as_str()];
@@ -180,10 +180,10 @@ fn check_workload(scenario: &Scenario) -> Result {
         };
         for action in puts {
             let Action::Put { name, spec, .. } = action else { continue };
-            // The cluster names those without a name.
+            // The cluster assigns a name to an unnamed task.
             let checked = if name.is_empty() || name == UNNAMED { "unnamed" } else { name };
             match check_definition(checked, spec, scenario.start) {
-                // When it is sent its occurrences may all be over: the cluster says so then.
+                // Whether any occurrence is left depends on when the request is sent, so the cluster decides that.
                 Err(rejection) if rejection.code == Code::NeverOccurs => {}
                 result => result.map_err(describe_rejection).map_err(|message| ValidationError {
                     path: field_path("action"),
@@ -195,7 +195,7 @@ fn check_workload(scenario: &Scenario) -> Result {
     Ok(())
 }
 
-/// Whether the API takes it: else nothing would ever fire, and everything would hold.
+/// Checks that the API would accept the task. Otherwise nothing would fire, and every checker would pass trivially.
 fn check_task(scenario: &Scenario, name: &str, spec: &TaskSpec) -> std::result::Result<(), String> {
     check_definition(name, spec, scenario.start).map_err(describe_rejection)
 }
@@ -256,7 +256,7 @@ fn check_fault(scenario: &Scenario, planned: &PlannedFault) -> FieldResult {
     target_node(&planned.fault).map_or(Ok(()), |node| check_node(scenario, "node", node))
 }
 
-/// The node that a fault strikes by id.
+/// Returns the node that a fault targets by id, if any.
 fn target_node(fault: &Kind) -> Option<NodeId> {
     let selector = match fault {
         Kind::InboundCut { node } | Kind::OutboundCut { node } => node,
@@ -277,7 +277,7 @@ fn target_node(fault: &Kind) -> Option<NodeId> {
     }
 }
 
-/// Ids that the scenario can have: those of the start, and one for each node that joins.
+/// Checks that a node id can exist: the ids are those of the initial nodes, plus one for each node that joins.
 fn check_node(scenario: &Scenario, field: &'static str, node: NodeId) -> FieldResult {
     let joins = |planned: &&PlannedFault| matches!(planned.fault, Kind::AddNode | Kind::WipeDisk { .. });
     let last = u64::from(scenario.nodes) + scenario.faults.iter().filter(joins).count() as u64;
@@ -295,7 +295,8 @@ fn check_side(scenario: &Scenario, field: &'static str, side: &[NodeId]) -> Fiel
     Ok(())
 }
 
-/// Without a majority nothing is served any more, and the second phase would wait for it in vain.
+/// Checks that a majority survives the `lose_node` faults. Otherwise the cluster could never converge after the faults
+/// end.
 fn check_lost_nodes(scenario: &Scenario) -> Result {
     let max_lost = (scenario.nodes.max(1) as usize - 1) / 2;
     let mut losses = scenario.faults.iter().enumerate().filter(|(_, planned)| planned.fault.name() == "lose_node");
@@ -323,7 +324,7 @@ fn check_swarm(scenario: &Scenario) -> Result {
     require(swarm.longest.0 > 0, &["swarm", "longest"], || "`longest` must not be 0".into())
 }
 
-/// Those that no run could meet are mistakes, not tests.
+/// Rejects expectations that no run could meet.
 fn check_expectations(scenario: &Scenario) -> Result {
     let expect = &scenario.expect;
     for (i, mark) in expect.marks.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! The faults by name: what they take, what they do. Read by the scenario reader and printed in the documentation; a
-//! test holds the table to [`crate::plan::Fault`].
+//! The table of fault kinds, with their fields and descriptions. The scenario reader and the generated documentation
+//! use it. A test keeps it in sync with [`crate::plan::Fault`].
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub const KINDS: &[Kind] = &[
     ),
 ];
 
-/// The parts of a node that can be made to panic.
+/// The names of the node components that the `panic` fault can target.
 pub const COMPONENTS: [&str; 29] = [
     "beats",
     "flushes",
@@ -117,7 +117,7 @@ pub const COMPONENTS: [&str; 29] = [
 /// The fields that every fault has.
 pub const COMMON_FIELDS: [&str; 3] = ["fault", "at", "for"];
 
-/// The fields of kinds that need not be given: a switch that is off, or what is drawn then.
+/// Fields that may be omitted: `back` defaults to false, and `part` to a random component.
 pub const OPTIONAL_FIELDS: [&str; 2] = ["back", "part"];
 
 pub fn by_name(name: &str) -> Option<&'static Kind> {
@@ -135,7 +135,8 @@ mod tests {
     use super::*;
     use crate::plan::{Fault, NodeRole, NodeSelector};
 
-    /// One of each. The match has no wildcard: a new fault does not compile until it stands here, and then in the table.
+    /// Returns one fault of each kind. The match has no wildcard, so a new variant does not compile until it is added
+    /// here.
     fn one_of_each() -> Vec<Fault> {
         let node = NodeSelector::Role(NodeRole::Any);
         let every = Millis(1);
@@ -205,7 +206,7 @@ mod tests {
         all
     }
 
-    /// The product names its parts where it starts them.
+    /// Compares the list with the names that the product's source passes to its supervisor.
     #[test]
     fn component_names_match_the_product() {
         let mut started = BTreeSet::new();

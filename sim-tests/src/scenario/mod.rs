@@ -1,4 +1,5 @@
-//! A scenario: what cluster, what load, what faults, how long, and what is expected. With a seed it is one simulation.
+//! Scenarios. A scenario describes the cluster, workload, faults, duration and expectations. With a seed, it defines
+//! one simulation.
 
 use std::collections::BTreeMap;
 
@@ -17,92 +18,93 @@ pub use read::{ScenarioError, read, read_str};
 
 use crate::plan::{Bounds, Plan, PlannedFault, PlannedOperation};
 
-/// The scenario of a run for which none is given.
+/// The scenario that is used when none is given.
 pub const DEFAULT: &str = include_str!("../../scenarios/default.toml");
 
-/// The number of nodes of a scenario that leaves it to the seed; written `"drawn"`.
+/// The value of `nodes` that lets the seed choose the cluster size. A file writes it as `"drawn"`.
 pub const NODES_FROM_SEED: u32 = 0;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Scenario {
     pub name: String,
-    /// What it shows, in a sentence.
+    /// A one-sentence description.
     pub about: String,
-    /// 1 to 7, or [`NODES_FROM_SEED`].
+    /// The cluster size: 1 to 7, or [`NODES_FROM_SEED`].
     #[serde(with = "size")]
     pub nodes: u32,
-    /// True wall clock at the start.
+    /// The true wall clock time at the start.
     pub start: Timestamp,
-    /// How long load and faults go on, in simulated time.
+    /// How long the workload and the faults run, in simulated time.
     pub span: Millis,
     pub pace: TimeScale,
-    /// The seed of a run for which none is given.
+    /// The seed that is used when none is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
     pub workload: Workload,
-    /// Faults written by hand.
+    /// Explicitly listed faults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<PlannedFault>,
-    /// Faults drawn from the seed, beside those.
+    /// Generates additional faults from the seed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swarm: Option<Swarm>,
-    /// Bounds of the product that are other than usual. With a swarm, others are drawn beside them.
+    /// The product's limits that differ from their defaults. With a swarm, the seed may change more of them.
     #[serde(skip_serializing_if = "Bounds::is_empty")]
     pub bounds: Bounds,
-    /// Whether a closing round follows when the cluster has healed: operations that have to be served, and tasks that
-    /// have to ring at once, as nothing is wrong any more. Not at coarse pace.
+    /// Whether a final phase runs after the cluster has healed. In it, every operation must be served and every task
+    /// must fire promptly. Not available with `pace = "coarse"`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub closing: bool,
     pub expect: Expect,
 }
 
-/// How patient the nodes are with each other. Long spans are affordable only when they are very patient: then the
-/// verdict says so.
+/// Scales the timeouts between nodes. Long spans are affordable only with slow timeouts, and the verdict says when they
+/// were used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TimeScale {
-    /// The product's own timing.
+    /// The product's default timing.
     #[default]
     Normal,
-    /// Heartbeats, elections and leases a thousand times slower.
+    /// Heartbeats, elections and leases are a thousand times slower.
     Coarse,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workload {
-    /// Tasks that are put at the start, by name.
+    /// Tasks to create at the start, by name.
     pub tasks: BTreeMap<String, TaskSpec>,
-    /// Clients that put, change, pause, resume, trigger, delete and read tasks of their own, drawn from the seed.
+    /// The number of clients. Each puts, updates, pauses, resumes, triggers, deletes and reads its own tasks, as
+    /// generated from the seed.
     pub clients: u32,
-    /// Operations of all clients together, in a second.
+    /// The combined rate of all clients.
     pub operations_per_second: u32,
-    /// Whether there is a workshop, whatever the seed says: see [`crate::drive::workshop`].
+    /// Enables the workload of queues and workers for every seed. See [`crate::drive::workshop`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub workshop: bool,
-    /// Whether nodes ask callers who they are, whatever the seed says: see [`crate::drive::porter`].
+    /// Enables authentication and its workload for every seed. See [`crate::drive::porter`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub porter: bool,
-    /// Operations written by hand, or left over by `shrink`; then nothing is drawn.
+    /// Explicit operations, written by hand or by `shrink`. If there are any, the seed generates no plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<PlannedOperation>,
 }
 
-/// Which faults are drawn, and how often. The seed also decides which kinds are on at all.
+/// Configures the generated faults. Each seed enables a random subset of the kinds (swarm testing).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Swarm {
-    /// Names of kinds; all, where none is named.
+    /// The names of the allowed fault kinds. Empty means all kinds.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "non_empty")]
     pub kinds: Vec<String>,
-    /// Between two faults, on average.
+    /// The average interval between faults.
     pub every: Millis,
-    /// How long one lasts at most.
+    /// The maximum duration of a fault.
     pub longest: Millis,
 }
 
-/// A list that is written is not empty: who writes `[]` means none, and would get all.
+/// Rejects an explicit `[]`, which looks like "no kinds" but would enable all of them.
 fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let names = Vec::deserialize(deserializer)?;
     if names.is_empty() {
@@ -117,11 +119,11 @@ impl Default for Swarm {
     }
 }
 
-/// What must hold beside the invariants.
+/// Conditions that must hold in addition to the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
-    /// No fire is later than this after it was due.
+    /// The maximum delay between an occurrence's due time and its fire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_lateness: Option<Millis>,
     /// No occurrence is missed or coalesced.
@@ -130,7 +132,7 @@ pub struct Expect {
     pub no_repeats: bool,
     /// Every run succeeds.
     pub all_succeed: bool,
-    /// These rare things happened, by name: those of [`campanile_seam::sim::Mark`].
+    /// Coverage marks that must be hit. The names are those of [`campanile_seam::sim::Mark`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub marks: Vec<String>,
 }
@@ -157,7 +159,8 @@ impl Default for Scenario {
 }
 
 impl Scenario {
-    /// The plan, where the scenario has written it out: then a seed draws neither faults nor operations.
+    /// Returns the plan if the scenario lists explicit operations. The seed then generates neither faults nor
+    /// operations.
     pub fn plan(&self) -> Option<Plan> {
         (!self.workload.operations.is_empty()).then(|| Plan {
             faults: self.faults.clone(),
@@ -166,7 +169,7 @@ impl Scenario {
         })
     }
 
-    /// The same scenario with this plan written out.
+    /// Returns a copy of the scenario with `plan` in place of its generated faults and operations.
     pub fn with_plan(&self, plan: &Plan) -> Self {
         let mut scenario = self.clone();
         scenario.faults.clone_from(&plan.faults);
@@ -177,13 +180,13 @@ impl Scenario {
         scenario
     }
 
-    /// The scenario as a file, with everything it named written out.
+    /// Serializes the scenario as self-contained TOML, with the tasks from referenced files inlined.
     pub fn text(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
     }
 }
 
-/// A number of nodes in a file: a number, or `"drawn"`.
+/// The serde format of `nodes`: a number, or `"drawn"`.
 mod size {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -210,7 +213,7 @@ mod size {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
         match NumberOrWord::deserialize(deserializer)? {
-            // No nodes are none, and not any number of them.
+            // Reject a literal 0, which would otherwise mean `"drawn"`.
             NumberOrWord::Number(NODES_FROM_SEED) => {
                 Err(serde::de::Error::custom("0 nodes; a scenario has 1 to 7, or \"drawn\""))
             }
@@ -219,7 +222,7 @@ mod size {
         }
     }
 
-    /// As a field that may be absent.
+    /// Deserializes an optional `nodes` field.
     pub fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
         deserialize(deserializer).map(Some)
     }

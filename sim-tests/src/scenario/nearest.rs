@@ -1,6 +1,6 @@
-//! "Did you mean": the known name that is nearest to an unknown one.
+//! "Did you mean" suggestions for misspelled names.
 
-/// The candidate with the fewest letters to change, if they are few enough for a slip of the pen.
+/// Returns the candidate with the smallest edit distance from `given`, if it is close enough to be a typo.
 pub fn nearest<'c>(given: &str, candidates: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
     let max_distance = (given.chars().count() / 3).max(1) + 1;
     candidates
@@ -11,7 +11,7 @@ pub fn nearest<'c>(given: &str, candidates: impl IntoIterator<Item = &'c str>) -
         .map(|(_, candidate)| candidate)
 }
 
-/// Letters to put in, take out or replace.
+/// Returns the Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,7 +1,7 @@
-//! Scenario files: TOML, beside which definitions may stand in a crontab or in a directory of task files.
+//! Reads scenario files. A scenario is TOML, and can load more tasks from a crontab or a directory of task files.
 //!
-//! What cannot be read or cannot be meant is one error with file, line and column, and where a name is unknown the
-//! known one that is nearest.
+//! A syntax or validation error is reported with its file, line and column. An error about an unknown name suggests the
+//! closest known name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,12 +24,12 @@ pub enum ScenarioError {
     At { file: PathBuf, line: usize, column: usize, message: String },
 }
 
-/// Reads a scenario and everything it names.
+/// Reads a scenario and the files that it references.
 pub fn read(file: &Path) -> Result<Scenario, ScenarioError> {
     read_str(&read_text(file)?, file)
 }
 
-/// Reads the text of a scenario; what it names is looked for beside `file`.
+/// Parses the text of a scenario. Paths in it are relative to the directory of `file`.
 pub fn read_str(text: &str, file: &Path) -> Result<Scenario, ScenarioError> {
     let source = Source { file, text };
     let document = DeTable::parse(text).map_err(|error| source.error(&error))?;
@@ -95,7 +95,7 @@ struct File {
     seed: Option<u64>,
     #[serde(default)]
     workload: FileWorkload,
-    /// Taken apart by hand: a flattened enum would lose the place of an error.
+    /// Parsed separately, because a flattened enum would lose the position of an error.
     #[serde(default)]
     faults: Vec<toml::Table>,
     swarm: Option<Swarm>,
@@ -124,7 +124,7 @@ fn read_text(file: &Path) -> Result<String, ScenarioError> {
     std::fs::read_to_string(file).map_err(|error| ScenarioError::Unreadable { file: file.into(), error })
 }
 
-/// The tasks that `campanile import crontab` would make of a file.
+/// Reads a crontab into the tasks that `campanile import crontab` would create.
 fn read_crontab(
     file: &Path,
     locate: impl Fn(String) -> ScenarioError,
@@ -148,7 +148,7 @@ fn read_crontab(
     Ok(tasks)
 }
 
-/// Every task file of a directory, by name. Other files are passed over.
+/// Reads every `.toml` and `.json` task file in a directory, in order of file name. Ignores other files.
 fn read_tasks(
     folder: &Path,
     locate: impl Fn(String) -> ScenarioError,
@@ -168,8 +168,8 @@ fn read_tasks(
     files.iter().map(|file| read_task(file)).collect()
 }
 
-/// A definition as `PUT` takes it, and its name; without one the file's. What the cluster adds when it shows a task is
-/// passed over.
+/// Reads a task definition in the format that `PUT` accepts. The name defaults to the file's stem. Ignores the
+/// read-only fields that the cluster adds in its responses.
 fn read_task(file: &Path) -> Result<(String, TaskSpec), ScenarioError> {
     let text = read_text(file)?;
     let source = Source { file, text: &text };
@@ -200,7 +200,7 @@ fn read_task(file: &Path) -> Result<(String, TaskSpec), ScenarioError> {
     Ok((name.unwrap_or(stem), spec))
 }
 
-/// A file that is being read.
+/// The path and text of a file, used to give errors a line and column.
 struct Source<'s> {
     file: &'s Path,
     text: &'s str,
@@ -223,7 +223,7 @@ impl Source<'_> {
     }
 }
 
-/// Where a path of keys and indices stands, or as much of it as there is.
+/// Returns the byte offset of a path of keys and indices, or of its longest prefix that exists.
 fn position(document: &DeTable<'_>, path: &[String]) -> usize {
     fn in_value(value: &DeValue<'_>, path: &[String], offset: usize) -> usize {
         let Some((step, rest)) = path.split_first() else { return offset };
@@ -240,12 +240,12 @@ fn position(document: &DeTable<'_>, path: &[String]) -> usize {
     path.split_first().map_or(0, |(step, rest)| in_table(document, step, rest, 0))
 }
 
-/// Adds the nearest known name to the message about an unknown one.
+/// Appends a "did you mean" suggestion to a message about an unknown field or variant.
 fn with_hint(message: &str) -> String {
     let mut names = message.split('`').skip(1).step_by(2);
     let is_unknown_name = message.starts_with("unknown field") || message.starts_with("unknown variant");
     let near = names.next().filter(|_| is_unknown_name).and_then(|given| nearest(given, names));
-    // The caret and the copy of the line that some errors carry are not one line.
+    // Some errors quote the source line with a caret. Keep only the first line.
     let message = message.lines().next().unwrap_or_default();
     near.map_or_else(|| message.to_string(), |near| format!("{message}; did you mean `{near}`?"))
 }

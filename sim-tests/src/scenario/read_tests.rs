@@ -1,4 +1,4 @@
-//! Tables of scenarios that read, and of mistakes and what is said of them.
+//! Tests of valid scenario files, and of the error messages for invalid ones.
 
 use std::fs;
 
@@ -116,7 +116,7 @@ fn every_section_is_parsed() {
     assert_eq!(faults, [("partition", 10_000, Some(5000)), ("clock_jump", 60_000, None)]);
     assert_eq!(scenario.bounds, Bounds::from([("plans".to_owned(), 3)]));
     assert_eq!(scenario.expect.max_lateness, Some(Millis::from_secs(2)));
-    // As a file again, it is the same scenario.
+    // The scenario survives a round trip through TOML.
     assert_eq!(read_text(&scenario.text().unwrap()).unwrap(), scenario);
 }
 

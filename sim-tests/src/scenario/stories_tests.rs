@@ -1,5 +1,5 @@
-//! The stories of `stories/`: a cluster each, in which one rare thing happens and nothing is lost. They are the way in for
-//! a reader who wants to know what this cluster is for. `make stories` plays them.
+//! Checks the files in `stories/`. A story is a short scenario in which one rare event happens and nothing is lost,
+//! which makes it a good introduction to the cluster's behavior. `make stories` runs them.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use campanile_seam::sim::Mark;
 
 use super::read;
 
-/// What no few lines bring about.
+/// Coverage marks that no short scenario can hit.
 const MARKS_WITHOUT_STORY: [&str; 1] = ["outcome_after_fence"];
 
 #[test]

@@ -1,5 +1,8 @@
-//! The porter of a guarded cluster: he gives out tokens, takes them back, and has somebody try all of them at whichever node, whatever
-//! is broken meanwhile. What his guests may set is a queue in a namespace of their own.
+//! The auth workload, for clusters that require authentication. In each round it creates a token, tests permissions,
+//! quotas, rate limits and the audit log, revokes the token, and tries it again at every node. Faults continue
+//! throughout.
+//!
+//! The usual probe of a token is to configure a queue in this workload's own namespace.
 
 mod fanout_quota;
 mod recreated_namespace;
@@ -28,53 +31,54 @@ use super::recorder::Recorder;
 use crate::history::{AuthEvent, AuthOutcome, Event};
 
 pub const NAMESPACE: &str = "lodge";
-/// Of somebody else, as far as the guests are told.
+/// A namespace in which this workload's tokens have no permissions.
 const OTHER_NAMESPACE: &str = "default";
 const QUEUE: &str = "visitors";
-/// What everybody on a simulated machine is known by; nodes have what it comes to in their files.
+/// The admin token of all simulated clients. Nodes have its hash in their token files.
 pub const MASTER_KEY: &str = "cmp_master_simulated-known-to-everybody-who-reads-this";
-/// Shown by those for whom the desk vouches as one of its visitors (JWT).
+/// A JWT from the test issuer, with the group `visitors`.
 const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJpc3MiOiJkZXNrIiwiYXVkIjoic2ltIiwic3ViIjoicGFzcyIsImV4cCI6NDEwMjQ0NDgwMCwiZ3JvdXBz\
 IjpbInZpc2l0b3JzIl19.isGdFoT6TBPBGLPYrjd8FhChX42_R3kW5Ica_vMjhI3Wc69ifNkUuXqASza2C2HcpT9PeqtpzSXQJSAI1Pw7AA";
-/// By which nodes know what the desk has signed.
+/// The test issuer's key set, with which nodes verify the JWT.
 pub const ISSUER_KEYS: &str =
     r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "-zI3UeYom4ar71ZuXqWHiupUJDUrdDjDV3n8GQOTXEM"}]}"#;
-/// The namespace may have so many tasks, payloads of so many bytes, and so many requests a second.
+/// Namespace quotas under test: tasks, payload bytes and requests per second.
 const TASK_QUOTA: u64 = 2;
 const PAYLOAD_QUOTA: u32 = 64;
 const REQUEST_QUOTA: u32 = 4;
-/// A guest in a hurry has so many requests under way.
+/// Requests that one caller has in flight when it tests a limit.
 const CONCURRENT_REQUESTS: u32 = 8;
-/// So many writes take a while where an entry has no more bytes than this.
+/// Enough writes to keep the log busy when an entry has at most `SMALL_ENTRY_BYTES`.
 const BURST_WRITES: usize = 192;
 const SMALL_ENTRY_BYTES: usize = 512;
-/// By then they are on their way.
+/// Long enough for the burst of writes to be in flight.
 const BURST_HEAD_START: Duration = Duration::from_millis(20);
-/// For so long he follows what happens.
+/// How long a request for events waits.
 const EVENT_WAIT: Millis = Millis(300);
-/// Goes where it may not, and how often somebody looks what became of it.
+/// A task whose webhook goes to a denied network.
 const DENIED_WEBHOOK_TASK: &str = "outing";
-/// Waits in a queue from which nobody takes anything.
+/// A task with dedup mode `replace`, in a queue that no worker claims from.
 const REPLACE_TASK: &str = "note";
+/// How many times the run of `DENIED_WEBHOOK_TASK` is polled.
 const MAX_POLLS: u32 = 10;
 const ROUND_INTERVAL: Duration = Duration::from_millis(700);
-/// After a node that cannot tell.
+/// The delay before retrying at the next node.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// What the secrets of the lodge begin with.
+/// The prefix of every secret value that this workload stores.
 pub const SECRET_PREFIX: &str = "told-to-nobody-";
-/// What somebody is told whom a node does not know.
+/// The error code for credentials that a node does not recognize.
 const UNAUTHENTICATED: &str = "unauthenticated";
-/// Tries after a token was taken back, the first of them at once.
+/// How many times a revoked token is tried at every node. The first try is immediate.
 const TRIES_AFTER_REVOKE: u32 = 4;
 
-/// What a guest has done, as he was told: how often he has set a queue, and how often he does not know.
+/// How many of a token's queue updates succeeded, and how many have an unknown outcome.
 struct TokenUsage {
     name: String,
     done: u32,
     unknown: u32,
 }
 
-/// Lives until he is to stop, and leaves nothing behind.
+/// Runs rounds until `stop` is set, then deletes the namespace.
 pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, mut rng: SmallRng, recorder: Recorder) {
     let (mut number, mut first) = (0, None);
     while !stop.load(Ordering::Relaxed) {
@@ -89,13 +93,13 @@ pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, mut rng: Sm
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
-    // He may have been told so amid a visit: runs in queues from which nobody takes anything would wait for ever.
+    // A round may have been interrupted, leaving runs that would wait forever in queues without workers.
     let never_stop = AtomicBool::new(false);
     call_with_retry(&mut nodes, &never_stop, |client| async move { client.delete_namespace(NAMESPACE, true).await })
         .await;
 }
 
-/// Makes a token for the namespace, if somebody answers while there is time.
+/// Creates the namespace and an operator token for it. Returns the token's secret, or `None` if rejected or stopped.
 async fn create_operator_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &str) -> Option<String> {
     let grant = Grant { role: "operator".into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
     let create = CreateToken { name: name.to_owned(), grants: vec![grant], expires_in: None };
@@ -107,7 +111,8 @@ async fn create_operator_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, 
     created.await.map(|created| created.secret)
 }
 
-/// If he `is_followed`, another guest has his name as soon as he has gone.
+/// Runs all probes with one token, revokes it, and tries it again. With `reuses_name`, a new token takes its name right
+/// after the revocation.
 async fn run_round(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -124,7 +129,7 @@ async fn run_round(
             AuthOutcome::Refused { code } => report_if_unauthenticated(code, recorder),
             AuthOutcome::Unknown => unknown += 1,
         }
-        // Whatever becomes of it: nobody is told what it is.
+        // Whether or not the put succeeds, the value must never be revealed.
         let value = format!("{SECRET_PREFIX}{:x}", rng.random::<u64>());
         let secret = PutSecret { value, keep_old: Some(Millis::from_secs(5)) };
         let put = |client: Client| async move { client.put_secret(QUEUE, &secret).await };
@@ -149,10 +154,10 @@ async fn run_round(
     probe_task_quota(nodes, stop, recorder).await;
     probe_replace_at_quota(nodes, stop, name, recorder).await;
     fanout_quota::run(nodes, stop, (name, key), recorder).await;
-    // Before any of it may go: see the bound on how long it is kept.
+    // Check the audit log before its retention can remove these rows.
     let usage = TokenUsage { name: name.to_owned(), done, unknown };
     check_audit(nodes, stop, &usage, recorder).await;
-    // However much the others have written since, what the first one has done stays.
+    // The first token's audit rows must remain, however much other tokens have written since.
     check_audit(nodes, stop, first.get_or_insert(usage), recorder).await;
     let revoked = call_with_retry(nodes, stop, |client| async move { client.revoke_token(name).await }).await;
     if revoked.is_none() {
@@ -163,7 +168,7 @@ async fn run_round(
         create_operator_token(nodes, stop, name).await;
     }
     for round in 0..TRIES_AFTER_REVOKE {
-        // At all of them at once: some have not heard yet that it was taken back.
+        // Try all nodes at once, because some may not have applied the revocation yet.
         let tries = nodes.iter().map(async |node| {
             let (sent_at, outcome) = (recorder.now(), put_queue(node, key, NAMESPACE, 1).await);
             recorder.record(Event::Access(AuthEvent::UsedRevoked { token: name.to_owned(), sent_at, outcome }));
@@ -173,14 +178,14 @@ async fn run_round(
     }
 }
 
-/// Whatever else may be wrong with what a guest wants: from the answer on that has his token in it, every node knows him.
+/// Records an `unauthenticated` rejection. Once a token's creation is acknowledged, every node must recognize it.
 fn report_if_unauthenticated(code: String, recorder: &Recorder) {
     if code == UNAUTHENTICATED {
         recorder.record(Event::Access(AuthEvent::Permitted { outcome: AuthOutcome::Refused { code } }));
     }
 }
 
-/// Holds what a guest was told against the audit.
+/// Records a token's known queue updates next to the number in the audit log.
 async fn check_audit(nodes: &mut VecDeque<String>, stop: &AtomicBool, usage: &TokenUsage, recorder: &Recorder) {
     let TokenUsage { name, done, unknown } = usage;
     let query = AuditQuery { by: Some(format!("token:{name}")), ..AuditQuery::default() };
@@ -190,7 +195,7 @@ async fn check_audit(nodes: &mut VecDeque<String>, stop: &AtomicBool, usage: &To
     }
 }
 
-/// How often something was done, as the audit says.
+/// Counts the audit rows that match `query` and record a successful `action`.
 async fn count_audit_rows(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -212,7 +217,7 @@ async fn count_audit_rows(
     }
 }
 
-/// Says how much the namespace may have, and hears how many tasks it has from then on.
+/// Sets the namespace's quota. Returns the number of tasks that it has at that point.
 async fn set_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: Quota) -> Option<u64> {
     let put = PutNamespace { quota: Some(quota), ..PutNamespace::default() };
     let response = call_with_retry(nodes, stop, |client| {
@@ -222,7 +227,7 @@ async fn set_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: Quota
     response.await.map(|namespace| namespace.tasks)
 }
 
-/// Has a webhook sent where the namespace does not let it go.
+/// Triggers a webhook to a network that the namespace denies, and tries to read its run through another namespace.
 async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, recorder: &Recorder) {
     let networks = Some(NetworkRules { deny: vec!["10.0.9.0/24".into()], ..NetworkRules::default() });
     let put = PutNamespace { quota: Some(Quota::default()), networks };
@@ -246,7 +251,7 @@ async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, r
         let Some(view) = call_with_retry(nodes, stop, |client| async move { client.get_run(run).await }).await else {
             break;
         };
-        // What a node that was lost has tried is told by nobody.
+        // An attempt whose node was lost has no error to check.
         if let Some(attempt) = view.attempts.iter().find(|attempt| attempt.result == AttemptResult::Failed) {
             recorder.record(Event::Access(AuthEvent::DeniedWebhook { error: attempt.error.clone() }));
         }
@@ -258,7 +263,7 @@ async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, r
     call_with_retry(nodes, stop, |client| async move { client.delete_task(DENIED_WEBHOOK_TASK, options).await }).await;
 }
 
-/// A guest writes a task whose webhooks would go there all the same, which takes a right that he does not have.
+/// Tries to write a task that bypasses the denied networks, with a token that lacks the permission.
 async fn probe_network_override(nodes: &VecDeque<String>, key: &str, recorder: &Recorder) {
     let target = HttpTarget { reach_denied: true, ..HttpTarget::new("http://10.0.9.1:1/") };
     let spec = TaskSpec::new(Vec::new(), Target::Http(target));
@@ -271,7 +276,7 @@ async fn probe_network_override(nodes: &VecDeque<String>, key: &str, recorder: &
     recorder.record(Event::Access(AuthEvent::NetworkOverride { outcome }));
 }
 
-/// A guest asks one node for many lists, where somebody else wants a few of another namespace; and follows as many events as he can.
+/// Sends many list requests to one node while another namespace sends a few, then opens many event requests at once.
 async fn saturate_reads(nodes: &VecDeque<String>, key: &str) {
     let (Ok(client), Ok(other)) = (connect_with_token(&nodes[0], NAMESPACE, key), connect(&nodes[0], OTHER_NAMESPACE))
     else {
@@ -284,13 +289,13 @@ async fn saturate_reads(nodes: &VecDeque<String>, key: &str) {
     join_all((0..CONCURRENT_REQUESTS).map(async |_| client.run_events(&query, EVENT_WAIT).await.is_ok())).await;
 }
 
-/// Somebody writes once in one namespace while another one gets many writes.
+/// Times one write in another namespace while this namespace sends a burst of writes.
 async fn probe_write_fairness(nodes: &VecDeque<String>, recorder: &Recorder) {
-    // Elsewhere all of them share a few entries.
+    // With larger entries, the whole burst fits into a few of them.
     let entry: usize = knob!(EntryBytes, 0);
     let is_small = (1..=SMALL_ENTRY_BYTES).contains(&entry);
     let Some(client) = connect(&nodes[0], NAMESPACE).ok().filter(|_| is_small) else { return };
-    // A node takes in one connection after another: writes come together only over those that are there already.
+    // Open the connections first: a node accepts them one by one, so only open ones deliver writes concurrently.
     join_all((0..=BURST_WRITES).map(async |_| client.whoami().await.is_ok())).await;
     let many = join_all((0..BURST_WRITES).map(|_| timed_write(&client, NAMESPACE, recorder)));
     let single = async {
@@ -298,21 +303,21 @@ async fn probe_write_fairness(nodes: &VecDeque<String>, recorder: &Recorder) {
         timed_write(&client, OTHER_NAMESPACE, recorder).await
     };
     let (many, waited) = join(many, single).await;
-    // Those that were refused have not kept the log busy.
+    // Rejected writes did not keep the log busy, so record nothing unless all succeeded.
     let many: Option<Vec<u64>> = many.into_iter().collect();
     if let (Some(waited), Some(longest)) = (waited, many.and_then(|took| took.into_iter().max())) {
         recorder.record(Event::Access(AuthEvent::WriteDuringBurst { waited, longest }));
     }
 }
 
-/// How long it takes to write that a namespace is to be there, which it is; nothing, if that was not done.
+/// Times a write that creates an existing namespace, in microseconds. Returns `None` if it failed.
 async fn timed_write(client: &Client, namespace: &str, recorder: &Recorder) -> Option<u64> {
     let began = recorder.now();
     client.create_namespace(namespace).await.ok()?;
     Some(recorder.now() - began)
 }
 
-/// A guest asks one node as fast as he can, where a node answers nobody faster than it says.
+/// Sends requests to one node as fast as possible, if nodes have a rate limit for each caller.
 async fn probe_caller_rate_limit(nodes: &VecDeque<String>, key: &str, recorder: &Recorder) {
     let allowed: u32 = knob!(RequestsPerCaller, 0);
     let Some(client) = connect_with_token(&nodes[0], NAMESPACE, key).ok().filter(|_| allowed > 0) else { return };
@@ -329,13 +334,13 @@ async fn probe_caller_rate_limit(nodes: &VecDeque<String>, key: &str, recorder: 
     recorder.record(Event::Access(AuthEvent::NodeRateLimit { answered, allowed, took }));
 }
 
-/// Asks all nodes together more often than the namespace may be asked for.
+/// Sends requests to all nodes at once, in excess of the namespace's request quota.
 async fn probe_namespace_rate_limit(nodes: &mut VecDeque<String>, stop: &AtomicBool, recorder: &Recorder) {
     let quota = Quota { requests_per_second: Some(REQUEST_QUOTA), ..Quota::default() };
     if set_quota(nodes, stop, quota).await.is_none() {
         return;
     }
-    // Some hear a moment later what is allowed: by when they have answered.
+    // Some nodes learn of the quota a moment later. Use only those whose response shows it.
     let has_quota =
         join_all(nodes.iter().map(async |node| get_namespace(node).await.is_ok_and(|view| view.quota == Some(quota))))
             .await;
@@ -358,11 +363,11 @@ async fn get_namespace(node: &str) -> Result<NamespaceView, Error> {
     connect(node, NAMESPACE)?.get_namespace(NAMESPACE).await
 }
 
-/// Has all nodes asked for a task at one time, until there are as many as there may be, and tries for more.
+/// Tests the payload quota with an oversized task, and the task quota by creating a task at every node at once.
 async fn probe_task_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, recorder: &Recorder) {
     let quota =
         Quota { tasks: Some(TASK_QUOTA), live_runs: Some(1), payload_bytes: Some(PAYLOAD_QUOTA), ..Quota::default() };
-    // What a guest before this one asked for, and gave up, may have come when there was no bound.
+    // A create that an earlier round gave up on may have applied while there was no quota.
     let Some(tasks_before) = set_quota(nodes, stop, quota).await else { return };
     let target = Target::Queue(QueueTarget::new(QUEUE));
     let task = NamedTask { name: None, state: None, decided_until: None, spec: TaskSpec::new(Vec::new(), target) };
@@ -382,7 +387,8 @@ async fn probe_task_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, recor
     count_tasks(nodes, stop, (quota, tasks_before), recorder).await;
 }
 
-/// Holds the tasks that the namespace has against its quota, and those that there were before it had that.
+/// Records the namespace's task count next to its limit: the quota, or the count from before the quota if that is
+/// higher.
 async fn count_tasks(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -390,14 +396,14 @@ async fn count_tasks(
     recorder: &Recorder,
 ) {
     let counted = call_with_retry(nodes, stop, |client| async move { client.get_namespace(NAMESPACE).await }).await;
-    // An earlier quota may come as late, too: then it is not this one that holds.
+    // An earlier quota may also have applied late, and replaced this one.
     if let Some(namespace) = counted.filter(|namespace| namespace.quota == Some(quota)) {
         let allowed = quota.tasks.unwrap_or_default().max(tasks_before);
         recorder.record(Event::Access(AuthEvent::TaskCount { tasks: namespace.tasks, allowed }));
     }
 }
 
-/// Leaves a note that nobody reads, and another one in its place: where there is room for one, and where there is room for none.
+/// Triggers a run that stays pending, then tries to replace it under live-run quotas of 1 and 0.
 async fn probe_replace_at_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool, name: &str, recorder: &Recorder) {
     if set_quota(nodes, stop, Quota::default()).await.is_none() {
         return;
@@ -408,7 +414,7 @@ async fn probe_replace_at_quota(nodes: &mut VecDeque<String>, stop: &AtomicBool,
         let spec = spec.clone();
         async move { client.put_task(REPLACE_TASK, &spec, Condition::None).await }
     });
-    // There may be no room for one more key, for as long as the others are kept.
+    // The trigger may be rejected while earlier dedup keys fill the namespace's limit.
     if put.await.is_some() && trigger_replace_task(&nodes[0]).await == AuthOutcome::Done {
         for quota in [1, 0] {
             try_replace(nodes, stop, quota, recorder).await;
@@ -423,7 +429,7 @@ async fn try_replace(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: u64
         return;
     }
     let outcome = trigger_replace_task(&nodes[0]).await;
-    // Before this level a run gave way to one that there was no room for.
+    // Below this level, a run could be replaced by one that the quota then rejected.
     if let Some((waiting, live, _)) =
         call_with_retry(nodes, stop, count_runs).await.filter(|(_, _, level)| *level >= Level::ROOM)
     {
@@ -431,7 +437,7 @@ async fn try_replace(nodes: &mut VecDeque<String>, stop: &AtomicBool, quota: u64
     }
 }
 
-/// Notes that wait, runs that the namespace has, and the cluster's level.
+/// Returns the pending runs of `REPLACE_TASK`, the namespace's live runs, and the feature level.
 async fn count_runs(client: Client) -> Result<(u64, u64, Level), Error> {
     let query = RunQuery { state: Some(RunState::Pending), ..RunQuery::default() };
     let waiting = client.list_runs(REPLACE_TASK, &query).await?.items.len() as u64;
@@ -442,7 +448,7 @@ async fn trigger_replace_task(node: &str) -> AuthOutcome {
     let Ok(client) = connect(node, NAMESPACE) else { return AuthOutcome::Unknown };
     match client.trigger_task(REPLACE_TASK, None).await {
         Ok(_) => AuthOutcome::Done,
-        // It may be tried again, so it is no refusal for others.
+        // `quota_exceeded` is retryable, so `outcome_of` would not count it as a rejection.
         Err(error) => match error.problem().filter(|problem| problem.code == "quota_exceeded") {
             Some(problem) => AuthOutcome::Refused { code: problem.code.clone() },
             None => AuthOutcome::Unknown,
@@ -450,7 +456,7 @@ async fn trigger_replace_task(node: &str) -> AuthOutcome {
     }
 }
 
-/// Sets a queue with a token, at whichever node.
+/// Configures the queue with this token, at a random node.
 async fn put_queue_at_random_node(
     nodes: &VecDeque<String>,
     key: &str,
@@ -465,7 +471,7 @@ async fn put_queue(node: &str, key: &str, namespace: &str, concurrency: u32) -> 
     outcome_of(async { connect_with_token(node, namespace, key)?.put_queue(QUEUE, &settings).await }.await)
 }
 
-/// Who has a token, and tries once.
+/// Builds a client that uses this token and never retries.
 fn connect_with_token(node: &str, namespace: &str, key: &str) -> Result<Client, Error> {
     let client = Client::builder([node]).namespace(namespace).token(key)?;
     client.retries(0).deadline(REQUEST_TIMEOUT).attempt_timeout(REQUEST_TIMEOUT).build()
@@ -475,14 +481,14 @@ fn outcome_of<T>(result: Result<T, Error>) -> AuthOutcome {
     match result {
         Ok(_) => AuthOutcome::Done,
         Err(error) => match error.problem().filter(|_| error.kind() == ErrorKind::Refused) {
-            // Some refusals come after the write: what it was answered by could not be read.
+            // A retryable error may come after the write, when the response could not be read back.
             Some(problem) if !problem.retryable => AuthOutcome::Refused { code: problem.code.clone() },
             _ => AuthOutcome::Unknown,
         },
     }
 }
 
-/// Asks one node after another until one says what became of it, or there is no time left. Nothing, if it was refused.
+/// Tries one node after another until the call succeeds. Returns `None` if it is rejected permanently or `stop` is set.
 async fn call_with_retry<T, F>(nodes: &mut VecDeque<String>, stop: &AtomicBool, call: impl Fn(Client) -> F) -> Option<T>
 where
     F: Future<Output = Result<T, Error>>,

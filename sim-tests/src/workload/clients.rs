@@ -1,4 +1,5 @@
-//! Clients: send what the plan says when it says so, to the node it says, once, and write down what they learn.
+//! API clients that execute a plan. Each operation goes to its planned node at its planned time, and its outcome is
+//! recorded in the history. Only rate-limited requests are retried.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,20 +16,21 @@ use super::recorder::Recorder;
 use crate::history::{Action, Event, LedgerFilter, Outcome, Paging, UNNAMED};
 use crate::plan::PlannedOperation;
 
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// Said to a caller who asks a node faster than it answers one caller, with the pause that it wants. He asks so often, at most.
+/// The error code of a request that exceeds a node's rate limit. A client then waits `RETRY_AFTER`, and makes
+/// `MAX_TRIES` tries in all.
 pub const RATE_LIMITED: &str = "rate_limited";
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 const MAX_TRIES: u32 = 4;
-/// Of so many tasks that are written, one is read at once.
+/// One in this many task writes is read back immediately.
 const READ_BACK_EVERY: u64 = 4;
 
-/// Numbers operations, and records them. Clones share the numbers.
+/// Sends, numbers and records operations. Clones share the counter.
 #[derive(Clone)]
 pub struct Clients {
     recorder: Recorder,
-    /// Where their tasks are.
+    /// The namespace of the clients' tasks.
     namespace: Arc<str>,
     /// API addresses, host and port.
     nodes: Arc<BTreeMap<NodeId, String>>,
@@ -36,7 +38,8 @@ pub struct Clients {
     ids: Arc<Mutex<KnownIds>>,
 }
 
-/// What clients have learned that a plan cannot know: the ids of tasks without a name, and runs.
+/// Ids from responses, which a plan cannot know in advance: each client's latest unnamed task, and each task's latest
+/// triggered run.
 #[derive(Default)]
 struct KnownIds {
     unnamed: BTreeMap<u32, String>,
@@ -54,13 +57,13 @@ impl Clients {
         }
     }
 
-    /// The same clients, when these are the nodes.
+    /// Returns the same clients with another set of nodes.
     pub fn with_nodes(&self, nodes: BTreeMap<NodeId, String>) -> Self {
         Self { nodes: Arc::new(nodes), ..self.clone() }
     }
 
-    /// Does what is planned, each operation when its time has come and in a task of its own, so that a slow answer holds
-    /// nothing back. `any` picks the node of an operation that leaves it open.
+    /// Starts each operation at its planned time in its own tokio task, so that a slow response delays no other.
+    /// `pick_node` chooses the node when the plan leaves it open.
     pub async fn perform_all(self, operations: Vec<PlannedOperation>, mut pick_node: impl FnMut() -> NodeId) {
         let start = tokio::time::Instant::now();
         for operation in operations {
@@ -73,8 +76,8 @@ impl Clients {
         }
     }
 
-    /// One request to one node, repeated only if it came too fast; none where it is about what the client has not heard of. Of what has
-    /// pages, as many requests as it wants pages, each to another node.
+    /// Sends one operation to one node, or records that it was not sent because its task or run is unknown. A paged
+    /// read sends one request for each page, each to the next node.
     async fn perform(&self, client: u32, node: NodeId, planned: Action) {
         let action = match self.resolve(client, node, planned.clone()).await {
             Ok(action) => action,
@@ -93,7 +96,7 @@ impl Clients {
         }
     }
 
-    /// Asks the node after this one for what an answer makes a client want to know, and then for what that one does.
+    /// Sends a follow-up read to the node after `node`, and then any read that its outcome calls for.
     async fn follow_up(&self, client: u32, node: NodeId, mut read: Option<Action>) {
         let next = self.nodes.keys().find(|other| **other > node).or_else(|| self.nodes.keys().next());
         let node = next.copied().unwrap_or(node);
@@ -103,7 +106,7 @@ impl Clients {
         }
     }
 
-    /// Its number, and what came of it. Who is told that he asks too fast waits, and asks anew.
+    /// Sends a request, retrying while it is rate limited. Returns the number and outcome of the last try.
     async fn request(&self, client: u32, node: NodeId, action: &Action, page: Option<String>) -> (u64, Outcome) {
         for _ in 1..MAX_TRIES {
             let (op, outcome) = self.request_once(client, node, action, page.clone()).await;
@@ -129,8 +132,8 @@ impl Clients {
     }
 }
 
-/// What a client wants to know at once when it has been told this: the task that it has written, what has lapsed of one that
-/// was paused, and what a ledger says from the middle of a range on. Whoever is asked has to know of all that.
+/// Returns the read that should follow this outcome immediately: the task after a write, the ledger after a resume, or
+/// the ledger again from the last instant of a range entry. Every node must already reflect the outcome.
 fn follow_up_read(op: u64, action: &Action, outcome: &Outcome) -> Option<Action> {
     let ledger = |name: &str, after| {
         let page = Paging { limit: None, pages: 1, rest: Millis(0), follows: None };
@@ -139,7 +142,7 @@ fn follow_up_read(op: u64, action: &Action, outcome: &Outcome) -> Option<Action>
     match (action, outcome) {
         (Action::Resume { name, .. }, Outcome::Written { .. }) => Some(ledger(name, None)),
         (_, Outcome::Written { .. }) if op.is_multiple_of(READ_BACK_EVERY) => {
-            // One without a name has only just been given its id.
+            // An unnamed task cannot be read by name.
             let name = action.task_name().filter(|name| !name.is_empty())?;
             Some(Action::Get { name: name.to_owned() })
         }
@@ -156,7 +159,7 @@ impl Clients {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is really sent, or why nothing is.
+    /// Replaces the plan's placeholders with real task and run ids, or returns why that is impossible.
     async fn resolve(&self, client: u32, node: NodeId, planned: Action) -> Result<Action, String> {
         let action = if planned.task_name() == Some(UNNAMED) {
             let id = self.ids().unnamed.get(&client).cloned();
@@ -172,7 +175,7 @@ impl Clients {
         }
     }
 
-    /// One that a trigger's answer has told, once; else the newest in the list.
+    /// Picks a run of the task: the last triggered one if it has not been picked yet, otherwise the newest listed.
     async fn run_of(&self, node: NodeId, name: String) -> Result<RunId, String> {
         let triggered = self.ids().runs.remove(&name);
         if let Some(triggered) = triggered {
@@ -181,8 +184,8 @@ impl Clients {
         self.newest_run_of(node, &name, None).await
     }
 
-    /// One that waits for its next attempt. In the middle of an upgrade there is none: the cluster does not know
-    /// `retry-now` yet.
+    /// Picks a run that waits for a retry. Fails during an upgrade, while the feature level does not support
+    /// `retry-now`.
     async fn retrying_run_of(&self, node: NodeId, name: &str) -> Result<RunId, String> {
         let address = self.nodes.get(&node).map_or("", String::as_str);
         let cluster = async { connect(address, &self.namespace)?.cluster().await };
@@ -214,7 +217,7 @@ impl Clients {
     }
 }
 
-/// A client of one node, by its API address, that tries once.
+/// Builds a client that talks to one node and never retries.
 pub fn connect(address: &str, namespace: &str) -> Result<Client, Error> {
     Client::builder([address])
         .namespace(namespace)
@@ -294,7 +297,7 @@ fn batch_item_outcome(item: BatchLine) -> Outcome {
     }
 }
 
-/// What a failed call tells. A refusal had no effect; of anything else nothing is known.
+/// Classifies a failed call. A rejected or undelivered request had no effect; the effect of any other is unknown.
 fn error_outcome(error: &Error) -> Outcome {
     match (error.kind(), error.problem()) {
         (ErrorKind::Refused, Some(problem)) => Outcome::Refused { status: problem.status, code: problem.code.clone() },

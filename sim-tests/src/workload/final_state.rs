@@ -1,7 +1,7 @@
-//! Reads the final state of a cluster that has converged, through the API, as any client could.
+//! Reads the final state of a converged cluster through the public API.
 //!
-//! A reading that fails is told like one that succeeds: without it nobody could say that the checkers of final states
-//! had nothing to look at.
+//! A failed read is recorded just like a successful one, so that it is visible when the final-state checkers had
+//! nothing to check.
 
 use campanile_client::{Client, Error, LedgerQuery, RunQuery, TaskQuery};
 use campanile_model::NodeId;
@@ -11,10 +11,10 @@ use super::clients::{RATE_LIMITED, RETRY_AFTER};
 use super::recorder::Recorder;
 use crate::history::{Event, FinalRead, NamespaceDeletion};
 
-/// So often may the deletion of a namespace be left without an answer.
+/// How many times a namespace deletion is retried after it got no response.
 const MAX_UNANSWERED: u32 = 3;
 
-/// Tasks, ledgers and runs as one node tells them, so many to a page.
+/// Reads all tasks, ledgers and runs from one node, `limit` items to a page.
 pub async fn read(client: &Client, limit: Option<usize>) -> Result<Vec<Event>, Error> {
     let mut events = Vec::new();
     let mut query = TaskQuery { limit, ..TaskQuery::default() };
@@ -31,7 +31,7 @@ pub async fn read(client: &Client, limit: Option<usize>) -> Result<Vec<Event>, E
     }
 }
 
-/// There is much to read, and a node may answer only so many requests a second: then it is asked again when it wants to be.
+/// Repeats a call for as long as the node's rate limit rejects it.
 async fn retry_rate_limited<T, F>(call: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
@@ -44,7 +44,7 @@ where
     }
 }
 
-/// Deletes the client's namespace: as if it were empty, and then with all that is in it.
+/// Deletes the client's namespace, first without `force` and then with it, and reports the results.
 pub async fn delete_namespace(client: &Client) -> Result<NamespaceDeletion, Error> {
     let name = client.namespace();
     let tasks = retry_rate_limited(|| client.get_namespace(name)).await?.tasks;
@@ -54,7 +54,7 @@ pub async fn delete_namespace(client: &Client) -> Result<NamespaceDeletion, Erro
     };
     let unforced = code_of(retry_rate_limited(|| client.delete_namespace(name, false)).await);
     let forced = code_of(force_delete(client, name).await);
-    // What the cluster counts, and no other namespace has.
+    // Count what the cluster still has outside the remaining namespaces.
     let others = retry_rate_limited(|| client.list_namespaces()).await?;
     let cluster = retry_rate_limited(|| client.cluster()).await?;
     let sum_of_others = |count: fn(&NamespaceView) -> u64| others.iter().map(count).sum::<u64>();
@@ -63,8 +63,8 @@ pub async fn delete_namespace(client: &Client) -> Result<NamespaceDeletion, Erro
     Ok(NamespaceDeletion { tasks, unforced, forced, left: (tasks_left, runs_left), leaked_events: 0 })
 }
 
-/// Where few rows are read at a time it may take longer than a client waits for an answer. Then he asks again, and may hear
-/// that it has gone.
+/// Deletes a namespace with `force`. With small read batches this can outlast the client's timeout, so it retries, and
+/// then treats `namespace_not_found` as success.
 async fn force_delete(client: &Client, name: &str) -> Result<(), Error> {
     let mut unanswered = 0;
     loop {
@@ -76,12 +76,12 @@ async fn force_delete(client: &Client, name: &str) -> Result<(), Error> {
     }
 }
 
-/// Records that the reading begins.
+/// Records that the read of the final state begins.
 pub fn begin(node: NodeId, recorder: &Recorder) {
     recorder.record(Event::FinalState { node, read: FinalRead::Begun });
 }
 
-/// Records what was read, or why it could not be.
+/// Records the events that were read, or the error.
 pub fn record(read: Result<Vec<Event>, String>, node: NodeId, recorder: &Recorder) {
     let status = match read {
         Ok(events) => {
@@ -107,7 +107,7 @@ async fn read_runs(client: &Client, task: &str, limit: Option<usize>, events: &m
 const LEDGER_PAGE: usize = campanile_model::limits::PAGE_ITEMS;
 
 async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Result<LedgerView, Error> {
-    // A ledger that changes while its pages are read may not add up: it is read again, in larger pages, within reason.
+    // A ledger that changes between pages may not add up. Read it again with larger pages, a limited number of times.
     let mut tries = 20;
     let mut limit = limit;
     loop {
@@ -118,7 +118,7 @@ async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Resul
         while let Some(token) = ledger.next_page_token.take() {
             query.page_token = Some(token);
             let page = retry_rate_limited(|| client.ledger(task, &query)).await?;
-            // What was added meanwhile is on the last pages, as a rule, and they count it.
+            // Entries added meanwhile are usually on the last pages, whose counts include them.
             let mut items = std::mem::take(&mut ledger.items);
             items.extend(page.items);
             ledger = LedgerView { items, ..page };

@@ -1,7 +1,7 @@
-//! What drives a cluster and watches it, the same over simulated nodes and real ones: the plan that a seed draws, clients,
-//! operators, the receiver's answers, the recorder, the reading of the final state.
+//! Workloads that drive and observe a cluster: plan generation, clients, operators, workers, the webhook receiver, the
+//! history recorder and the read of the final state. Simulated and real clusters share them.
 //!
-//! Nothing here knows what a node is made of or what breaks it: that is `world` and `real`.
+//! Nothing here may depend on how a node is built or how faults are injected; that belongs to `world` and `real`.
 
 pub mod auth;
 pub mod clients;

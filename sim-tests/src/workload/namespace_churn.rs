@@ -1,5 +1,5 @@
-//! Somebody else on the same cluster: a namespace that is created, filled and deleted with all that is in it, over and
-//! over, whatever is broken meanwhile. Its tasks and runs are no part of the history; how it went is.
+//! Repeatedly creates, fills and force-deletes a namespace while faults are injected. The history records the result of
+//! each deletion, but not this namespace's tasks and runs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,36 +16,38 @@ use crate::history::{Event, NamespaceDeletion};
 
 pub const NAMESPACE: &str = "neighbour";
 const TASKS: u64 = 3;
+/// Child runs in the first task's fan-out.
 const FAN_OUT: u32 = 6;
-/// After a node that cannot tell, and between two rounds.
+/// The delay before retrying at the next node.
 const RETRY_DELAY: Duration = Duration::from_millis(400);
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
-/// What it asks for.
+/// One request of a round.
 #[derive(Clone, Copy)]
 enum Step {
     Create,
-    /// One webhook at a time, from each node.
+    /// Limits the namespace to one webhook in flight on each node.
     LimitWebhooks,
     Put(u64),
     Trigger(u64),
     Delete {
         force: bool,
     },
+    /// Reads the numbers of tasks and live runs.
     Count,
-    /// Begins to follow what happens there.
+    /// Reads the current position of the event stream.
     EventPosition,
-    /// What has happened since.
+    /// Counts the events after a position.
     CountEvents {
         after: EventId,
     },
 }
 
-/// Lives until it is to stop, and leaves nothing behind.
+/// Runs rounds until `stop` is set, then deletes the namespace.
 pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, recorder: Recorder) {
     let mut was_certain = true;
     while !stop.load(Ordering::Relaxed) {
-        // A delete whose answer was lost may be done late, to the next one of the name: then nothing is told of that.
+        // A delete whose response was lost may apply late, to the next namespace of that name. Record neither round.
         let (deletion, is_certain) = round(&mut nodes).await;
         if is_certain && was_certain {
             recorder.record(Event::NamespaceDeleted(deletion));
@@ -56,7 +58,7 @@ pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, recorder: R
     call_with_retry(&mut nodes, Step::Delete { force: true }).await;
 }
 
-/// How it went, and whether all that was deleted was deleted then.
+/// Runs one round. Returns its result, and whether no delete can still apply later.
 async fn round(nodes: &mut VecDeque<String>) -> (NamespaceDeletion, bool) {
     call_with_retry(nodes, Step::Create).await;
     call_with_retry(nodes, Step::LimitWebhooks).await;
@@ -68,20 +70,20 @@ async fn round(nodes: &mut VecDeque<String>) -> (NamespaceDeletion, bool) {
     }
     let unforced = call_with_retry(nodes, Step::Delete { force: false }).await;
     let forced = call_with_retry(nodes, Step::Delete { force: true }).await;
-    // A new one of the name has nothing of the one that went.
+    // A re-created namespace must inherit nothing from the deleted one.
     call_with_retry(nodes, Step::Create).await;
     let counted = call_with_retry(nodes, Step::Count).await.result;
     let leaked_events = match position {
         Ok((index, number)) => {
             let after = EventId { index, number: u32::try_from(number).unwrap_or(u32::MAX) };
-            // One that is told nothing may have come too late.
+            // A failed read counts as no events: the position may have expired.
             call_with_retry(nodes, Step::CountEvents { after }).await.result.map_or(0, |(count, _)| count)
         }
         Err(_) => 0,
     };
     let is_certain = unforced.is_certain && forced.is_certain;
     let code = |result: Result<_, String>| result.err().unwrap_or_else(|| "deleted".to_owned());
-    // Where the new one is gone by now, that tells as much of the delete as its own answer.
+    // If the new namespace is already gone, report that error as the result of the delete.
     let (left, forced) = match counted {
         Ok(left) => (left, forced.result),
         Err(code) => ((0, 0), Err(code)),
@@ -92,15 +94,17 @@ async fn round(nodes: &mut VecDeque<String>) -> (NamespaceDeletion, bool) {
     )
 }
 
-/// What became of a step.
+/// The result of a step.
 struct StepResult {
-    /// Tasks and live runs, the place of an event, or how many events there are, if they were asked for; or the code of a refusal.
+    /// The numbers that the step reads (tasks and live runs, an event position, or an event count), or the error code
+    /// of a rejection.
     result: Result<(u64, u64), String>,
-    /// No earlier try may have been done as well.
+    /// Whether it is certain that no earlier try also took effect.
     is_certain: bool,
 }
 
-/// Asks one node after another, the last that answered first, until one says what became of it, or refuses for good.
+/// Tries one node after another, starting with the last that responded, until the step succeeds or is rejected
+/// permanently.
 async fn call_with_retry(nodes: &mut VecDeque<String>, step: Step) -> StepResult {
     let mut is_certain = true;
     loop {
@@ -132,7 +136,7 @@ async fn send(client: &Client, step: Step) -> Result<(u64, u64), Error> {
             client.put_namespace(NAMESPACE, &PutNamespace { quota, ..PutNamespace::default() }).await.map(drop)?;
         }
         Step::Put(number) => {
-            // Many at one time, of the first.
+            // The first task fans out.
             let spec = TaskSpec { shards: (number == 0).then_some(FAN_OUT), ..unreachable_webhook() };
             client.put_task(&name(number), &spec, Condition::None).await.map(drop)?;
         }
@@ -154,7 +158,7 @@ async fn send(client: &Client, step: Step) -> Result<(u64, u64), Error> {
     Ok((0, 0))
 }
 
-/// Fires by hand only, and nobody listens where it is sent.
+/// Returns a task without schedules whose webhook goes to an address where nothing listens.
 fn unreachable_webhook() -> TaskSpec {
     TaskSpec::new(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/")))
 }

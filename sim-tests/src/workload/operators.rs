@@ -1,4 +1,4 @@
-//! Operators: ask for changes of members and of leadership, write down what they are answered, and try again.
+//! Operators that request membership changes and leadership transfers, retry them, and record the responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,25 +13,25 @@ use super::clients::connect;
 use super::recorder::Recorder;
 use crate::history::{ChangeOutcome, ClusterChange, Event};
 
-/// Tries of one change, and the pause between them.
+/// The most tries of one membership change, `RETRY_DELAY` apart.
 const MAX_TRIES: usize = 12;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Some nodes deliver for so long before they vote.
+/// How long a node with an even id stays a learner before it becomes a voter.
 const LEARNER_PERIOD: Duration = Duration::from_secs(4);
 
-/// Numbers changes and calls, and records them. Clones share the numbers.
+/// Makes, numbers and records changes and their calls. Clones share the counters.
 #[derive(Clone)]
 pub struct Operators {
     recorder: Recorder,
-    /// Where a node listens for its peers.
+    /// Maps a node to its peer address.
     peer: fn(NodeId) -> String,
     calls: Arc<AtomicU64>,
     changes: Arc<AtomicU64>,
-    /// Changes that somebody still tries to make.
+    /// The number of `change_members` calls that have not returned.
     in_progress: Arc<AtomicU64>,
 }
 
-/// A node that is asked, and where.
+/// A node to send a request to, and its API address.
 pub type Endpoint = (NodeId, String);
 
 impl Operators {
@@ -40,12 +40,12 @@ impl Operators {
         Self { recorder, peer, calls, changes, in_progress: Arc::default() }
     }
 
-    /// Whether members may still change.
+    /// Returns whether a membership change is still in progress.
     pub fn are_busy(&self) -> bool {
         self.in_progress.load(Ordering::Relaxed) > 0
     }
 
-    /// Asks once. If it fails, leadership stays.
+    /// Requests a leadership transfer once, without retrying.
     pub async fn transfer_leader(&self, endpoint: Endpoint, to: NodeId) {
         let change = self.changes.fetch_add(1, Ordering::Relaxed);
         if !self.try_change(&endpoint, change, ClusterChange::TransferLeader { to }).await {
@@ -53,8 +53,7 @@ impl Operators {
         }
     }
 
-    /// Makes these changes, one after the other, each with the help of one node after another. What comes after one that
-    /// cannot be made is not tried.
+    /// Makes these changes in order, trying one endpoint after another for each. Stops at the first change that fails.
     pub async fn change_members(&self, endpoints: Vec<Endpoint>, requests: Vec<ClusterChange>) {
         self.in_progress.fetch_add(1, Ordering::Relaxed);
         self.try_changes(endpoints, requests).await;
@@ -79,7 +78,7 @@ impl Operators {
         }
     }
 
-    /// Asks a node once. Whether it is as wanted now, by this call or by an earlier one.
+    /// Sends a change to one node. Returns whether the change is in effect, through this call or an earlier one.
     async fn try_change(&self, (node, address): &Endpoint, change: u64, request: ClusterChange) -> bool {
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         self.recorder.record(Event::ChangeRequested { call, change, node: *node, request });
@@ -96,7 +95,7 @@ impl Operators {
         };
         let is_done = outcome == ChangeOutcome::Done;
         self.recorder.record(Event::ChangeReturned { call, outcome });
-        // An earlier try may have done it after all. A node that does not tell is as one that says no.
+        // An earlier try may have succeeded after all. A failed read counts as not in effect.
         is_done || client.cluster().await.is_ok_and(|view| is_in_effect(&view, request))
     }
 
@@ -124,7 +123,7 @@ fn is_in_effect(view: &ClusterView, request: ClusterChange) -> bool {
     }
 }
 
-/// What a failed call tells.
+/// Classifies a failed call.
 fn error_outcome(error: &Error) -> ChangeOutcome {
     match (error.kind(), error.problem()) {
         (ErrorKind::Refused, Some(problem)) => ChangeOutcome::Refused {

@@ -1,4 +1,4 @@
-//! Asks for pages: of the tasks, of a task's runs, of its ledger.
+//! Requests one page of tasks, of a task's runs, or of its ledger.
 
 use campanile_client::{Client, Error, LedgerQuery, RunQuery, TaskQuery};
 use campanile_model::RunState;

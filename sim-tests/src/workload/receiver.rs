@@ -1,5 +1,5 @@
-//! What the receiver of webhooks does with a request: writes down what arrives, and answers as it is told. How it
-//! listens, and how it knows the sender, is the business of those who have the sockets.
+//! The fake webhook receiver. It records each request and responds as the active faults dictate. Listening and
+//! identifying the sending node are left to the code that owns the sockets.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,27 +16,27 @@ use super::recorder::Recorder;
 use crate::history::{self, Delivery, Event};
 use crate::plan::Fault;
 
-/// How it answers at the moment.
+/// How the active faults make the receiver respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Healthy,
     Hangs,
     Status(u16),
     Slow(Duration),
-    /// Takes no request at all.
+    /// Accepts no requests.
     Down,
 }
 
-/// What is sent to a path that begins so has moved: to the rest of it, and of the second one at another host.
+/// Path prefixes that get a redirect to the rest of the path, on the same host or on another one.
 pub const SAME_HOST_REDIRECT: &str = "/moved";
 pub const OTHER_HOST_REDIRECT: &str = "/away";
-/// So long is each header of a head that no client reads to its end.
+/// The size of each header in an oversized response head.
 const LARGE_HEADER_BYTES: usize = 16 << 10;
 
-/// The receiver. Clones are the same.
+/// The fake webhook receiver. Clones share its state.
 #[derive(Clone)]
 pub struct Receiver {
-    /// The other host, where it listens as well.
+    /// A second host on which this receiver listens.
     other_host: Arc<str>,
     recorder: Recorder,
     state: Arc<Mutex<State>>,
@@ -44,12 +44,12 @@ pub struct Receiver {
 
 #[derive(Default)]
 struct State {
-    /// What the faults in force make of it, by the fault, in the order in which they began. The last one counts.
+    /// The mode of each active fault, by fault id, in the order in which they began. The last one applies.
     modes: Vec<(usize, Mode)>,
     deliveries: u64,
-    /// The same: of a thousand requests so many are answered with an error, slowly, or never, where the mood is fine.
+    /// Likewise, how many of a thousand requests get a random reaction while the mode is healthy.
     flaky_per_mille: Vec<(usize, u32)>,
-    /// From here on everything is answered with 200, but for the closing round's own receivers.
+    /// Once set, every request gets 200, except on the paths of the final phase.
     healed: bool,
 }
 
@@ -81,17 +81,17 @@ impl Receiver {
         Self { other_host: other_host.into(), recorder, state: Arc::default() }
     }
 
-    /// A fault begins, maybe one of receivers.
+    /// Applies a fault, if it concerns the receiver.
     pub fn begin(&self, id: usize, fault: &Fault) {
         self.state().begin(id, fault);
     }
 
-    /// It ends. Others that began meanwhile, or before, go on.
+    /// Ends one fault. Other active faults continue.
     pub fn end(&self, id: usize) {
         self.state().end(id);
     }
 
-    /// Nothing is wrong with any receiver from here on: what is owed can be delivered.
+    /// Ends the random and path-specific failures outside the final phase, so that pending webhooks can be delivered.
     pub fn heal(&self) {
         self.state().healed = true;
     }
@@ -100,12 +100,12 @@ impl Receiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it takes connections.
+    /// Returns whether the receiver accepts connections.
     pub fn is_up(&self) -> bool {
         self.state().mode() != Mode::Down
     }
 
-    /// Answers a request that came from a node.
+    /// Records a request from a node and responds to it.
     pub async fn respond(&self, request: Request<Incoming>, from: NodeId) -> Result<Response<ResponseBody>, String> {
         let path = request.uri().path();
         let other_host_url = path.strip_prefix(OTHER_HOST_REDIRECT).map(|to| format!("http://{}{to}", self.other_host));
@@ -125,7 +125,7 @@ impl Receiver {
             state.deliveries
         };
         let (head, body) = request.into_parts();
-        // A request that its sender broke off has not arrived: nobody could act on it.
+        // A request that its sender aborted does not count as delivered, because no receiver could act on it.
         let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
         let request = Box::new(capture_request(&head, &body));
         let Some(mut delivery) = parse_delivery(&head.headers, number, from) else {
@@ -161,7 +161,8 @@ impl Receiver {
         }
     }
 
-    /// What everybody gets at the moment; else what this kind of receiver gives; else, now and then, whatever there is.
+    /// Picks the reaction to a request: the mode of an active fault if there is one, otherwise the path's behaviour
+    /// with occasional random reactions.
     fn pick_reaction(&self, path: &str) -> Reaction {
         let state = self.state();
         let mut rng: SmallRng = rand::make_rng();
@@ -177,7 +178,7 @@ impl Receiver {
     }
 }
 
-/// Headers over headers: a client that keeps them all has no bound.
+/// Builds a response with oversized headers, to expose a client that buffers them without limit.
 fn large_head() -> Result<Response<ResponseBody>, String> {
     let mut response = Response::new(ResponseBody::empty());
     let value = HeaderValue::from_str(&"x".repeat(LARGE_HEADER_BYTES)).map_err(|error| error.to_string())?;
@@ -188,8 +189,8 @@ fn large_head() -> Result<Response<ResponseBody>, String> {
     Ok(response)
 }
 
-/// When the request was sent, in seconds since 1970, by the sender's clock. Whether that header is right is
-/// `delivery_content`'s business.
+/// Returns when the request was sent, in Unix seconds by the sender's clock. The `delivery_content` checker verifies
+/// that header.
 fn sent_at(headers: &HeaderMap) -> i64 {
     headers.get("webhook-timestamp").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! What receivers answer: every class of status, the headers that matter, and all that is no answer.
+//! Generates the fake receiver's responses: every class of status, the relevant headers, and the ways of not
+//! responding.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -11,34 +12,30 @@ use hyper::body::{Body, Frame};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-/// What becomes of a request.
+/// How the receiver reacts to one request.
 pub enum Reaction {
-    /// Nothing, and the connection stays.
+    /// Never responds, and keeps the connection open.
     Hang,
-    /// Nothing, and the connection ends.
+    /// Closes the connection without a response.
     Reset,
-    /// A status, and then more of a head than any client reads.
+    /// Sends a status with more header bytes than any client reads.
     LargeHead,
-    Respond {
-        status: u16,
-        after: Duration,
-        retry_after: Option<RetryAfter>,
-        body: ResponseBody,
-    },
+    /// Sends a response after a delay.
+    Respond { status: u16, after: Duration, retry_after: Option<RetryAfter>, body: ResponseBody },
 }
 
-/// What `Retry-After` says.
+/// The value of a `Retry-After` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryAfter {
     Seconds(u32),
-    /// A date so many seconds after the request was sent.
+    /// A date this many seconds after the request was sent.
     Date(i64),
-    /// Neither: as if there were none.
+    /// An unparsable value, which must be ignored.
     Invalid,
 }
 
 impl RetryAfter {
-    /// As it stands in the header, when the request was sent at this second.
+    /// Formats the header value for a request sent at `sent_at`, in Unix seconds.
     pub fn text(self, sent_at: i64) -> String {
         let date = |second| DateTime::from_timestamp(second, 0).unwrap_or_default();
         match self {
@@ -78,7 +75,7 @@ impl Reaction {
         Self::Respond { status: 200, after, retry_after: None, body: ResponseBody::empty() }
     }
 
-    /// Whatever there is, but for 410: that pauses the task, and one that nobody resumes has no more to show.
+    /// Picks any reaction except 410, which pauses the task and so would end its coverage.
     fn random(rng: &mut SmallRng) -> Self {
         match rng.random_range(0..14) {
             0 => Self::Hang,
@@ -104,7 +101,7 @@ impl Reaction {
         Self::Respond { status, after: Duration::ZERO, retry_after: None, body }
     }
 
-    /// Asks to wait; where the status is another, that means nothing.
+    /// Usually sends `Retry-After`, sometimes with a status for which the header must be ignored.
     fn busy(rng: &mut SmallRng) -> Self {
         let status = if rng.random_bool(0.85) { one_of(rng, &BUSY) } else { one_of(rng, &RETRYABLE) };
         Self::Respond {
@@ -116,7 +113,7 @@ impl Reaction {
     }
 }
 
-/// Paths at which a closing round finds failing and slow receivers, when all others are well.
+/// The paths of the failing and slow receivers that the final phase uses, when all other receivers are healthy.
 pub struct FinalPhasePaths {
     pub failing: &'static str,
     pub slow: &'static str,
@@ -124,23 +121,24 @@ pub struct FinalPhasePaths {
 
 pub const FINAL_PHASE_PATHS: FinalPhasePaths = FinalPhasePaths { failing: "/closing/failing", slow: "/closing/slow" };
 
-/// Receivers of their own kind, by the path at which they are asked.
+/// A receiver behaviour, selected by the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behavior {
-    /// Answers well, but for the moods of all.
+    /// Responds with 200, except for injected random failures.
     Healthy,
-    /// Errs every other time, one way or another.
+    /// Reacts at random to half of the requests.
     Flaky,
-    /// Has too much to do and says when to come again.
+    /// Responds to half of the requests as if overloaded, usually with `Retry-After`.
     Busy,
-    /// Takes its time, so that runs meet the next.
+    /// Responds slowly, so that runs overlap.
     Slow,
     /// Fails nearly always.
     Failing,
-    /// Both for a closing round: fails every other time with what may pass, and takes most of a second.
+    /// For the final phase: fails half of the requests with a retryable status.
     FinalPhaseFailing,
+    /// For the final phase: takes most of a second to respond.
     FinalPhaseSlow,
-    /// Is gone (410) every few times.
+    /// Sometimes responds with 410 Gone.
     Gone,
 }
 
@@ -158,12 +156,12 @@ impl Behavior {
         }
     }
 
-    /// Whether it stays as it is when every other receiver is well again.
+    /// Returns whether this behaviour continues after all other receivers have healed.
     pub fn is_for_final_phase(self) -> bool {
         matches!(self, Self::FinalPhaseFailing | Self::FinalPhaseSlow)
     }
 
-    /// Its answer to one request, when so many of a thousand are answered somehow.
+    /// Picks the reaction to one request. `flaky_per_mille` of a thousand requests get a random reaction instead.
     pub fn react(self, rng: &mut SmallRng, flaky_per_mille: u32) -> Reaction {
         let ok = Reaction::status(200);
         match self {
@@ -183,7 +181,7 @@ impl Behavior {
     }
 }
 
-/// A body that comes at once, in drips, or for longer than anybody listens.
+/// A response body that is empty, arrives in slow chunks, or is longer than any client reads.
 pub struct ResponseBody {
     chunks_left: u32,
     chunk_bytes: usize,
@@ -200,7 +198,7 @@ impl ResponseBody {
         Self { chunks_left, chunk_bytes, every, next: None }
     }
 
-    /// A megabyte: far more than a client reads of an answer, and not so much that a simulation would not end.
+    /// Returns a megabyte: far more than a client reads of a response, but small enough for a simulation to end.
     fn oversized() -> Self {
         Self::chunked(64, 16 << 10, Duration::from_millis(1))
     }

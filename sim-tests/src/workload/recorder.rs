@@ -1,4 +1,4 @@
-//! Writes the history down, with true times.
+//! Records the history, stamping each event with true time instead of a node's clock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,24 +15,24 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Time has begun at `start`.
+    /// Creates a recorder whose times count from `start`.
     pub fn since(start: Instant) -> Self {
         Self { start, events: Arc::default(), messages: Arc::default() }
     }
 
-    /// Microseconds since the start.
+    /// Returns the microseconds since the start.
     pub fn now(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     pub fn record(&self, event: Event) {
-        // Under the lock, so that what is written later is not older.
+        // Read the time under the lock, so that events stay in time order.
         let mut events = self.events();
         let t = self.now();
         events.push(Timed { t, event });
     }
 
-    /// Messages are only for pictures: they are kept apart.
+    /// Records a message between nodes. Messages are only for diagrams, so they are stored apart from the events.
     pub fn record_message(&self, message: Message) {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(message);
     }
@@ -41,7 +41,7 @@ impl Recorder {
         std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The events so far; the recorder is empty afterwards.
+    /// Takes the events so far, leaving none.
     pub fn take(&self) -> Vec<Timed> {
         std::mem::take(&mut *self.events())
     }

@@ -1,8 +1,9 @@
-//! A workshop on the same cluster: workers that claim, beat and complete in a namespace of their own, whatever is broken
-//! meanwhile, and customers who order. Its rows are no part of the history; what workers and customers were told is.
+//! The worker workload. Producers trigger runs, and workers claim, heartbeat and complete them, in a dedicated
+//! namespace and while faults are injected. The history records the responses that both get, but not the namespace's
+//! rows.
 //!
-//! When the faults have ended the customers stay away, and the workers finish what there is. Simulated customers come
-//! once more when all is calm, for checkers that judge only what nothing has disturbed. Then the workers leave.
+//! When the faults end, the producers stop and the workers finish the remaining runs. In simulation, producers trigger
+//! one more batch after the cluster has settled, for checkers that need an undisturbed period. Then the workers exit.
 
 mod dead_letters;
 mod event_subscriber;
@@ -45,42 +46,45 @@ use crate::history::{Event, WorkEvent};
 
 pub const NAMESPACE: &str = "workshop";
 
-/// One queue lets few runs go at one time, the other few in a second.
+/// A queue with a low concurrency limit.
 const CONCURRENCY_QUEUE: &str = "narrow";
+/// A queue with a low rate limit.
 pub const RATE_QUEUE: &str = "slow";
-/// Nothing ever comes into this one.
+/// A queue that never gets a run.
 const EMPTY_QUEUE: &str = "empty";
 const CONCURRENCY: u32 = 2;
 const RATE: &str = "4/s";
 
-/// By schedule, in the narrow queue.
+/// A scheduled task in `CONCURRENCY_QUEUE`.
 const SCHEDULED_TASK: &str = "ticking";
-/// By hand, in the slow one: of the first many are ordered together, of the second one at a time. They take turns. What was
-/// begun of the second is not begun again.
+/// Two manually triggered tasks that must share `RATE_QUEUE` fairly. The first is triggered in bulk. The second is
+/// triggered one run at a time, and has at-most-once delivery.
 const BULK_TASK: &str = "many";
 pub const SINGLE_TASK: &str = "few";
-/// Its share comes behind that of tasks without a key: who forgets whose turn it is lets the many go first.
+/// The fairness bucket of this key sorts after that of tasks without a key, so a queue that loses its round-robin
+/// position serves `BULK_TASK` first.
 const SINGLE_TASK_FAIR_KEY: &str = "a";
 
-/// How long a worker has at most to end what a customer does not want any more.
+/// The longest time that a worker gets to stop a cancelled run.
 pub const GRACE: Millis = Millis(1500);
 
-/// After a node that cannot tell.
+/// The delay between retries and between polls.
 const RETRY_DELAY: Duration = Duration::from_millis(400);
-/// So often it looks whether all is done: for a minute and a half. A command waits for a minute for a node that has gone.
+/// How many times to poll for all runs to finish: 90 seconds in all, because a command waits up to a minute for a lost
+/// node.
 const MAX_POLLS: usize = 225;
-/// So long after the faults nothing excuses anybody, not even with clocks that were wrong.
+/// This long after the faults end, no delay is excused, not even by earlier clock errors.
 const SETTLE_TIME: Duration = Duration::from_secs(25);
-/// Ordered together then: more than leave the slow queue before the one of the other kind comes.
+/// Runs of `BULK_TASK` in the batch after settling: more than leave the queue before the run of `SINGLE_TASK` arrives.
 const SETTLED_BATCH: usize = 16;
-/// By so much the last of them is more urgent.
+/// The priority given to the last run of that batch.
 const URGENT_PRIORITY: i8 = 10;
-/// Runs on one page of what is left.
+/// The page size for listing runs.
 const PAGE_SIZE: usize = 100;
-/// Of so many runs of a task it is read what they have left.
+/// How many successful runs of each task have their output read.
 const OUTPUTS_READ: usize = 2;
 
-/// When the workshop is open.
+/// The phase of the worker workload: producing, draining, or over.
 #[derive(Default)]
 pub struct ActiveWindow {
     draining: AtomicBool,
@@ -88,7 +92,7 @@ pub struct ActiveWindow {
 }
 
 impl ActiveWindow {
-    /// Nobody orders any more, and every worker does its best.
+    /// Stops the producers, and makes every worker behave correctly from now on.
     pub fn stop_producing(&self) {
         self.draining.store(true, Ordering::Relaxed);
     }
@@ -106,8 +110,11 @@ impl ActiveWindow {
     }
 }
 
-/// Lives until nobody orders any more and all is done, tells what became of all runs, and leaves nothing behind.
-/// Real programs lock their runs in the directory `locks`, and somebody has to work at the [`PROCESS_QUEUE`].
+/// Runs the workload until the producers have stopped and all runs have finished. It then records the final state of
+/// every run and deletes the namespace.
+///
+/// With real processes, commands lock their runs in the directory `locks`, and the caller must supply workers for
+/// [`PROCESS_QUEUE`].
 pub async fn run(
     nodes: Vec<String>,
     locks: Option<PathBuf>,
@@ -120,7 +127,7 @@ pub async fn run(
         if !is_transient(&error) {
             break;
         }
-        // It never opens: a voter that was lost and not taken out holds up an upgrade for ever.
+        // The namespace may never be created: a lost voter that was not removed blocks an upgrade forever.
         if !window.is_producing() {
             return window.end();
         }
@@ -146,10 +153,10 @@ pub async fn run(
         tokio::time::sleep(Duration::from_millis(rng.random_range(1000..5000))).await;
     }
     let stopped_at = tokio::time::Instant::now();
-    // What it has fired is finished with the rest.
+    // Runs that the scheduled task has already fired finish with the rest.
     let paused =
         nodes.call_with_retry(|client| async move { client.pause_task(SCHEDULED_TASK, None).await.map(drop) }).await;
-    // A pause that nobody answered may have come after the word that ended it.
+    // An unanswered pause of a worker may have applied after its resume.
     for name in &names {
         dead_letters::resume_worker(&mut nodes, name).await;
     }
@@ -161,7 +168,7 @@ pub async fn run(
     }
     window.end();
     for handle in workers.into_iter().chain([subscriber]) {
-        // Where one of them panicked nobody is to tell that all went well.
+        // Propagate panics, so that the workload is not reported as complete.
         handle.await.expect("nobody here panics");
     }
     if paused.is_ok() && record_final_state(&mut nodes, &probes, &one_shots, &recorder).await.is_ok() {
@@ -170,11 +177,11 @@ pub async fn run(
             limited_runs::replay_dead_letters_twice(&mut nodes, &recorder).await;
         }
     }
-    // A refusal says that it is gone.
+    // A rejection means that the namespace is already gone.
     let _ = nodes.call_with_retry(|client| async move { client.delete_namespace(NAMESPACE, true).await }).await;
 }
 
-/// Until all members know what workers and customers are judged by here.
+/// Waits until the feature level has the behaviour that this workload's checkers assume.
 async fn wait_for_level(nodes: &mut Nodes, window: &ActiveWindow) {
     while window.is_producing() {
         let cluster = nodes.call_once(|client| async move { client.cluster().await }).await;
@@ -185,14 +192,15 @@ async fn wait_for_level(nodes: &mut Nodes, window: &ActiveWindow) {
     }
 }
 
-/// Makes the queues, and then what fills them.
+/// Creates the queues, and then the tasks.
 async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Recorder) {
     let (lost_after, weak_after) = (Some(Millis::from_secs(2)), Some(Millis::from_secs(1)));
-    // When this is taken, who is to be called has a day to answer.
+    // The feature level that accepts these settings also retries callbacks for a day.
     let low_concurrency =
         QueueSettings { concurrency: Some(CONCURRENCY), lost_after, weak_after, ..QueueSettings::default() };
     let low_rate = QueueSettings { rate: Some(RATE.parse().expect("a rate")), ..QueueSettings::default() };
-    // Whatever clocks do. When this is taken, webhooks that fail for good are dead letters.
+    // Long enough to survive any clock fault. The feature level that accepts this keeps failed webhooks as dead
+    // letters.
     let long_retention = QueueSettings { retention: Some(limits::DEAD_KEPT_MAX), ..QueueSettings::default() };
     let bursty =
         QueueSettings { rate: Some(queue_probes::BURST_RATE.parse().expect("a rate")), ..QueueSettings::default() };
@@ -216,7 +224,7 @@ async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Recorder) {
     limited_runs::set_up(nodes, locks, recorder).await;
 }
 
-/// What fills the first two queues.
+/// Returns the tasks of `CONCURRENCY_QUEUE` and `RATE_QUEUE`.
 fn tasks() -> [(&'static str, TaskSpec); 3] {
     let every = vec![Schedule::Every(Millis::from_secs(2))];
     [
@@ -232,19 +240,19 @@ fn tasks() -> [(&'static str, TaskSpec); 3] {
     ]
 }
 
-/// All definitions that there are here.
+/// Returns the task definitions that this workload creates at its start.
 #[cfg(test)]
 pub fn definitions() -> Vec<TaskSpec> {
     tasks().into_iter().chain(limited_runs::tasks(None)).map(|(_, spec)| spec).collect()
 }
 
-/// Of the tasks that workers do.
+/// The attempt limit of the tasks that workers run.
 pub const MAX_ATTEMPTS: u32 = 6;
 
 fn queue_task(schedules: Vec<Schedule>, queue: &str, fair_key: Option<&str>) -> TaskSpec {
     let target = QueueTarget { fair_key: fair_key.map(str::to_owned), ..QueueTarget::new(queue) };
     TaskSpec {
-        // Longer than a claimed run waits for its first beat: what times out has been begun.
+        // Longer than the wait for a claim's first heartbeat, so that only started runs time out.
         timeout: Millis::from_secs(10),
         retry: Retry {
             max_attempts: MAX_ATTEMPTS,
@@ -252,14 +260,14 @@ fn queue_task(schedules: Vec<Schedule>, queue: &str, fair_key: Option<&str>) -> 
             max: Millis::from_secs(2),
             ..Retry::default()
         },
-        // All are asked for in the end, also those of a long day.
+        // Every run is read at the end, even after a day-long test.
         retention: if cfg!(madsim) { Retention::default() } else { Retention { runs: 10_000, ..Retention::default() } },
         ..TaskSpec::new(schedules, Target::Queue(target))
     }
 }
 
-/// Many of one kind and then one of another, which is not to wait for them all. Now and then a customer thinks better of it.
-/// Answers the last run.
+/// Triggers several runs of `BULK_TASK` and then one of `SINGLE_TASK`, which must not wait for them all. Occasionally
+/// cancels one. Returns the last run.
 async fn trigger_batch(
     nodes: &mut Nodes,
     window: &ActiveWindow,
@@ -283,14 +291,14 @@ async fn trigger_batch(
     last
 }
 
-/// Has a run cancelled. It may be over.
+/// Requests the cancellation of a run, which may already have finished.
 async fn cancel(nodes: &mut Nodes, run: RunId, grace: Millis, recorder: &Recorder) {
     recorder.record(Event::Work(WorkEvent::CancelRequested { run }));
     let _ = nodes.call_once(|client| async move { client.cancel_run_within(run, grace).await }).await;
 }
 
-/// So many that it shows whose turn it is, and what only some nodes can do. The last of the many is urgent. Who is refused
-/// does not insist.
+/// Triggers enough runs to expose unfair queueing, and a command that only some nodes can run. The last bulk run gets a
+/// higher priority. Failed requests are not retried.
 async fn trigger_settled_batch(nodes: &mut Nodes, recorder: &Recorder) {
     let mut last = None;
     for task in std::iter::repeat_n(BULK_TASK, SETTLED_BATCH).chain([
@@ -310,8 +318,8 @@ async fn trigger_settled_batch(nodes: &mut Nodes, recorder: &Recorder) {
     }
 }
 
-/// Asks until somebody says what became of it. A customer who is refused, or who comes too late, goes elsewhere: there may be no
-/// room for a key for a long time.
+/// Retries until the call succeeds. Returns `None` if the producers have stopped or the call is rejected, even with a
+/// retryable code: a full key quota may last a long time.
 async fn retry_while_producing<T, F>(nodes: &mut Nodes, window: &ActiveWindow, call: impl Fn(Client) -> F) -> Option<T>
 where
     F: Future<Output = Result<T, Error>>,
@@ -325,16 +333,16 @@ where
     }
 }
 
-/// Waits until nothing is left to be done, and answers whether it is so. What takes too long is a finding: it is told as
-/// it is.
+/// Waits until no run is live, and returns whether that happened in time. On a timeout the runs are recorded as they
+/// are, for the checkers to report.
 async fn wait_until_drained(nodes: &mut Nodes, recorder: &Recorder) -> bool {
     let (mut idle_polls, mut cancelled_callbacks) = (0, BTreeSet::new());
     for _ in 0..MAX_POLLS {
-        // What was not answered is looked at again.
+        // A failure is retried at the next poll.
         let _ = limited_runs::cancel_callbacks(nodes, &mut cancelled_callbacks, recorder).await;
         let view = nodes.call_with_retry(|client| async move { client.get_namespace(NAMESPACE).await }).await;
         let is_idle = view.is_ok_and(|namespace| namespace.live_runs == 0);
-        // What follows a run comes a moment after its end.
+        // A successor starts a moment after its parent ends, so one idle poll is not enough.
         idle_polls = if is_idle { idle_polls + 1 } else { 0 };
         if idle_polls == 3 {
             return true;
@@ -344,7 +352,7 @@ async fn wait_until_drained(nodes: &mut Nodes, recorder: &Recorder) -> bool {
     false
 }
 
-/// Tells how all runs are.
+/// Records the final state of every run.
 async fn record_final_state(
     nodes: &mut Nodes,
     probes: &Probes,
@@ -360,7 +368,7 @@ async fn record_final_state(
             succeeded.extend((state == RunState::Succeeded).then_some(run));
         }
         for run in succeeded.into_iter().take(OUTPUTS_READ) {
-            // One that was trimmed meanwhile has left nothing.
+            // A run that retention has removed meanwhile has no output.
             if let Ok(view) = nodes.call_with_retry(|client| async move { client.get_run(run).await }).await {
                 recorder.record(Event::Work(WorkEvent::Output {
                     run,
@@ -387,7 +395,7 @@ async fn record_final_state(
     probes.record_final_state(nodes, recorder).await
 }
 
-/// All runs of a task that are there.
+/// Lists all retained runs of a task.
 async fn runs_of(nodes: &mut Nodes, task: &str) -> Result<Vec<RunView>, Error> {
     let mut query = RunQuery { limit: Some(PAGE_SIZE), ..RunQuery::default() };
     let mut runs = Vec::new();
@@ -405,7 +413,7 @@ async fn runs_of(nodes: &mut Nodes, task: &str) -> Result<Vec<RunView>, Error> {
     }
 }
 
-/// API addresses, the next to be asked in front.
+/// API addresses. The next request goes to the first one.
 #[derive(Clone)]
 struct Nodes(VecDeque<String>);
 
@@ -414,7 +422,7 @@ impl Nodes {
         self.0.rotate_left(1);
     }
 
-    /// Asks one node once. If it cannot tell, the next call goes to another.
+    /// Sends one request to one node. After a transient error, the next request goes to another node.
     async fn call_once<T, F>(&mut self, call: impl FnOnce(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -429,7 +437,7 @@ impl Nodes {
         result
     }
 
-    /// Asks one node after another until one says what became of it, or refuses for good.
+    /// Tries one node after another until the call succeeds or is rejected permanently.
     async fn call_with_retry<T, F>(&mut self, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -443,7 +451,7 @@ impl Nodes {
     }
 }
 
-/// Whether the same request may fare better later, or elsewhere.
+/// Returns whether the same request may succeed later, or at another node.
 fn is_transient(error: &Error) -> bool {
     let problem = error.problem().filter(|_| error.kind() == ErrorKind::Refused);
     problem.is_none_or(|problem| problem.retryable || problem.code == "namespace_closing")

@@ -1,5 +1,5 @@
-//! The simulator's allocator: mimalloc, which takes a seventh off a simulation, and a count of allocations, which are a
-//! measure of work that no other program on the machine disturbs.
+//! The simulator's allocator. It wraps mimalloc, which makes a simulation about a seventh faster, and counts
+//! allocations. The count is a measure of work that other programs on the machine cannot disturb.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -10,7 +10,7 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Allocations of this thread so far.
+/// Returns the number of allocations that this thread has made.
 pub fn allocations() -> u64 {
     ALLOCATIONS.get()
 }
@@ -18,32 +18,32 @@ pub fn allocations() -> u64 {
 pub struct CountingAllocator;
 
 fn count() {
-    // A thread that ends may allocate when its counter is gone.
+    // An exiting thread may allocate after its counter has been destroyed.
     let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: passes everything to mimalloc; the counter neither allocates nor panics.
+// SAFETY: every call is forwarded to mimalloc, and the counter neither allocates nor panics.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.dealloc(pointer, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count();
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.realloc(pointer, layout, size) }
     }
 }

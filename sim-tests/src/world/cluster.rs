@@ -1,6 +1,7 @@
-//! The nodes: each a machine of its own with an address, a disk and clocks that outlive the process on it.
+//! The simulated machines. Each has an address, a disk and clocks that outlive the node process running on it.
 //!
-//! What happens to a machine is ordered here (kill, power cut, wipe); what a node does when it runs is the product's.
+//! This module configures the nodes and controls their machines (kill, power cut, wipe). The nodes run the product's
+//! own code.
 
 mod incarnation;
 
@@ -30,20 +31,21 @@ use crate::workload::recorder::Recorder;
 use crate::workload::{auth, generate, workers};
 use incarnation::run_node;
 
-/// How often a node's Raft state is looked at; at coarse pace, once in a minute.
+/// How often a node's Raft state is polled. At the coarse time scale it is polled once a minute.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Few, so that some wait.
+/// Low, so that some commands have to wait.
 const EXEC_CONCURRENCY: usize = 2;
 
-/// What nodes have in their files of the key that everybody is known by.
+/// Returns the token file that makes the workloads' master token an admin.
 fn master_token_file() -> FileTokens {
     let (name, hash) = read_token(auth::MASTER_KEY).expect("it is a token");
     let grants = vec![Grant { role: "admin".into(), ..Grant::default() }];
     FileTokens::new([(name.to_owned(), FileToken { hash: Some(hash), grants, ..FileToken::default() })].into())
 }
 
-/// Who vouches for visitors, and for staff.
+/// Returns a JWT issuer. Its group `visitors` may operate the auth workload's namespace, and its group `staff` has the
+/// admin role.
 fn test_issuers() -> Issuers {
     let grant = |role: &str, namespace: Option<&str>| {
         vec![Grant { role: role.into(), namespace: namespace.map(str::to_owned), queues: Vec::new() }]
@@ -63,17 +65,17 @@ fn test_issuers() -> Issuers {
     issuers
 }
 
-/// What a node runs.
+/// Returns the programs that a node may execute.
 fn programs(id: NodeId) -> Vec<String> {
     if workers::has_exec_program(id) { vec!["/bin/sleep".to_owned()] } else { Vec::new() }
 }
 
-/// What a node says of itself.
+/// Returns a node's labels.
 fn labels(id: NodeId) -> Labels {
     [(workers::ZONE_LABEL.to_owned(), workers::zone(id).to_owned())].into()
 }
 
-/// A function that takes two seconds, and now and then panics when it is called for the first time.
+/// Registers a handler that takes two seconds and sometimes panics on the first attempt.
 fn handlers() -> Handlers {
     struct HandlerGuard {
         run: RunId,
@@ -96,7 +98,7 @@ fn handlers() -> Handlers {
     let handlers = Handlers::default();
     handlers.register(workers::HANDLER_TASK, |context: HandlerContext, (): ()| async move {
         if context.attempt == 1 && campanile_seam::rng().random_bool(0.2) {
-            // `panic!` would be told as well, as a node that has broken.
+            // `panic!` would call the panic hook, which records a node crash.
             std::panic::resume_unwind(Box::new("the press is jammed"));
         }
         let HandlerContext { run, token, .. } = context;
@@ -111,7 +113,7 @@ fn handlers() -> Handlers {
     handlers
 }
 
-/// What a node last said of itself.
+/// The most recently polled state of a node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeSummary {
     pub term: u64,
@@ -120,15 +122,15 @@ pub struct NodeSummary {
     pub leader: Option<NodeId>,
     pub applied: u64,
     pub live_runs: u64,
-    /// Members as this node knows them.
+    /// The membership as this node sees it.
     pub members: Vec<NodeId>,
 }
 
-/// A node ended by itself.
+/// A notification that a node process exited on its own.
 #[derive(Debug)]
 pub struct NodeExit {
     pub node: NodeId,
-    /// Told to, and not because anything failed.
+    /// Whether the node shut down on request, rather than because of a failure.
     pub is_graceful: bool,
 }
 
@@ -139,36 +141,37 @@ pub struct Host {
     pub disk: MemDisk,
     pub clock: Clock,
     terminate: watch::Sender<u64>,
-    /// Its next life listens for peers where they do not look for it.
+    /// Whether the next incarnation listens on a peer port that its peers do not know.
     wrong_peer_port: Arc<AtomicBool>,
-    /// The newest feature level of the build on it.
+    /// The highest feature level that the installed build supports.
     build: Arc<AtomicU16>,
     pub up: bool,
-    /// Its process has been asked to end, and has not yet.
+    /// The process was asked to shut down and has not exited yet.
     stopping: bool,
 }
 
 /// All machines.
 pub struct Cluster {
     pub hosts: BTreeMap<NodeId, Host>,
+    /// The number of initial nodes.
     pub founders: u32,
-    /// What nodes sign with for tasks that have no secret.
+    /// The secret with which nodes sign the webhooks of tasks that have none of their own.
     pub webhook_secret: Option<String>,
     pace: TimeScale,
     recorder: Recorder,
     names: NodeIds,
     exit_sender: mpsc::UnboundedSender<NodeExit>,
     summaries: Arc<Mutex<BTreeMap<NodeId, NodeSummary>>>,
-    /// Added to the simulator's wall clock to get the scenario's.
+    /// The offset from madsim's wall clock to the scenario's wall clock.
     wall_shift_ms: i64,
-    /// The newest feature level of the build that machines are given.
+    /// The highest feature level of the build that new machines get.
     newest_level: Level,
-    /// Whether they ask callers who they are, and each other.
+    /// Whether nodes authenticate clients and peers.
     pub auth_enabled: bool,
     pub keyring: Keyring,
 }
 
-/// What a life on a machine needs.
+/// Everything that one incarnation of a node needs.
 #[derive(Clone)]
 struct Incarnation {
     config: NodeConfig,
@@ -214,7 +217,7 @@ impl Cluster {
         )
     }
 
-    /// Builds a machine with an empty disk and starts the node on it.
+    /// Creates a machine with an empty disk and starts a node on it.
     pub fn add(&mut self, id: NodeId) {
         let machine_ip = IpAddr::V4(Ipv4Addr::new(10, 0, 0, id.0 as u8));
         let disk = MemDisk::new();
@@ -261,19 +264,19 @@ impl Cluster {
         );
     }
 
-    /// There is a newer build: machines that are added have it, the others when they are given it.
+    /// Releases the newest build. New machines get it at once, and existing machines when they are upgraded.
     pub fn release_newest_build(&mut self) {
         self.newest_level = Level::NEWEST;
     }
 
-    /// Machines with an older build.
+    /// Returns the machines that have an older build.
     pub fn outdated(&self) -> Vec<NodeId> {
         let is_outdated = |host: &&Host| host.build.load(Ordering::Relaxed) < self.newest_level.0;
         self.hosts.values().filter(is_outdated).map(|host| host.id).collect()
     }
 
-    /// Puts a machine that has the build before on the newest one, and one that has it back. If its process ran, it does
-    /// not any more: whether it did.
+    /// Kills the node, and switches its machine from the old build to the newest one or back. Returns whether the node
+    /// was running.
     pub fn toggle_build(&mut self, node: NodeId) -> bool {
         let was_running = self.hosts.get(&node).is_some_and(|host| host.up);
         self.kill(node);
@@ -284,7 +287,7 @@ impl Cluster {
         was_running
     }
 
-    /// Puts the newest build on all machines that do not have it.
+    /// Upgrades every machine that has an older build.
     pub fn upgrade_all(&mut self) {
         for node in self.outdated() {
             if self.toggle_build(node) {
@@ -293,7 +296,7 @@ impl Cluster {
         }
     }
 
-    /// Reads all disks as somebody does who has stolen them.
+    /// Searches all disks for secrets in plaintext, and records the result.
     pub fn search_disks(&self) {
         for host in self.hosts.values() {
             let has_plaintext =
@@ -363,7 +366,7 @@ impl Cluster {
         }
     }
 
-    /// The node that leads the highest term, as far as the nodes that run say.
+    /// Returns the running node that claims to be the leader in the highest term.
     pub fn leader(&self) -> Option<NodeId> {
         let summaries = self.summaries();
         let leaders = summaries
@@ -380,9 +383,9 @@ impl Cluster {
         self.hosts.values().filter(|host| host.up).map(|host| host.id).collect()
     }
 
-    /// The members that run, as the leader knows them.
+    /// Returns the running members, according to the leader.
     pub fn members(&self) -> Vec<NodeId> {
-        // The leader first: it looks through the same lock.
+        // Call `leader` first, because it takes the same lock.
         let leader = self.leader();
         let members = leader.and_then(|leader| Some(self.summaries().get(&leader)?.members.clone()));
         let is_running = |node: &NodeId| self.hosts.get(node).is_some_and(|host| host.up);
@@ -399,18 +402,18 @@ impl Cluster {
         self.summaries().remove(&node);
     }
 
-    /// The process dies. Its disk and what the system had of it stay.
+    /// Kills the process. The disk keeps all writes, including unsynced ones.
     pub fn kill(&mut self, node: NodeId) {
         self.stop(node, NodeEvent::Killed);
     }
 
-    /// The power goes. Of what was not synced the oldest part may be there, as chance has it.
+    /// Cuts the power. A random prefix of the unsynced writes survives.
     pub fn power_cut(&mut self, node: NodeId) {
         self.stop(node, NodeEvent::PowerCut);
         self.lose_unsynced(node);
     }
 
-    /// What was not synced is lost, all or part of it.
+    /// Discards none, some or all of the unsynced writes, at random.
     pub fn lose_unsynced(&mut self, node: NodeId) {
         let Some(host) = self.hosts.get(&node) else { return };
         let mut rng = campanile_seam::rng();
@@ -421,7 +424,7 @@ impl Cluster {
         });
     }
 
-    /// The node that ended by itself is no longer there.
+    /// Marks a node as down after it has exited on its own.
     pub fn on_exit(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get_mut(&node)
             && host.up
@@ -432,7 +435,7 @@ impl Cluster {
         self.summaries().remove(&node);
     }
 
-    /// Starts the node again, if it does not run.
+    /// Restarts the node if it is down.
     pub fn start(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get_mut(&node).filter(|host| !host.up) {
             host.up = true;
@@ -440,7 +443,8 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node that runs, under an address at which its peers do not look for it, or under the right one again.
+    /// Switches a node to a peer port that its peers do not know, or back to the right one. Restarts the node if it is
+    /// running.
     pub fn move_peer_port(&mut self, node: NodeId, wrong_peer_port: bool) {
         let Some(host) = self.hosts.get(&node) else { return };
         host.wrong_peer_port.store(wrong_peer_port, Ordering::Relaxed);
@@ -457,12 +461,12 @@ impl Cluster {
         }
     }
 
-    /// Whether any process has been asked to end, and has not yet.
+    /// Returns whether any process was asked to shut down and has not exited yet.
     pub fn is_any_stopping(&self) -> bool {
         self.hosts.values().any(|host| host.up && host.stopping)
     }
 
-    /// The process stands still.
+    /// Suspends the process.
     pub fn pause(&mut self, node: NodeId) {
         if let Some(host) = self.hosts.get(&node).filter(|host| host.up) {
             Handle::current().pause(host.machine);
@@ -477,14 +481,14 @@ impl Cluster {
         }
     }
 
-    /// Sets a node's wall clock wrong by so much.
+    /// Sets the error of a node's wall clock to `by_ms`.
     pub fn shift_clock(&self, node: NodeId, by_ms: i64) {
         if let Some(host) = self.hosts.get(&node) {
             host.clock.shift(self.wall_shift_ms + by_ms);
         }
     }
 
-    /// A node's clocks, wall and monotonic, run fast by so many of a million; with 0 they are right again.
+    /// Makes a node's wall and monotonic clocks run fast by `ppm` parts per million. A value of 0 restores them.
     pub fn drift_clocks(&self, node: NodeId, ppm: i32) {
         if let Some(host) = self.hosts.get(&node) {
             host.clock.drift(ppm);
@@ -492,7 +496,7 @@ impl Cluster {
         }
     }
 
-    /// Takes a machine away for good.
+    /// Removes a machine permanently.
     pub fn discard(&mut self, node: NodeId) {
         self.kill(node);
         self.hosts.remove(&node);
@@ -504,7 +508,7 @@ impl Cluster {
     }
 }
 
-/// Syncs take what they take on a good disk.
+/// Gives a disk the sync latency of a healthy disk.
 pub fn set_normal_sync_delay(disk: &MemDisk) {
     disk.set_sync_delay(|| {
         let micros = campanile_seam::rng().random_range(200..2000);

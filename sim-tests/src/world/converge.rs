@@ -1,4 +1,4 @@
-//! The end of a simulation: waits until the nodes agree and nothing is owed.
+//! Waits for the simulated cluster to converge: the nodes agree, and no run is live.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use super::nemesis::Nemesis;
 use crate::history::Event;
 use crate::workload::recorder::Recorder;
 
-/// Between two looks.
+/// The interval between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until the nodes have one leader, are equally far, and owe nothing. Whether they came to it within the bound.
+/// Waits until the members among `nodes` have the same leader, have caught up and have no live runs. Returns `false` on
+/// timeout.
 pub async fn wait(nemesis: &mut Nemesis, nodes: &[NodeId], timeout: Duration, recorder: &Recorder) -> bool {
     let end = recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
     while recorder.now() < end {
@@ -33,7 +34,7 @@ fn has_converged(nemesis: &Nemesis, nodes: &[NodeId]) -> bool {
     };
     let applied = summaries.get(&leader).map_or(0, |summary| summary.applied);
     nodes.iter().filter(|node| members.contains(node)).all(|node| {
-        // A busy log moves between two looks at two nodes.
+        // Allow a small lag, because a busy log advances between the polls of two nodes.
         summaries.get(node).is_some_and(|summary| {
             summary.leader == Some(leader) && summary.applied + 20 >= applied && summary.live_runs == 0
         })

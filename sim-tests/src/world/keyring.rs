@@ -1,8 +1,8 @@
-//! The keys of a guarded cluster: each node has a certificate by which the others know it, and one that seals secrets. Both are changed
-//! while it runs, node after node, as an operator does it; and somebody tries to pass for a node.
+//! The keys of a cluster with authentication. Each node has a peer certificate and keys that encrypt secrets. This
+//! module rotates both, node by node, while the cluster runs, and also tries to impersonate nodes.
 //!
-//! A change has three steps, and no node takes the next before all have taken this one: the new keys are believed beside the old ones,
-//! then used, and then the old ones are not believed any more.
+//! A rotation has three steps, and all nodes finish a step before any starts the next: trust the new keys as well as
+//! the old ones, use the new keys, and stop trusting the old ones.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,28 +24,28 @@ use crate::workload::clients::connect;
 use crate::workload::recorder::Recorder;
 
 const STEPS_PER_ROTATION: u32 = 3;
-/// Longer than a write that was sealed with the old key takes to the leader.
+/// Longer than a write that was encrypted with the old key needs to reach the leader.
 const IN_FLIGHT_WAIT: Duration = Duration::from_secs(10);
 
-/// What lies beside the data of a node, whether it runs or not.
+/// The keys of one node. They survive restarts.
 struct NodeKeys {
     tls: Tls,
     vault: Vault,
     step: u32,
 }
 
-/// All of them. Clones are the same.
+/// The keys of all nodes. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Keyring(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
     by_node: BTreeMap<NodeId, NodeKeys>,
-    /// Of sealing keys, the first that has not gone.
+    /// The number of the oldest encryption key that has not been removed.
     oldest: u32,
 }
 
-/// The authorities that are believed after so many steps, and the one that vouches.
+/// Returns the certificate authorities that a node trusts after `step` steps, and the one that issued its certificate.
 fn authorities(step: u32) -> (Vec<u32>, u32) {
     let (old, new) = (step / STEPS_PER_ROTATION, step / STEPS_PER_ROTATION + 1);
     match step % STEPS_PER_ROTATION {
@@ -61,7 +61,8 @@ fn tls_identity(node: NodeId, step: u32) -> Identity {
     Identity { name: node_name(node.0), issuer: name(&active), trusted_cas: trusted.iter().map(name).collect() }
 }
 
-/// Old sealing keys go when the leader says that they can, however many steps that takes.
+/// Returns a node's encryption keys after `step` steps. Old keys stay until the leader reports that they are unused,
+/// however many steps that takes.
 fn vault_keys(step: u32, oldest: u32) -> VaultKeys {
     let (trusted, active) = authorities(step);
     let last = trusted.into_iter().max().unwrap_or_default();
@@ -73,7 +74,7 @@ fn key_name(number: u32) -> String {
     format!("k{number}")
 }
 
-/// Whether somebody was let in, if he was heard.
+/// Converts the result of a peer call: accepted, rejected, or `None` for no response.
 fn auth_outcome(accepted: Option<bool>) -> AuthOutcome {
     match accepted {
         Some(true) => AuthOutcome::Done,
@@ -87,7 +88,7 @@ impl Keyring {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those of a node. One that is new is as far as the one that is furthest behind.
+    /// Returns a node's keys. A new node starts at the step of the node that is furthest behind.
     pub fn keys_for(&self, node: NodeId) -> (Tls, Vault) {
         let Inner { by_node, oldest } = &mut *self.lock();
         let step = by_node.values().map(|keys| keys.step).min().unwrap_or(0);
@@ -99,7 +100,7 @@ impl Keyring {
         (keys.tls.clone(), keys.vault.clone())
     }
 
-    /// The node that is furthest behind takes its next step.
+    /// Advances the node that is furthest behind by one step.
     fn advance(&self) {
         let Inner { by_node, oldest } = &mut *self.lock();
         let Some((node, keys)) = by_node.iter_mut().min_by_key(|(node, keys)| (keys.step, **node)) else { return };
@@ -108,7 +109,7 @@ impl Keyring {
         keys.vault.replace(vault_keys(keys.step, *oldest)).expect("they are keys");
     }
 
-    /// The new sealing key, if all nodes use it, and there are older ones.
+    /// Returns the active encryption key if all nodes use the same one and older keys still exist.
     fn common_new_key(&self) -> Option<u32> {
         let Inner { by_node, oldest } = &*self.lock();
         let mut used = by_node.values().map(|keys| authorities(keys.step).1);
@@ -116,7 +117,7 @@ impl Keyring {
         used.all(|other| other == first).then_some(first)
     }
 
-    /// Takes the older sealing keys away, if the leader says that nothing is sealed with them.
+    /// Removes the encryption keys older than `new`, if the leader's metrics report that no secret uses them.
     async fn remove_old_keys(&self, nodes: &[String], new: u32) {
         let expected_line = format!("campanile_secrets_sealed{{key=\"{}\"}} 1", key_name(new));
         for node in nodes {
@@ -132,7 +133,7 @@ impl Keyring {
         }
     }
 
-    /// Changes keys until it is to stop.
+    /// Rotates keys until `stop` is set.
     pub async fn rotate(self, nodes: Vec<String>, stop: Arc<AtomicBool>, mut rng: SmallRng) {
         while !stop.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(rng.random_range(300..3000))).await;
@@ -144,8 +145,9 @@ impl Keyring {
         }
     }
 
-    /// Calls one node after another, with the papers of another cluster, or with those of a node that is not the one he says he is; and
-    /// with the right ones, though the node may have been removed.
+    /// Calls random nodes as a fake peer until `stop` is set. The first call of each round uses a certificate from
+    /// another cluster, or one that does not match the claimed node id. The second uses the right certificate, although
+    /// the claimed node may have been removed.
     pub async fn impersonate(self, stop: Arc<AtomicBool>, mut rng: SmallRng, recorder: Recorder) {
         while !stop.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(rng.random_range(1000..5000))).await;

@@ -1,7 +1,7 @@
-//! Simulated time that stands still: something in a node tries again and again without ever waiting, so that time has no
-//! reason to move on. Nothing inside the simulation would ever see that, so a real thread beside it does.
+//! Detects livelocks. If a node retries in a loop without ever sleeping, simulated time stops advancing. Nothing inside
+//! the simulation can notice that, so a real thread watches from outside.
 //!
-//! It counts the processor's time, not the clock's: a busy machine is no reason to give up.
+//! The detector measures CPU time instead of wall time, so that a busy machine does not trigger it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -11,25 +11,26 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::cli::EXIT_LIVELOCK;
 
-/// Processor time that a second of simulated time may take. It takes a hundredth of one, in a big cluster a few tenths.
+/// The CPU time that one simulated second may take. It normally takes 10 ms, or a few hundred in a large cluster.
 const MAX_CPU_PER_SECOND: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How far simulated time has come, in whole seconds, and whether the simulation is over.
+/// The current simulated time in whole seconds, and whether the simulation has finished.
 static SECOND: AtomicU64 = AtomicU64::new(0);
 static FINISHED: AtomicBool = AtomicBool::new(false);
 
-/// Simulated time has come so far, in microseconds.
+/// Reports the current simulated time, in microseconds.
 pub fn report_time(now: u64) {
     SECOND.store(now / 1_000_000, Ordering::Relaxed);
 }
 
-/// Nothing is simulated any more; what is computed now is the judgement.
+/// Stops the detector. Call it when the simulation ends, because the checkers use CPU time without advancing simulated
+/// time.
 pub fn stop() {
     FINISHED.store(true, Ordering::Relaxed);
 }
 
-/// Ends the process if simulated time stands still.
+/// Starts a thread that exits the process if simulated time stops advancing.
 pub fn start() {
     thread::spawn(|| {
         let mut last = (SECOND.load(Ordering::Relaxed), cpu_time());
@@ -48,7 +49,7 @@ pub fn start() {
     });
 }
 
-/// How long this process has computed.
+/// Returns the CPU time that this process has used.
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! The cluster in a bottle: real nodes on simulated machines, from one seed, in one thread.
+//! The simulated world: runs the product's nodes on simulated machines, deterministically from one seed, in one thread.
 //!
-//! One simulation per process: madsim's second one in a process differs from its first. Nothing here may read a real
-//! clock, start a thread, open a real socket or iterate in hash order.
+//! Run only one simulation per process, because madsim's second simulation in a process differs from its first.
+//! Simulated code must never read a real clock, start a thread, open a real socket or iterate in hash order.
 
 pub mod allocator;
 mod cluster;
@@ -47,17 +47,18 @@ use keyring::Keyring;
 use nemesis::Nemesis;
 use observe::NodeIds;
 
-/// Simulates. Call it once per process.
+/// Runs one simulation. Call it once per process.
 ///
-/// The work is done in a thread of its own: std seeds its hash maps once per thread, and madsim can do that only where
-/// none has been made yet.
+/// The simulation gets its own thread. The standard library seeds its hash maps once per thread, and madsim can control
+/// that seed only in a thread that has not created a map yet.
 pub fn simulate(job: &SimJob) -> SimResult {
     let job = job.clone();
-    // What the nodes log goes to standard error, if it is asked for by RUST_LOG. It does not touch the trace.
-    // If it was set up already it stays as it is.
+    // Node logs go to standard error if `RUST_LOG` asks for them. They do not affect the trace. An existing subscriber
+    // is kept.
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "off".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().try_init().ok();
-    // The plan is drawn here, so that the thread makes the same hash maps whether its plan was drawn or written by hand.
+    // Generate the plan outside the simulation thread, so that the thread creates the same hash maps for a generated
+    // plan as for an explicit one.
     let scenario = generate::resolve_scenario(&job.scenario, job.seed);
     let plan = scenario.plan().unwrap_or_else(|| generate::plan(&scenario, scenario.start, job.seed));
     livelock::start();
@@ -72,7 +73,7 @@ pub fn simulate(job: &SimJob) -> SimResult {
 fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimResult {
     let webhook_secret = generate::webhook_secret(job.seed);
     let runtime = Runtime::with_seed_and_config(job.seed, madsim::Config::default());
-    // The command line refuses names there are not.
+    // The command line has already rejected unknown bug names.
     sim::plant(job.planted.as_deref().and_then(Bug::by_name));
     for (bound, amount) in &plan.bounds {
         sim::set_bound(Bound::by_name(bound).expect("a scenario names bounds that there are"), *amount);
@@ -115,7 +116,7 @@ fn simulate_on_this_thread(job: &SimJob, scenario: Scenario, plan: Plan) -> SimR
     SimResult { history: History { header, events }, messages, trace_hash, simulated: elapsed, work }
 }
 
-/// After the faults have ended, what is due fires within this time.
+/// Returns the time within which a due occurrence must fire after the faults end.
 fn lateness_bound(scenario: &Scenario) -> Millis {
     match scenario.pace {
         TimeScale::Normal => Millis::from_secs(15),
@@ -123,35 +124,36 @@ fn lateness_bound(scenario: &Scenario) -> Millis {
     }
 }
 
-/// The machine that reads the final state.
+/// The address of the machine that reads the final state.
 const READER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 6, 1));
-/// How often the final state is asked for, and the pause after a failure: a leader may change just then.
+/// The number of attempts to read the final state, and the delay between them. The leader may change during a read.
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Items on one page of it: few, so that lists have pages.
+/// The page size for reading the final state. It is small, so that lists span several pages.
 const FINAL_PAGE_SIZE: usize = 7;
 
-/// So often it is looked whether the workshop has ended, with that pause: for longer than it waits for its runs, twice.
+/// How many times to check whether the worker workload has finished, `RETRY_DELAY` apart. The total is more than twice
+/// as long as that workload waits for its runs.
 const WORKER_WORKLOAD_POLLS: u32 = 110;
 
-/// After a cluster has converged, until nothing is left of what was wrong.
+/// The wait between convergence and the final phase, in which the last effects of the faults wear off.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The same where checkers that judge only calm times are to judge the closing round.
+/// The longer wait that is needed when checkers that apply only to fault-free periods must cover the final phase.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(9);
 
 struct World;
 
-/// What came of it.
+/// The raw results of a simulation.
 struct Outcome {
     events: Vec<Timed>,
     /// Calls between nodes.
     messages: Vec<Message>,
-    /// How many packets there were.
+    /// The number of packets sent.
     network_messages: u64,
     elapsed: Duration,
-    /// Of every machine's disk.
+    /// The work counts of each machine's disk.
     disks: Vec<DiskStats>,
-    /// Planned faults that struck nobody.
+    /// Planned faults that had nothing to affect.
     omitted: Vec<OmittedFault>,
 }
 
@@ -204,7 +206,7 @@ impl World {
         if nemesis.cluster.auth_enabled {
             nemesis.cluster.search_disks();
         }
-        // A cluster in which there is always something to do never comes to rest.
+        // Stop the workloads, because a cluster that always has work never converges.
         workers.iter().for_each(|workers| workers.window.stop_producing());
         auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
@@ -216,15 +218,16 @@ impl World {
         if let Some(workers) = workers {
             workers.finish(&mut nemesis, &recorder).await;
         }
-        // Operators whose calls failed try for long. Whom they take out now would be asked, and could not answer.
+        // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
+        // requests to a node that is then removed.
         let has_final_phase = converged && scenario.closing && nemesis.wait_for_operators(bound * 4).await;
-        // Who leads is known, but a clock that has just been put right has yet to be trusted again.
+        // There is a leader, but a clock that was just corrected needs time to be trusted again.
         if has_final_phase {
             nemesis.wait(if generate::has_host_backlog(&plan.bounds) { LONG_SETTLE_TIME } else { SETTLE_TIME }).await;
         }
         let final_phase = has_final_phase.then(|| {
             recorder.record(Event::FinalPhase);
-            // A node that came after the faults had ended may still be taken in.
+            // Skip nodes that were added after the faults ended, because they may still be joining.
             let members: Vec<NodeId> = nemesis.cluster.members().into_iter().filter(|id| nodes.contains(id)).collect();
             let operations = generate::final_phase_operations(
                 &members,
@@ -232,12 +235,12 @@ impl World {
                 seed,
                 &plan.bounds,
             );
-            // A voter that was lost with the first build holds the level down.
+            // A lost voter with the old build keeps the feature level down.
             let operations = if starts_on_old_build { generate::strip_newer_features(operations) } else { operations };
             clients.perform(generate::redirect_webhooks(operations, receiver::ADDRESS), members)
         });
-        // Long enough for every fire that was due to show, and for the closing round; from here on a missing one is
-        // missing.
+        // Wait long enough for every due fire to appear and for the final phase to finish. After this, a missing fire
+        // is a violation.
         nemesis.wait(lateness_bound(&scenario).to_std()).await;
         converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
         load.abort();
@@ -246,7 +249,7 @@ impl World {
             read_final_state(&mut nemesis, &reader, namespace, &recorder).await;
         }
         gauges.record(&recorder);
-        // What follows is no part of the history: nobody asked for it.
+        // End the history here. The namespace deletion below is not a client operation, so only its result is recorded.
         let (t, messages, mut events) = (recorder.now(), recorder.take_messages(), recorder.take());
         if converged && namespace != DEFAULT_NAMESPACE {
             let event = match delete_namespace(&nemesis, &reader, namespace).await {
@@ -271,10 +274,10 @@ impl World {
     }
 }
 
-/// Reads the final state from a machine of its own: the simulator's has no address, and nobody could answer it.
+/// Reads the final state from `machine`. The simulator's main task has no address, so it could not receive responses.
 async fn read_final_state(nemesis: &mut Nemesis, machine: &NodeHandle, namespace: &'static str, recorder: &Recorder) {
     for _ in 0..MAX_ATTEMPTS {
-        // Where nobody leads there is nobody to ask: node 0 does not answer, and that is told like any other failure.
+        // Without a leader this asks node 0, which does not respond. That is recorded like any other failure.
         let node = nemesis.cluster.leader().unwrap_or_default();
         final_state::begin(node, recorder);
         let reading = machine.spawn(async move {
@@ -291,7 +294,7 @@ async fn read_final_state(nemesis: &mut Nemesis, machine: &NodeHandle, namespace
     }
 }
 
-/// Creates the clients' namespace, if it is not there from the beginning.
+/// Creates the clients' namespace, unless it is the default namespace.
 async fn create_namespace(nemesis: &mut Nemesis, machine: &NodeHandle, name: &'static str, recorder: &Recorder) {
     if name == DEFAULT_NAMESPACE {
         return;
@@ -352,7 +355,7 @@ impl ClientMachine {
         Self { machine, clients: Clients::new(recorder.clone(), namespace, BTreeMap::new()) }
     }
 
-    /// Performs operations when these are the nodes to ask.
+    /// Starts performing `operations` against `nodes`.
     fn perform(&self, operations: Vec<PlannedOperation>, nodes: Vec<NodeId>) -> JoinHandle<()> {
         let clients = self.clients.with_nodes(nodes.iter().map(|node| (*node, api_address(*node))).collect());
         let random_node =
@@ -361,7 +364,7 @@ impl ClientMachine {
     }
 }
 
-/// The machine of somebody else, with a namespace of his own.
+/// The machine of the workload that repeatedly creates and deletes its own namespace.
 struct ChurnMachine {
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
@@ -376,7 +379,7 @@ impl ChurnMachine {
         Self { task: machine.spawn(namespace_churn::run(nodes, stop.clone(), recorder.clone())), stop }
     }
 
-    /// Has him tidy up. In a cluster that has converged that takes no time.
+    /// Stops the workload and waits for it to clean up, which is quick in a converged cluster.
     async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
         self.stop.store(true, Ordering::Relaxed);
         for _ in 0..MAX_ATTEMPTS * 3 {
@@ -390,7 +393,7 @@ impl ChurnMachine {
     }
 }
 
-/// The machine of the porter, and of his guests.
+/// The machine of the auth workload. It also rotates the nodes' keys and impersonates nodes.
 struct AuthMachine {
     stop: Arc<AtomicBool>,
 }
@@ -408,14 +411,14 @@ impl AuthMachine {
     }
 }
 
-/// The machine of the workshop, with all who work there.
+/// The machine of the worker workload, including its workers.
 struct WorkerMachine {
     window: Arc<ActiveWindow>,
     task: JoinHandle<()>,
 }
 
 impl WorkerMachine {
-    /// It knows the nodes that the neighbour knows.
+    /// Starts the workload against the initial nodes and their possible replacements.
     fn start(founders: u32, rng: SmallRng, recorder: &Recorder) -> Self {
         let machine =
             Handle::current().create_node().name("workshop").ip("10.0.8.3".parse().expect("an address")).build();
@@ -424,7 +427,7 @@ impl WorkerMachine {
         Self { task: machine.spawn(workload), window }
     }
 
-    /// Waits until it has told what became of its runs, and tidied up.
+    /// Waits until the workload has recorded the final state of its runs and cleaned up.
     async fn finish(self, nemesis: &mut Nemesis, recorder: &Recorder) {
         for _ in 0..WORKER_WORKLOAD_POLLS {
             if self.task.is_finished() {
@@ -438,7 +441,7 @@ impl WorkerMachine {
     }
 }
 
-/// Where the founders are, and those that may take their places.
+/// Returns the API addresses of the initial nodes, and of three more that may replace them.
 fn api_addresses(founders: u32) -> impl Iterator<Item = String> {
     (1..=u64::from(founders) + 3).map(|node| api_address(NodeId(node)))
 }
@@ -451,12 +454,12 @@ fn api_address(node: NodeId) -> String {
     format!("10.0.0.{}:7701", node.0)
 }
 
-/// Where its peers look for it.
+/// Returns the address at which other nodes reach a node.
 fn peer_address(node: NodeId) -> String {
     format!("10.0.0.{}:7801", node.0)
 }
 
-/// A client of one node that tries once.
+/// Returns a client that talks to one node and does not retry.
 fn connect(node: NodeId, namespace: &str) -> Result<campanile_client::Client, campanile_client::Error> {
     clients::connect(&api_address(node), namespace)
 }

@@ -1,4 +1,4 @@
-//! Does to the cluster what the plan says, and undoes it.
+//! Injects the planned faults into the simulated cluster, and repairs them.
 
 mod inject;
 
@@ -22,21 +22,21 @@ use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
 
 const OPERATOR: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 7, 1));
-/// Between the end of a node by itself and its restart.
+/// The delay before a node that exited on its own is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(1500);
-/// Why a fault strikes nobody.
+/// The reason recorded for a fault that found no node to affect.
 const NO_TARGET: &str = "there was no node to strike";
 
-/// A step of a fault: what is done now, and what later.
+/// A scheduled action of the nemesis. A `usize` is the fault's index in the plan.
 enum Step {
     Begin(usize),
     End(usize),
-    /// A repeating fault strikes again.
+    /// Applies a repeating fault again.
     Repeat(usize),
     Restart(NodeId),
-    /// The disk of a node that stopped lies: the operator replaces it.
+    /// Replaces a node that stopped with a corrupt disk.
     Replace(NodeId),
-    /// Isolation of a flapping or swizzled node ends.
+    /// Reconnects a node that a `flap` or `swizzle` fault isolated.
     Rejoin(usize, NodeId),
 }
 
@@ -45,14 +45,14 @@ struct ActiveFault {
     planned: PlannedFault,
     nodes: Vec<NodeId>,
     links: Vec<(NodeId, NodeId)>,
-    /// Nodes that are to be started again at its end.
+    /// Nodes to restart when the fault ends.
     down: Vec<NodeId>,
 }
 
 pub struct Nemesis {
     pub cluster: Cluster,
     network: Network,
-    /// The machine operators sit at.
+    /// The machine that sends the operators' requests.
     operator: NodeHandle,
     operators: Operators,
     receiver: Receiver,
@@ -60,14 +60,14 @@ pub struct Nemesis {
     exits: mpsc::UnboundedReceiver<NodeExit>,
     plan: Vec<PlannedFault>,
     active: BTreeMap<usize, ActiveFault>,
-    /// Steps to come, by time in microseconds and order of planning.
+    /// Pending steps, keyed by time in microseconds and then by sequence number.
     pending: BTreeMap<(u64, u64), Step>,
     sequence: u64,
-    /// Nodes that never come back.
+    /// Nodes that are never restarted.
     lost: BTreeSet<NodeId>,
-    /// The silent links as they were last recorded.
+    /// The blocked links, as last recorded.
     blocked_links: Vec<(NodeId, NodeId)>,
-    /// Planned faults that struck nobody, by kind and reason.
+    /// The number of planned faults that had nothing to affect, by kind and reason.
     omitted: BTreeMap<(&'static str, &'static str), u64>,
     faults_ended: bool,
 }
@@ -103,7 +103,7 @@ impl Nemesis {
         }
     }
 
-    /// Planned faults that struck nobody.
+    /// Returns the planned faults that had nothing to affect.
     pub fn omitted(&self) -> Vec<OmittedFault> {
         let to_omitted = |((fault, why), count): (&(&str, &str), &u64)| OmittedFault {
             fault: (*fault).to_owned(),
@@ -113,7 +113,7 @@ impl Nemesis {
         self.omitted.iter().map(to_omitted).collect()
     }
 
-    /// Records which links are silent, if they have changed.
+    /// Records the set of blocked links if it has changed.
     fn record_links(&mut self) {
         let blocked_links = self.network.blocked_links(&self.cluster);
         if blocked_links != self.blocked_links {
@@ -128,7 +128,7 @@ impl Nemesis {
         self.pending.insert((at, self.sequence), step);
     }
 
-    /// Carries the plan out for so long.
+    /// Runs the plan for `span`.
     pub async fn run(&mut self, span: Duration) {
         for id in 0..self.plan.len() {
             self.schedule(self.plan[id].at.to_std(), Step::Begin(id));
@@ -137,7 +137,7 @@ impl Nemesis {
         self.run_until(end).await;
     }
 
-    /// Goes on without new faults; what ends by itself is started again.
+    /// Waits for `span` without starting new faults. Restarts nodes that exit on their own.
     pub async fn wait(&mut self, span: Duration) {
         let end = self.recorder.now() + u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         self.run_until(end).await;
@@ -168,7 +168,7 @@ impl Nemesis {
     fn on_exit(&mut self, exit: &NodeExit) {
         self.cluster.on_exit(exit.node);
         if !exit.is_graceful {
-            // Whatever made it end, what it had not synced may be gone.
+            // After a failure of any kind, unsynced writes may be lost.
             self.cluster.lose_unsynced(exit.node);
         }
         if self.lost.contains(&exit.node) {
@@ -196,7 +196,7 @@ impl Nemesis {
         self.record_links();
     }
 
-    /// Starts a node again, unless it is lost.
+    /// Restarts a node unless it is lost.
     fn start(&mut self, node: NodeId) {
         if !self.lost.contains(&node) {
             self.cluster.start(node);
@@ -237,7 +237,7 @@ impl Nemesis {
         self.receiver.begin(id, &planned.fault);
         self.recorder.record(Event::FaultBegins { id, planned: planned.clone(), nodes: active.nodes.clone() });
         if matches!(planned.fault, Fault::LoseNode { .. }) {
-            // It never ends.
+            // This fault is never repaired.
             return;
         }
         self.active.insert(id, active);
@@ -249,7 +249,7 @@ impl Nemesis {
         }
     }
 
-    /// A repeating fault strikes its next node.
+    /// Applies a repeating fault to its next node.
     fn repeat(&mut self, id: usize) {
         let Some(active) = self.active.get_mut(&id) else { return };
         let Some(every) = active.planned.fault.every().map(Millis::to_std) else { return };
@@ -274,7 +274,7 @@ impl Nemesis {
             Fault::RollingUpgrade { .. } => {
                 active.nodes.remove(0);
                 let outdated = self.cluster.outdated();
-                // Back only if its turn to go on comes again.
+                // Roll a node back only if it has another turn in which to be upgraded.
                 let rolls_back = active.nodes.contains(&node) && may_roll_back(&self.cluster.members(), &outdated);
                 if (outdated.contains(&node) || rolls_back) && self.cluster.toggle_build(node) {
                     self.schedule(every / 2, Step::Restart(node));
@@ -339,14 +339,15 @@ impl Nemesis {
         self.recorder.record(Event::FaultEnds { id });
     }
 
-    /// Ends every fault. The nodes that run afterwards: all but the lost.
+    /// Ends every fault. Returns the nodes that run afterwards, which are all except the lost ones.
     pub fn end_all(&mut self) -> Vec<NodeId> {
         self.faults_ended = true;
         self.pending.clear();
         for id in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(id);
         }
-        // A node that stood still or had nothing to write would be struck when all is said to be well.
+        // Cancel pending sync failures. Otherwise a paused or idle node would hit one after the cluster is declared
+        // healed.
         self.cluster.hosts.values().for_each(|host| host.disk.cancel_sync_failure());
         self.record_links();
         self.receiver.heal();
@@ -357,7 +358,8 @@ impl Nemesis {
         nodes
     }
 
-    /// Waits for those that were asked to end and are still about it: until they are back, not all is healed.
+    /// Waits until no node is shutting down, or until `timeout`. The cluster is not healed while a node is still
+    /// stopping.
     pub async fn wait_for_shutdowns(&mut self, timeout: Duration) {
         let end = self.recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         while self.cluster.is_any_stopping() && self.recorder.now() < end {
@@ -365,7 +367,7 @@ impl Nemesis {
         }
     }
 
-    /// Waits until nobody tries to change the members any more. Answers whether it is so.
+    /// Waits until no membership change is in progress. Returns `false` on timeout.
     pub async fn wait_for_operators(&mut self, timeout: Duration) -> bool {
         let end = self.recorder.now() + u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         while self.operators.are_busy() && self.recorder.now() < end {
@@ -374,7 +376,7 @@ impl Nemesis {
         !self.operators.are_busy()
     }
 
-    /// Takes a node out of the cluster; if its disk was lost, a new one takes its place.
+    /// Removes a node from the cluster. If its disk was wiped, adds a new node first.
     fn replace(&mut self, node: NodeId, wiped: bool) {
         let replacement = wiped.then(|| self.cluster.next_id());
         if wiped {
@@ -388,7 +390,7 @@ impl Nemesis {
         self.change_members(self.endpoints(None), changes);
     }
 
-    /// Who can be asked: all that run, but one.
+    /// Returns the endpoints of all running nodes other than `except`.
     fn endpoints(&self, except: Option<NodeId>) -> Vec<Endpoint> {
         let running = self.cluster.running().into_iter().filter(|node| Some(*node) != except);
         running.map(|node| (node, api_address(node))).collect()

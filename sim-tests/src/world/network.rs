@@ -1,4 +1,5 @@
-//! The links between machines: cut, cut one way, slowed, lossy. Cuts are counted, so that faults may overlap.
+//! Controls the simulated network: cut links, closed ports, latency and packet loss. Cuts are counted so that faults
+//! can overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,19 +10,19 @@ use madsim::net::NetSim;
 
 use super::cluster::Cluster;
 
-/// What a message takes between machines when nothing is wrong.
+/// The latency of a healthy network.
 const NORMAL_LATENCY: std::ops::Range<Duration> = Duration::from_micros(1000)..Duration::from_micros(4000);
 
-/// Links as they are.
+/// The cut links and closed ports, each with the number of faults that affect it.
 #[derive(Default)]
 pub struct Network {
     cuts: BTreeMap<(NodeId, NodeId), u32>,
-    /// Nodes that nobody can connect to.
+    /// Nodes whose peer port is closed.
     closed: BTreeMap<NodeId, u32>,
 }
 
 impl Network {
-    /// As it should be at the start.
+    /// Configures a healthy network.
     pub fn healthy() -> Self {
         NetSim::current().update_config(|config| {
             config.send_latency = NORMAL_LATENCY;
@@ -30,7 +31,7 @@ impl Network {
         Self::default()
     }
 
-    /// What `from` sends no longer reaches `to`.
+    /// Blocks everything that `from` sends to `to`.
     pub fn cut(&mut self, cluster: &Cluster, from: NodeId, to: NodeId) {
         let count = self.cuts.entry((from, to)).or_default();
         *count += 1;
@@ -48,7 +49,7 @@ impl Network {
         }
     }
 
-    /// Nobody can connect to the node's peer port, and who was connected is not any more.
+    /// Closes the node's peer port, and breaks the existing connections to it.
     pub fn close_peer_port(&mut self, node: NodeId) {
         *self.closed.entry(node).or_default() += 1;
         campanile_seam::links::set_closed(peer_port(node), true);
@@ -63,7 +64,8 @@ impl Network {
         }
     }
 
-    /// The links on which nothing arrives that a node sends of itself: cut, or closed at the far end.
+    /// Returns the links on which a node's calls cannot arrive, because the link is cut or the destination's port is
+    /// closed.
     pub fn blocked_links(&self, cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
         let closed = self.closed.keys().flat_map(|to| cluster.hosts.keys().map(move |from| (*from, *to)));
         let all: BTreeSet<_> = self.cuts.keys().copied().chain(closed.filter(|(from, to)| from != to)).collect();
@@ -99,7 +101,7 @@ fn address(node: NodeId) -> std::net::IpAddr {
     std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, node.0 as u8))
 }
 
-/// Where a node's peers look for it.
+/// Returns the address at which other nodes reach a node.
 fn peer_port(node: NodeId) -> SocketAddr {
     SocketAddr::new(address(node), 7801)
 }

@@ -1,5 +1,5 @@
-//! Turns what happens inside the nodes into events: what their state machines apply (rows once for each entry, a hash
-//! for each node), the calls they send each other, how full they are, and what they panic of.
+//! Records what happens inside the nodes as history events: applied entries (the rows once per entry, and a hash for
+//! each node), peer calls, lease grants, peak usage of bounded resources, and panics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -19,10 +19,10 @@ use crate::postconditions::{CheckResult, Tracker};
 use crate::workload::recorder::Recorder;
 use crate::workload::{auth, namespace_churn, workers};
 
-/// A leader's own lease is told again when it has grown by so many microseconds.
+/// A leader's own lease is recorded again only after it has been extended by this many microseconds.
 const MIN_LEASE_EXTENSION_US: u64 = 500;
 
-/// Which node a madsim node is. Clones share it.
+/// Maps madsim machines to node ids. Clones share their state.
 #[derive(Clone, Default)]
 pub struct NodeIds {
     by_machine: Arc<Mutex<BTreeMap<madsim::task::NodeId, NodeId>>>,
@@ -40,12 +40,13 @@ impl NodeIds {
     }
 }
 
-/// The fullest that bounded things have been, and their limits; and how many commands of each kind there were. Clones share it.
+/// The peak usage and limit of each bounded resource, and the number of commands of each kind. Clones share their
+/// state.
 #[derive(Clone, Default)]
 pub struct Gauges {
     gauges: Arc<Mutex<BTreeMap<(NodeId, &'static str), Gauge>>>,
     commands: Arc<Mutex<BTreeMap<&'static str, u64>>>,
-    /// How many of theirs have held.
+    /// The number of postconditions that held.
     postconditions: Arc<AtomicU64>,
 }
 
@@ -70,7 +71,7 @@ impl Gauges {
         }
     }
 
-    /// Records them all.
+    /// Records all gauges and counts in the history.
     pub fn record(&self, recorder: &Recorder) {
         for ((node, name), gauge) in &*self.gauges.lock().unwrap_or_else(PoisonError::into_inner) {
             let (name, peak, limit) = ((*name).to_owned(), gauge.peak, gauge.limit);
@@ -85,7 +86,7 @@ impl Gauges {
     }
 }
 
-/// Records everything that is applied from now on.
+/// Installs the hooks that record events from now on.
 pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
     watch_panics(recorder.clone(), node_ids.clone());
     watch_messages(recorder.clone(), node_ids.clone());
@@ -117,12 +118,12 @@ pub fn start(recorder: Recorder, node_ids: NodeIds) -> Gauges {
     gauges
 }
 
-/// A node that panics is a finding. Its machine restarts it, and the simulation goes on.
+/// Records every panic of a node as a crash. The machine restarts the node, and the simulation continues.
 fn watch_panics(recorder: Recorder, node_ids: NodeIds) {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         previous_hook(panic);
-        // Outside a simulated task the panic is the simulator's own, and ends it.
+        // A panic outside a simulated task comes from the simulator itself, and ends it.
         if madsim::runtime::Handle::try_current().is_ok() {
             let node = node_ids.current();
             if node != NodeId::default() {
@@ -132,7 +133,8 @@ fn watch_panics(recorder: Recorder, node_ids: NodeIds) {
     }));
 }
 
-/// A leader counts its own lease whenever it delivers: told is what is new of it.
+/// Records lease grants. A leader recomputes its own lease on every delivery, so only changes to that lease are
+/// recorded.
 fn watch_leases(recorder: Recorder, node_ids: NodeIds) {
     let mut own_lease_ends: BTreeMap<NodeId, u64> = BTreeMap::new();
     sim::observe_grants(move |Grant { node, incarnation, term, duration: lasts }| {
@@ -167,7 +169,8 @@ fn watch_messages(recorder: Recorder, node_ids: NodeIds) {
     });
 }
 
-/// The `neighbours` are tasks that are no part of the history.
+/// Records an entry and its rows. Omits the rows of `ignored_tasks`, which belong to the namespace churn, worker and
+/// auth workloads.
 fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut BTreeSet<TaskId>) {
     let index = applied.index;
     ignored_tasks.extend(applied.rows.iter().filter_map(|row| match row {
@@ -226,11 +229,11 @@ fn record_rows(recorder: &Recorder, applied: &Applied<'_>, ignored_tasks: &mut B
     }
 }
 
-/// Whether it may write rows of queues, workers and tokens, which nobody is told of.
+/// Returns whether a command may write queue, worker, token or audit rows, which the history does not record.
 fn writes_unrecorded_rows(command: &Command) -> bool {
     matches!(
         command,
-        // It has a row in the audit.
+        // An authenticated command writes an audit row.
         Command::By(_)
             | Command::Audit { .. }
             | Command::TrimAudit { .. }
@@ -248,7 +251,7 @@ fn task_row(index: u64, task: &TaskState) -> TaskRow {
     TaskRow {
         index,
         task: task.id,
-        // As clients see it: a task without a name is called by its id.
+        // Clients see an unnamed task under its id.
         name: if task.name.is_empty() { task.id.to_string() } else { task.name.clone() },
         version: task.version,
         status: task.status,

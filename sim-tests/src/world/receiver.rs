@@ -1,4 +1,4 @@
-//! The receiver's machine: listens at its addresses, and knows a sender by its own.
+//! The sockets of the simulated webhook receiver. It identifies the sending node by its IP address.
 
 use std::net::SocketAddr;
 
@@ -10,11 +10,11 @@ use hyper_util::server::conn::auto;
 
 use crate::workload::receiver::Receiver;
 
-/// Where it listens, and where it does so as another host.
+/// The receiver's main address, and a second one at which it acts as a different host.
 pub const ADDRESS: &str = "10.0.9.1:9000";
 pub const OTHER_ADDRESS: &str = "10.0.9.1:9001";
 
-/// Serves for ever.
+/// Accepts and serves connections forever.
 pub async fn serve(address: &'static str, receiver: Receiver) {
     let listener = seam::Listener::bind(address).await.expect("the receiver's address is free");
     loop {
@@ -30,7 +30,7 @@ pub async fn serve(address: &'static str, receiver: Receiver) {
                 async move { receiver.respond(request, from).await }
             });
             let builder = auto::Builder::new(seam::Executor);
-            // A connection that breaks is the sender's trouble; what arrived and was answered is recorded by then.
+            // The sender has to handle a broken connection. Earlier requests and responses are already recorded.
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         });
     }

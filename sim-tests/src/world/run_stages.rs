@@ -1,5 +1,5 @@
-//! What the log does to the lines of the workshop, and to its queues that have a rate: where the runs come that wait there, and how
-//! many may go at one time.
+//! Tracks the worker workload's queues that have wait queues or rate limits. Records when their runs change stage, and
+//! when the concurrency limits of their tasks change.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::workload::workers::{
     BURST_QUEUE, COMBINED_LIMITS_QUEUE, KEY_LIMITED_QUEUES, LIMIT_REMOVAL_QUEUE, NAMESPACE, RATE_QUEUE, REORDER_QUEUE,
 };
 
-/// As it was told last.
+/// The last recorded stage and priority of each run, and the last recorded concurrency limit of each task.
 #[derive(Default)]
 pub struct StageTracker {
     stages: BTreeMap<RunId, (RunStage, i8)>,
@@ -20,7 +20,7 @@ pub struct StageTracker {
 }
 
 impl StageTracker {
-    /// Records what an entry changes.
+    /// Records the changes that a log entry made.
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
         for row in &applied.rows {
             let changed = match row {
@@ -39,7 +39,7 @@ impl StageTracker {
         let (route, to, priority) = (&work.route, stage_of(run), work.route.priority);
         let since = if let QueueStage::Waiting { since } = work.stage { Some(since) } else { None };
         let before = self.stages.insert(run.id, (to, priority));
-        // In line it moves when it has another priority, too, and so it does in the slow queue.
+        // In a wait queue, or in the rate-limited queue, a new priority also counts as a move.
         let is_ranked = to == RunStage::WaitQueue || (to == RunStage::Queue && route.queue == RATE_QUEUE);
         let has_moved = before.is_none_or(|before| before.0 != to || (is_ranked && before.1 != priority));
         has_moved.then(|| {
@@ -50,7 +50,7 @@ impl StageTracker {
     fn limit_change(&mut self, task: &TaskState) -> Option<WorkEvent> {
         let route = task.route.as_ref().filter(|route| is_tracked(route))?;
         let before = self.limits.get(&task.id).copied();
-        // Where there is none any more, all may go.
+        // A limit that was removed is recorded as `u32::MAX`.
         let concurrency = task.flow.as_ref().and_then(|flow| flow.concurrency.as_ref());
         let limit = concurrency.map(|concurrency| concurrency.limit).or(before.map(|_| u32::MAX))?;
         self.limits.insert(task.id, limit);

@@ -1,10 +1,10 @@
-//! The trace of a simulation as one number, so that two runs of a seed can be compared.
+//! Hashes the trace of a simulation, so that two runs of a seed can be compared.
 
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::history::Timed;
 
-/// One number for everything that happened, to the microsecond.
+/// Hashes every event with its time in microseconds, and the number of packets.
 pub fn trace_hash(events: &[Timed], messages: u64) -> u64 {
     let mut hasher = Xxh3::new();
     for event in events {

@@ -1,4 +1,4 @@
-//! The verbs that start processes, driven for real: this program against a small script that stands in for the
+//! Tests the commands that start child processes, by running the real executable against a script that fakes the
 //! simulator.
 #![cfg(not(madsim))]
 
@@ -35,7 +35,7 @@ fn run(arguments: &[&str]) -> CommandOutput {
     CommandOutput { code: status.code(), stdout: text(stdout), stderr: text(stderr) }
 }
 
-/// A scenario whose name tells the script what to do.
+/// Writes a scenario whose name selects the fake simulator's behaviour.
 fn scenario(folder: &Path, name: &str) -> PathBuf {
     let file = folder.join(format!("{name}.toml"));
     let text = format!(
@@ -47,7 +47,7 @@ fn scenario(folder: &Path, name: &str) -> PathBuf {
     file
 }
 
-/// The same with nothing left to draw: 6 faults and 40 operations.
+/// Writes the same scenario with an explicit plan of 6 faults and 40 operations.
 fn expanded_scenario(folder: &Path, name: &str) -> PathBuf {
     let file = scenario(folder, name);
     let plan = serde_json::from_str(include_str!("../fake/plan.json")).unwrap();
@@ -56,7 +56,7 @@ fn expanded_scenario(folder: &Path, name: &str) -> PathBuf {
     file
 }
 
-/// What is left of a scenario that fails under a seed, and what was said of it.
+/// Shrinks a failing seed. Returns the smallest scenario and the command's JSON output.
 fn shrink(file: &Path, seed: &str) -> (Scenario, Value) {
     let smallest = file.with_extension("smallest");
     let paths = [file, &smallest].map(|path| path.to_str().unwrap());
@@ -128,7 +128,7 @@ fn sweep_resumes_where_it_stopped() {
     let second = sim(&[&sweep[..], &["--seeds", "20"]].concat()).json();
     assert_eq!(second["failures"].as_array().unwrap().len(), 5);
     assert_eq!((&second["through"], &second["marks"]["always_hit"]), (&21.into(), &40.into()));
-    // All is done: nothing runs again.
+    // Every seed is done, so nothing runs again.
     assert_eq!(sim(&[&sweep[..], &["--seeds", "20"]].concat()).json()["marks"]["always_hit"], 40);
     let other = scenario(folder.path(), "other");
     let refused = sim(&["sweep", other.to_str().unwrap(), "--resume", state, "--seeds", "20"]);
@@ -201,7 +201,7 @@ fn failing_seed_shrinks_to_the_events_it_needs() {
     assert!(passing.stderr.starts_with("Simulating seed 1, and then smaller"), "{}", passing.stderr);
 }
 
-/// A shell stands in for the verb that started a simulation, and is killed. The simulation is a history that never comes.
+/// A shell plays the parent command and is killed. The child blocks on a history FIFO that is never written.
 #[test]
 fn child_exits_when_its_parent_is_killed() {
     let folder = tempfile::tempdir().unwrap();
@@ -212,7 +212,7 @@ fn child_exits_when_its_parent_is_killed() {
     let mut id = String::new();
     BufReader::new(shell.stdout.take().unwrap()).read_line(&mut id).unwrap();
     std::thread::sleep(Duration::from_secs(1));
-    // One that is dead and that nobody has buried has no command line.
+    // A zombie process has an empty command line.
     let is_alive = || std::fs::read(format!("/proc/{}/cmdline", id.trim())).is_ok_and(|line| !line.is_empty());
     assert!(is_alive());
     shell.kill().unwrap();

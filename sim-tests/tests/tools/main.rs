@@ -1,4 +1,4 @@
-//! The parts of the simulator that run in a native build.
+//! Tests of the simulator's tools that run in a native build.
 
 mod commands;
 mod oracle;

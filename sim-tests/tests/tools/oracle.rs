@@ -1,5 +1,5 @@
-//! The simulator's second opinion on schedules against the product's `campanile-timer`: where the two differ, one is
-//! wrong.
+//! Compares the simulator's independent schedule oracle with the product's `campanile-timer`. Any difference is a bug
+//! in one of them.
 
 use campanile_model::{Dst, HttpTarget, Millis, Schedule, Target, TaskSpec, Timestamp};
 use campanile_sim::oracle::{self, Anchors};
@@ -21,10 +21,10 @@ fn spec(schedules: Vec<Schedule>) -> TaskSpec {
     TaskSpec::new(schedules, Target::Http(target))
 }
 
-/// What the oracle has, or why it has nothing.
+/// The oracle's occurrences, or its error.
 type OracleResult = Result<Vec<String>, String>;
 
-/// Asks both for every occurrence in an interval. `None`: the product refuses the definition.
+/// Returns the product's and the oracle's occurrences up to `until`, or `None` if the product rejects the definition.
 fn occurrences_from_both(spec: &TaskSpec, spread: u64, at: i64, until: i64) -> Option<(Vec<String>, OracleResult)> {
     let at = Timestamp::from_millis(at * 1000);
     let until = Timestamp::from_millis(until * 1000);
@@ -66,7 +66,7 @@ fn zone() -> impl Strategy<Value = &'static str> {
     prop::sample::select(&ZONES[..])
 }
 
-/// A second, mostly near a change of some clock: in 2026, or Samoa's missing day of 2011.
+/// Generates a Unix time in seconds, usually near a clock change: one in 2026, or Samoa's in 2011 and 2012.
 fn moment() -> impl Strategy<Value = i64> {
     let changes = prop::sample::select(vec![
         1_774_746_000i64, // Berlin, spring
@@ -199,7 +199,7 @@ proptest! {
     ) {
         let start = in_zone(start, zone);
         let schedule = Schedule::Repeat(format!("R{count}/{start}/{period}"));
-        // As many occurrences as can be compared quickly.
+        // Limit the span so that the comparison stays fast.
         let span = if period == "PT0.5S" { 3600 } else if period.starts_with("PT") { 2 * 86_400 } else { 900 * 86_400 };
         assert_agree(&spec(vec![schedule]), at, at + span)?;
     }
@@ -222,7 +222,7 @@ proptest! {
     }
 }
 
-/// RFC 3339 with the zone in brackets.
+/// Formats a time as RFC 3339 with the zone in brackets.
 fn in_zone(second: i64, zone: &str) -> String {
     let schedule = Schedule::Cron { expression: "@daily".into(), time_zone: zone.into(), dst: Dst::Vixie };
     format!("{}[{zone}]", campanile_timer::render(&schedule, Timestamp::from_millis(second * 1000)))

@@ -1,5 +1,5 @@
-//! Real processes: the program itself under faults, by the runner that users have, judged by its checkers; and whether
-//! they would notice if what the record says were otherwise.
+//! Runs real `campanile` processes under faults with `campanile-sim real`, then tampers with the history to verify that
+//! the checkers notice.
 #![cfg(not(madsim))]
 
 use std::path::{Path, PathBuf};
@@ -7,8 +7,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// One scenario, with a leader that dies, one that stands still, and where the machine allows it one that is cut off; with
-/// commands on the nodes, and with workers that are killed and stopped all the time.
+/// A scenario that kills the leader, pauses it and, if the machine allows, isolates it. Nodes run commands, and worker
+/// processes are killed and paused throughout.
 const SCENARIO: &str = r#"
 name = "kill-pause-isolate"
 span = "16s"
@@ -51,8 +51,8 @@ by_ms = 100
 no_missed = true
 "#;
 
-/// The program that `make test` has built beside this one, or another by name. Without either there is nothing to test,
-/// as where this package is built alone.
+/// Returns `CAMPANILE_BINARY`, or else the executable that `make test` built next to `campanile-sim`. There may be
+/// neither, as when this package is built alone.
 fn campanile_binary() -> Option<PathBuf> {
     let sibling = Path::new(env!("CARGO_BIN_EXE_campanile-sim")).with_file_name("campanile");
     let from_env = std::env::var_os("CAMPANILE_BINARY").map(PathBuf::from);
@@ -67,7 +67,7 @@ fn sim(arguments: &[&str]) -> (Option<i32>, Value, String) {
     (output.status.code(), serde_json::from_str(&stdout).unwrap_or_default(), stderr)
 }
 
-/// The names of what was violated.
+/// Returns the names of the violated checks.
 fn failed_checks(verdict: &Value) -> Vec<&str> {
     let lines = verdict["findings"].as_array().unwrap().iter();
     lines.filter(|line| line["judgement"] == "violated").map(|line| line["name"].as_str().unwrap()).collect()
@@ -90,7 +90,7 @@ fn real_processes_pass_and_tampered_histories_fail() {
     let count = |value: &Value| value.as_u64().unwrap();
     assert!(count(&verdict["fired"]) >= 20 && count(&verdict["deliveries"]) >= 20, "{verdict:#}");
     assert_eq!((&verdict["faults"]["kill"], &verdict["faults"]["pause"]), (&1.into(), &1.into()));
-    // What cannot be done is said: never a clock, and a network only by root.
+    // Skipped faults are reported: clock jumps always, and partitions unless running as root.
     let left_out: Vec<&str> =
         verdict["left_out"].as_array().unwrap().iter().map(|left| left["fault"].as_str().unwrap()).collect();
     assert!(left_out.contains(&"clock_jump"), "{left_out:?}");
@@ -101,7 +101,7 @@ fn real_processes_pass_and_tampered_histories_fail() {
     assert_tampering_is_detected(&history, &path("tampered.jsonl"));
 }
 
-/// Each fault takes the leader's leadership, or it did not do what it says.
+/// Asserts that another node became the leader during each fault, which shows that the fault took effect.
 fn assert_failover_in_each_fault(history: &str) {
     let text = std::fs::read_to_string(history).unwrap();
     let (mut active_fault, mut failed_over): (Option<Value>, bool) = (None, false);
@@ -117,7 +117,8 @@ fn assert_failover_in_each_fault(history: &str) {
     }
 }
 
-/// Nodes have run commands, and worker processes have done runs and were struck. That it was right the verdict says.
+/// Asserts that nodes ran commands, and that worker processes completed runs and were hit by faults. The verdict covers
+/// correctness.
 fn assert_work_was_done(history: &str) {
     let text = std::fs::read_to_string(history).unwrap();
     for did in ["ran", "served", "struck"] {
@@ -125,25 +126,25 @@ fn assert_work_was_done(history: &str) {
     }
 }
 
-/// Every process of a run has this in its environment.
+/// An environment variable that identifies every process started by this test.
 const MARKER_VAR: &str = "REAL_PROCESSES_TEST";
 
-/// No node outlives the run.
+/// Asserts that no process outlives the run.
 fn assert_no_process_is_left() {
     let mark = format!("{MARKER_VAR}={}", std::process::id());
     for process in std::fs::read_dir("/proc").unwrap().flatten() {
-        // Most of what is there is no process, or not ours to read.
+        // Most entries are not processes, or are not readable.
         let Ok(environment) = std::fs::read(process.path().join("environ")) else { continue };
         let marked = environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes());
         assert!(!marked, "{} is left", process.path().display());
     }
 }
 
-/// A real history that says something else is refused.
+/// Asserts that the checkers reject altered copies of a real history.
 fn assert_tampering_is_detected(history: &str, file: &str) {
     let lines: Vec<String> = std::fs::read_to_string(history).unwrap().lines().map(str::to_owned).collect();
     let events: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
-    // Of a task that nobody changes, by its schedule: then the schedule alone tells what is missing.
+    // Pick a scheduled run of a task that never changes, so that the schedule alone shows what is missing.
     let succeeded = |run: &Value| {
         events.iter().any(|event| {
             let view = &event["run"];
@@ -170,13 +171,13 @@ fn assert_tampering_is_detected(history: &str, file: &str) {
         kept.map(|(_, (line, _))| line.clone()).collect()
     };
     let run = &events[deliver]["run"];
-    // Lost: it succeeded, and never arrived.
+    // A lost delivery: the run succeeded, but the receiver never got it.
     let number = &events[deliver]["delivery"];
     check(
         without(&|index, event| index == deliver || event["event"] == "answer" && event["delivery"] == *number),
         "delivery_complete",
     );
-    // Lost without a trace: nothing tells of it but the schedule.
+    // A lost fire: only the schedule shows that it should exist.
     let is_about_run =
         |event: &Value| event["delivery"] == *number || event["event"] == "final_run" && event["run"]["id"] == *run;
     check(
@@ -186,18 +187,18 @@ fn assert_tampering_is_detected(history: &str, file: &str) {
             .collect(),
         "no_lost_fire",
     );
-    // Doubled.
+    // A duplicate delivery.
     let mut doubled = lines.clone();
     let mut duplicate = events[deliver].clone();
     duplicate["delivery"] = 1_000_000.into();
     doubled.insert(deliver + 1, duplicate.to_string());
     check(doubled, "unique_fire");
-    // A task that was acknowledged and is gone.
+    // An acknowledged task that has disappeared.
     let task = &events[deliver]["task"];
     check(without(&|_, event| event["event"] == "final_task" && event["task"]["id"] == *task), "durability");
 }
 
-/// A final ledger that does not know the run.
+/// Returns a final ledger event with `run` removed.
 fn without_run(event: &Value, run: &Value) -> String {
     let mut event = event.clone();
     let ledger = &mut event["ledger"];

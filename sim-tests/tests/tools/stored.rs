@@ -1,4 +1,4 @@
-//! Stored histories: judged and drawn by any build, through the command line.
+//! Tests `check` and `report` on stored histories. Both commands work in any build.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
-//! Tokens and roles, and the audit: who has done what, and what was refused to whom.
+//! Applies commands on tokens, roles and secrets, and writes the audit log.
 //!
-//! Whether somebody may do a thing was decided before it came here (by the node that was asked, and again by the leader). Here it
-//! is done, and written down in the same batch: there is no change without its row, and no command that changes a row.
+//! This module never authorizes: the receiving node and the leader have both checked the caller's permissions. An audit
+//! row is written in the same batch as its change, and no command edits an existing row.
 
 use campanile_model::{
     AccessToken, Actor, AuditRow, Authenticated, Code, Command, Level, NamespaceChange, PutTask, Replacement, Reply,
@@ -15,11 +15,12 @@ use crate::error::{StoreError, StoreResult};
 use crate::keys::{self, Subspace};
 use crate::tables::{self, AccessCounts};
 
-/// Of the nodes themselves: what they go on with was written down when somebody began it.
+/// The actor name of the nodes themselves. Their commands are not audited: they continue work that was audited when a
+/// caller started it.
 const CLUSTER: &str = "cluster";
 
-/// Whether something was changed, or refused. A client that puts all its tasks again every minute would else fill the audit with nothing; and a
-/// namespace that goes was written down when somebody began to delete it.
+/// Returns whether the command changed something or was rejected. No-ops are not audited, or a client that puts all its
+/// tasks every minute would flood the log. Nor is finishing a namespace's deletion, which was audited when it began.
 fn is_worth_auditing(command: &Command, reply: &Reply) -> bool {
     match reply {
         Reply::Task(reply) => reply.change != TaskChange::Unchanged,
@@ -30,15 +31,16 @@ fn is_worth_auditing(command: &Command, reply: &Reply) -> bool {
     }
 }
 
-/// A name as far as one may be long. What was refused may have asked for any.
+/// Truncates a name to `max_bytes`. A rejected command may carry a name of any length.
 fn truncate(name: &str, max_bytes: usize) -> String {
     name[..name.floor_char_boundary(max_bytes)].to_owned()
 }
 
 impl Apply<'_> {
-    /// Does what somebody wants, and writes that down.
+    /// Applies a command on behalf of its actor, and audits it.
     pub fn apply_authenticated(&mut self, request: &Authenticated) -> StoreResult<Reply> {
-        // To builds before this level a token is enough, a client that repeats a request does it again, and all is written down as it came.
+        // Below this level, a fencing token alone proves a lease, and repeats, no-ops and overlong names are audited as
+        // they come.
         let level_reached = self.cached.globals.level >= Level::ROOM;
         (self.is_external, self.is_repeated) = (level_reached && request.by.name != CLUSTER, false);
         let reply = self.command(&request.command);
@@ -46,7 +48,8 @@ impl Apply<'_> {
         let reply = reply?;
         let rejection_code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code) } else { None };
         let Some(action) = request.command.audit_action() else { return Ok(reply) };
-        // What workers say stands in their runs; and what conflicted is prepared again.
+        // Workers' commands are recorded in their runs instead. A command that conflicts is prepared and proposed
+        // again.
         let should_audit =
             action.right != Right::Work && request.by.name != CLUSTER && rejection_code != Some(Code::Conflict);
         let should_audit =
@@ -111,7 +114,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// A task that was called by its id is looked for by its name, too.
+    /// Adds the task's name to a row that refers to the task by id, so that a search by name finds the row.
     fn add_task_name_to_audit(&self, row: &mut AuditRow) -> StoreResult<()> {
         let is_task_action = row.did.contains("task") || row.did == "cancel_runs";
         let Some(id) = row.to.parse::<TaskId>().ok().filter(|_| is_task_action) else {
@@ -125,8 +128,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Says who has made a caller's token: see [`Actor::share`]. Of one that is gone nobody knows it. All of those count as made by one,
-    /// or else who makes tokens that revoke themselves had a room for each.
+    /// Adds the creator of the caller's token to the actor, which selects the audit bucket: see [`Actor::share`]. All
+    /// revoked tokens count as having one creator. Otherwise each token that revokes itself would get its own bucket.
     fn add_token_creator(&self, by: &mut Actor) -> StoreResult<()> {
         let Some(name) = by.name.strip_prefix("token:") else { return Ok(()) };
         let creator = match tables::token(&self.read(), &self.token_key(name))? {
@@ -137,13 +140,13 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// To be changed. They are written with the batch.
+    /// Returns the counts for updating, and marks them to be written with the batch.
     fn access_counts_mut(&mut self) -> &mut AccessCounts {
         self.cached.access_changed = true;
         &mut self.cached.access
     }
 
-    /// The row that says so is written with the batch: there may be one change for each of its commands.
+    /// Adjusts a bucket's row count. The count is written once, with the batch, because every command may change it.
     fn adjust_audit_count(&mut self, bucket: u64, change: i64) {
         let rows = self.cached.audit_counts.entry(bucket).or_default();
         *rows = rows.saturating_add_signed(change);
@@ -158,7 +161,8 @@ impl Apply<'_> {
         Ok(Reply::Lines { done: rows.len() as u32 })
     }
 
-    /// Replies the number of rows removed. Where there are too many, those of one go at a time: of him who has the most.
+    /// Removes audit rows that are older than `before` or exceed `max_kept`, and replies with their number. While there
+    /// are too many rows, each call trims only the fullest bucket.
     pub fn trim_audit(&mut self, before: Timestamp, max_kept: u64, max_rows: u32) -> ApplyResult {
         let (fullest, max_kept) = self.fullest_audit_bucket(max_kept);
         let prefix = match fullest {
@@ -188,7 +192,7 @@ impl Apply<'_> {
         sometimes!(AuditCrowded, done > 0 && fullest.is_some());
         for (key, bucket) in to_remove {
             let bucket_key = keys::audit_index_key(bucket, &key);
-            // Of what was written before anybody counted, there is no such row.
+            // Rows written before buckets existed have no index row.
             if self.read().get(keys::NAMES, &bucket_key).map_err(StoreError::from)?.is_some() {
                 self.overlay.delete(keys::NAMES, bucket_key);
                 self.adjust_audit_count(bucket, -1);
@@ -198,15 +202,16 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    /// Whose rows are to go where there are more than `kept`, and how many rows stay. An equal share of them is everybody's, however
-    /// much the others write. Without anybody, the oldest go.
+    /// Chooses the bucket to trim if there are more than `max_kept` rows, and how many rows are to remain in total.
+    /// Each bucket may keep an equal part of `max_kept`, however much the others write. `None` means that the oldest
+    /// rows are removed.
     fn fullest_audit_bucket(&self, max_kept: u64) -> (Option<u64>, u64) {
         let rows = self.cached.access.rows;
         if rows <= max_kept || self.cached.globals.level < Level::ROOM {
             return (None, max_kept);
         }
         let counts = &self.cached.audit_counts;
-        // Those that were written before anybody counted are the oldest. They are taken for one more's.
+        // Rows written before buckets existed are the oldest. They count as one more bucket.
         let uncounted = rows - counts.values().sum::<u64>();
         let buckets = counts.len() as u64 + u64::from(uncounted > 0);
         let (mut fullest, mut most_rows) = (None, uncounted);
@@ -219,7 +224,7 @@ impl Apply<'_> {
         (fullest, max_kept.max(rows - excess))
     }
 
-    /// All of them, by their keys.
+    /// Reads all tokens with their keys.
     fn tokens(&self) -> StoreResult<Vec<(Vec<u8>, AccessToken)>> {
         let read = self.read();
         let rows = tables::scan_names(&read, &keys::subspace_prefix(self.partition, Subspace::Token));
@@ -316,7 +321,8 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Replies the number of texts that were there, and are sealed anew.
+    /// Replaces encrypted values in one version of a task with their re-encrypted forms. Replies with the number of
+    /// values found and replaced.
     pub fn reseal_task_secrets(&mut self, (task, version): (TaskId, u32), sealed: &[(String, String)]) -> ApplyResult {
         let Some(mut spec) = tables::spec(&self.read(), task, version)? else { return Ok(Reply::Lines { done: 0 }) };
         let mut done = 0;
@@ -342,7 +348,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// A namespace has gone, and its secrets with it.
+    /// Deletes the secrets of a deleted namespace.
     pub fn delete_namespace_secrets(&mut self, namespace: &str) -> StoreResult<()> {
         let prefix = keys::subspace_key(self.partition, Subspace::Secret, namespace, "");
         let secret_keys: Vec<Vec<u8>> = {
@@ -386,7 +392,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// A namespace has gone. Who had a role there has none in one that is created under its name later.
+    /// Removes all grants in a deleted namespace, so that they do not apply to a later namespace of the same name.
     pub fn remove_namespace_grants(&mut self, namespace: &str) -> StoreResult<()> {
         for (key, mut token) in self.tokens()? {
             let before = token.grants.len();

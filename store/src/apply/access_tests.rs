@@ -1,4 +1,4 @@
-//! What is written down of whom, and what of that stays.
+//! Tests of tokens, roles, secrets, quotas, and the writing and trimming of the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ fn audit_records_callers_changes_and_rejections() {
     m.run(as_actor("token:ci", pause(&"ü".repeat(9999))));
     assert_eq!(audit(&m)[0].2.len(), limits::NAME_BYTES, "no row is as long as somebody likes");
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 9 };
-    // His first two rows are of before there was such a token, and in the room of those that are gone.
+    // The first two rows of `token:ci` predate the token, so they are in the bucket of unknown tokens.
     for done in [2, 1, 0] {
         assert_eq!(m.run(trim(1)), Reply::Lines { done });
     }
@@ -83,13 +83,13 @@ fn no_ops_are_audited_only_at_old_levels() {
     }
 }
 
-/// So many rows of this name.
+/// Builds a command that writes `count` audit rows for this actor.
 fn audit_rows(name: &str, count: usize) -> Command {
     let by = Actor { name: name.into(), ..Actor::default() };
     Command::Audit { rows: vec![AuditRow { by, count: 1, ..AuditRow::default() }; count] }
 }
 
-/// Whose rows are there.
+/// Counts the remaining audit rows by actor.
 fn rows_by_actor(m: &Machine) -> BTreeMap<String, usize> {
     assert_eq!(m.view().check_integrity().unwrap(), [""; 0]);
     let mut counts = BTreeMap::new();
@@ -108,7 +108,7 @@ fn busy_actor_does_not_evict_rows_of_others() {
     let all = rows_by_actor(&m);
     assert_eq!((all["token:quiet"], all.values().sum::<usize>()), (3, 12), "{all:?}");
     assert!(all["token:loud"] >= 4 && all["nobody"] >= 4, "an equal share is everybody's: {all:?}");
-    // What is too old goes all the same.
+    // Rows that are too old are removed regardless.
     m.now = at(60);
     m.run(audit_rows("token:loud", 1));
     let old = Command::TrimAudit { before: at(60), kept: 12, max_rows: 99 };
@@ -118,7 +118,7 @@ fn busy_actor_does_not_evict_rows_of_others() {
 
 #[test]
 fn creating_many_tokens_does_not_evict_rows_of_others() {
-    // Until all members know better, each of them has a room of its own.
+    // At the older level, each token has its own bucket.
     for (level, quiet) in [(Level::PACE, 3), (Level::ACCOUNTS, 9)] {
         let mut m = Machine::at_level(level).with_node();
         m.run(audit_rows("token:quiet", 9));
@@ -159,7 +159,7 @@ fn fullest_bucket_is_trimmed_to_an_equal_part() {
         m.run(audit_rows(name, rows));
     }
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 12, max_rows: 99 };
-    // Of all 63 rows twelve are to stay: four are a third of them.
+    // Twelve of the 63 rows are to remain, so an equal part is four.
     for (done, expected) in [(36, [4, 20, 3]), (15, [4, 5, 3]), (0, [4, 5, 3])] {
         assert_eq!(m.run(trim.clone()), Reply::Lines { done });
         let counts = rows_by_actor(&m);
@@ -296,7 +296,7 @@ fn namespace_creation_and_deletion_are_audited_once() {
     let closing = Reply::Namespace(NamespaceChange::Closing);
     let delete = Command::DeleteNamespace { namespace: namespace(), force: true, max_keys: 9 };
     assert_eq!(m.run(as_actor("token:ci", delete)), closing);
-    // The leader goes on with it in the same name.
+    // The leader continues the deletion as the same actor.
     assert_eq!(m.run(as_actor("token:ci", Command::FinishNamespace { namespace: namespace(), max_keys: 9 })), closing);
     let actions: Vec<String> = audit(&m).into_iter().map(|(_, did, ..)| did).collect();
     assert_eq!(actions, ["delete_namespace", "create_namespace"], "newest first");

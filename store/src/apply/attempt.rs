@@ -1,4 +1,5 @@
-//! `Attempts`: what follows a failed or lost attempt.
+//! Applies the leader's decisions about runs (`Attempts`): retries, deadlines, expired leases and lost attempts. Also
+//! applies `RetryNow`.
 
 use campanile_model::{
     AttemptAction, AttemptItem, AttemptResult, Code, Level, NodeId, Outcome, Reply, Run, RunId, RunReply, RunState,
@@ -19,7 +20,7 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    /// Whether the line took effect.
+    /// Applies one decision. Returns whether it took effect.
     fn apply_attempt_action(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
         if item.action == AttemptAction::Follow {
             return self.apply_follow_up(item);
@@ -38,20 +39,20 @@ impl Apply<'_> {
         let may_give_up = awaits_retry || run.expires_at().is_some() || run.is_in_queue();
         let leased_until = run.lease().map(|lease| lease.until);
         if let Some(until) = leased_until.filter(|until| *until > self.time) {
-            // The clock that found it ended was ahead of the log's, or a beat came first.
+            // The leader's clock was ahead of log time, or a heartbeat renewed the lease first.
             self.arm_leases([(until, vec![run.id])].into());
             return Ok(false);
         }
-        // A run that is done in parts is nobody's.
+        // A fan-out parent has no owner, so it cannot be lost with a node.
         let holder_is_gone = leased_until.is_some() || (self.is_fenced(run.owner, run.token) && run.shards().is_none());
         let lost = run.state == RunState::Running && holder_is_gone;
-        // A first beat may have come since that was decided. To builds before this level the run goes back all the same.
+        // The first heartbeat may have arrived since the decision. Below this level the run is requeued anyway.
         let has_started =
             run.lease().is_some_and(|lease| lease.confirmed) && self.cached.globals.level >= Level::ACCOUNTS;
         match self.override_if_cancelled(item.action, &run) {
             AttemptAction::Retry if awaits_retry => {
                 if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time) {
-                    // The clock that found it due was ahead of the log's. Its row in the time index is still there.
+                    // The leader's clock was ahead of log time. The timer's row is still in the time index.
                     self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
                     return Ok(false);
                 }
@@ -104,8 +105,8 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// What is left of a decision about a lease if the run was cancelled while that was on its way: it gets no other attempt,
-    /// and has not failed. Builds before this level do as was decided.
+    /// Turns a decision about an expired lease into `Cancel` if the run was cancelled after the decision was made: the
+    /// run must neither be retried nor fail. Below `Level::GRACE` the decision stands.
     fn override_if_cancelled(&self, action: AttemptAction, run: &Run) -> AttemptAction {
         let is_cancelled = run.lease().is_some() && run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         let requeues_or_fails = matches!(action, AttemptAction::Return | AttemptAction::Repeat | AttemptAction::GiveUp);
@@ -114,14 +115,14 @@ impl Apply<'_> {
         if is_cancelled && requeues_or_fails && level_reached { AttemptAction::Cancel } else { action }
     }
 
-    /// Whether an attempt that was lost does not count, because nobody had it. To builds before this level it does.
+    /// Returns whether a lost attempt does not count because no node ever owned it. Below `Level::PACE` it counts.
     fn is_unowned_attempt(&self, run: &Run) -> bool {
         run.owner == NodeId::default() && self.cached.globals.level >= Level::PACE
     }
 
-    /// Begins the next attempt of a run that waits out its back-off. If that is over, and the leader has yet to see it,
-    /// the attempt begins as well. The timer of the back-off does no harm when it rings: by then the run has another
-    /// token, or waits for something else.
+    /// Starts the next attempt of a run that is in its retry back-off, even if the back-off has just ended and the
+    /// leader has not acted yet. The back-off timer is harmless when it expires: by then the run has another token or
+    /// waits for something else.
     pub fn retry_now(&mut self, namespace: &str, id: RunId) -> ApplyResult {
         let (run, _) = self.unfinished_run(namespace, id)?;
         if run.state != RunState::Retrying {
@@ -129,7 +130,7 @@ impl Apply<'_> {
         }
         let reply = Reply::Run(RunReply { run: id, occurrence: run.occurrence() });
         let spec = tables::spec(&self.read(), run.task, run.version)?;
-        // One whose deadline has passed is given up, once its timer rings.
+        // A run past its deadline is given up when its timer expires.
         let within_deadline =
             |spec: TaskSpec| spec.deadline.is_none_or(|deadline| self.time.since(run.fired_at) <= deadline);
         if spec.is_some_and(within_deadline) {
@@ -139,7 +140,8 @@ impl Apply<'_> {
         Ok(reply)
     }
 
-    /// Why an attempt has ended that its worker would have gone on with.
+    /// Returns the error to record for a leased attempt that timed out. The text is replicated state and must not
+    /// change within a feature level.
     fn timeout_error(&self, run: &Run) -> &'static str {
         let times_out = run.lease().map(|lease| lease.times_out);
         match run.ends_by() {
@@ -149,6 +151,7 @@ impl Apply<'_> {
         }
     }
 
+    /// Ends a run that will get no further attempt, and updates its task.
     fn give_up_run(&mut self, run: Run) -> ApplyResult<()> {
         let task = tables::required_task(&self.read(), run.task)?;
         let state = run.expiry_state();
@@ -293,7 +296,7 @@ mod tests {
         assert_eq!((retried.state, retried.attempt, retried.retry_at), (RunState::Running, 2, None));
         assert!(m.effects.contains(&Effect::AttemptReady { run: Box::new(retried.clone()) }), "{:?}", m.effects);
         assert_eq!(code(&retry_now(&mut m, run)), Some(Code::RunLive), "once is enough");
-        // The timer that it had waited for still rings.
+        // The back-off timer still expires.
         m.now = at(7200);
         assert!(!m.attempt(run, waiting.token, AttemptAction::Retry));
         assert_eq!(m.get_run(run), retried);
@@ -311,7 +314,7 @@ mod tests {
             m.outcome(run, Outcome::Retry { after: Millis::from_secs(5), timed_out: false });
         }
         let waiting = runs.map(|run| m.get_run(run));
-        // The leader has more to do, or its clock is behind the log's.
+        // The leader is busy, or its clock is behind log time.
         m.now = at(7);
         assert_eq!(code(&retry_now(&mut m, runs[0])), None);
         assert_eq!((m.get_run(runs[0]).state, m.get_run(runs[0]).attempt), (RunState::Running, 2));
@@ -336,7 +339,7 @@ mod tests {
         assert_eq!((waiting.state, m.claim(claim_of("w", None, 1)).len()), (RunState::Retrying, 0));
         m.now = at(5);
         assert_eq!(code(&retry_now(&mut m, run)), None);
-        // Its token is the same until a worker has it.
+        // The token stays the same until a worker claims the run.
         assert!(!m.attempt(run, waiting.token, AttemptAction::Retry));
         assert_eq!((m.claim(claim_of("w", None, 9)).len(), m.get_run(run).attempt), (1, 2));
         m.now = at(7200);

@@ -1,4 +1,5 @@
-//! What every command handler works with: the state as the entry has left it so far, ids, effects, rejections.
+//! [`Apply`], the context of every command handler: the state as the entry has changed it so far, new ids, effects and
+//! rejections. Also dispatches commands and arms task timers.
 
 use campanile_model::{
     Code, Command, Level, LogPosition, Millis, Next, NodeId, Partition, Rejection, Reply, Run, ShardId, ShardOwner,
@@ -14,29 +15,30 @@ use crate::error::{StoreError, StoreResult};
 use crate::overlay::{Layered, Overlay};
 use crate::tables;
 
-/// The ledger of a task that was just paused is brought up to date so often, and that of one that is changed then.
+/// The shortest interval at which a paused task wakes to record its skipped occurrences in the ledger.
 const PAUSED_MIN_INTERVAL: Millis = Millis::from_secs(5);
-/// That doubles as often, at most, while the task stays paused: to 43 minutes.
+/// How many times the interval may double while the task stays paused: up to 43 minutes.
 const PAUSED_MAX_DOUBLINGS: u32 = 9;
-/// So long after a multiple of that, when hardly anything else is due: most schedules name whole seconds.
+/// Paused tasks wake this long after a multiple of their interval, when little else is due: most schedules use whole
+/// seconds.
 const PAUSED_WAKE_OFFSET: Millis = Millis(2700);
-/// About so many occurrences come together at most, where the leader has to go through them one by one.
+/// Roughly the most occurrences that may accumulate between wake-ups, if the leader has to enumerate them one by one.
 const PAUSED_MAX_OCCURRENCES: u64 = 500;
 
-/// How long a paused task is left alone: about as long as it has been paused, from five seconds to 43 minutes.
+/// Returns the wake-up interval of a paused task: about as long as it has been paused, from 5 seconds to 43 minutes.
 fn paused_interval(task: &TaskState, next: Next, now: Timestamp) -> Millis {
     let paused_for = task.open_line.map_or(Millis(0), |open| now.since(open.first));
     let spacing = next.scheduled_at.since(task.decided_until);
     let enumeration_cap =
         if task.period.is_some() { u64::MAX } else { spacing.0.saturating_mul(PAUSED_MAX_OCCURRENCES) };
-    // If an entry could not decide all that is due, a resume has to wait until others have.
+    // Occurrences are still due, so wake soon: a resume has to wait until all of them are decided.
     let max_interval = if next.due_at <= now { 0 } else { paused_for.0.min(enumeration_cap) };
     let doubled = (0..=PAUSED_MAX_DOUBLINGS).map(|times| PAUSED_MIN_INTERVAL.0 << times);
     Millis(doubled.take_while(|interval| *interval <= max_interval).last().unwrap_or(PAUSED_MIN_INTERVAL.0))
 }
 
-/// When paused tasks are looked at next, from an instant on: all of them together, so that they share an entry. So are
-/// those that are looked at more seldom, because each of these times is a multiple of the shorter ones.
+/// Returns the first wake-up time for paused tasks at or after `from`. Times are aligned so that all paused tasks share
+/// a log entry. That includes tasks with longer intervals, because each interval is a multiple of the shorter ones.
 fn paused_wake_at(from: Timestamp, interval: Millis) -> Timestamp {
     let interval = interval.0 as i64;
     let delay = (PAUSED_WAKE_OFFSET.0 as i64 - from.as_millis().rem_euclid(interval)).rem_euclid(interval);
@@ -45,9 +47,9 @@ fn paused_wake_at(from: Timestamp, interval: Millis) -> Timestamp {
 
 /// Why a handler stops early.
 pub(super) enum ApplyError {
-    /// The command is refused; nothing has been written for it.
+    /// The command is rejected, and nothing was written for it.
     Rejected(Rejection),
-    /// The node cannot go on.
+    /// A storage error, which is fatal to the node.
     Failed(StoreError),
 }
 
@@ -57,13 +59,14 @@ impl From<StoreError> for ApplyError {
     }
 }
 
+/// The result of a command handler.
 pub(super) type ApplyResult<T = Reply> = Result<T, ApplyError>;
 
 pub(super) fn reject<T>(code: Code, message: impl Into<String>) -> ApplyResult<T> {
     Err(ApplyError::Rejected(Rejection::new(code, message)))
 }
 
-/// One entry being applied.
+/// The context for applying one log entry.
 pub(super) struct Apply<'a> {
     /// The state before this batch.
     pub base: &'a dyn Read,
@@ -72,16 +75,17 @@ pub(super) struct Apply<'a> {
     effects: &'a mut Vec<Effect>,
     pub partition: Partition,
     index: u64,
-    /// The entry's time: the only clock there is.
+    /// The entry's timestamp. Handlers must use no other clock.
     pub time: Timestamp,
     next_position: u32,
-    /// See [`Apply::shared_token`].
+    /// The log position behind [`Apply::shared_token`], once allocated.
     pub shared_position: Option<LogPosition>,
-    /// Runs that it has let in because limits were raised, or times had come: see [`Apply::on_concurrency_changed`].
+    /// How many waiting runs this entry has admitted because a limit was raised or a rate slot came due: see
+    /// [`Apply::on_concurrency_changed`].
     pub admitted_in_entry: u32,
-    /// Whether a caller with a token is behind the command, and not the cluster itself.
+    /// Whether the command comes from an authenticated caller rather than from the cluster itself.
     pub is_external: bool,
-    /// The command was answered as the first time, and nothing was done.
+    /// Whether the command repeated an earlier request, and only got the stored reply.
     pub is_repeated: bool,
 }
 
@@ -111,6 +115,7 @@ impl<'a> Apply<'a> {
         }
     }
 
+    /// Dispatches a command to its handler. A rejection becomes a reply; only storage errors are returned as errors.
     pub fn command(&mut self, command: &Command) -> StoreResult<Reply> {
         let result = match command {
             Command::PutTask(put) => self.put_task(put),
@@ -181,12 +186,12 @@ impl<'a> Apply<'a> {
         self.cached.globals.level
     }
 
-    /// The state as this entry has left it so far.
+    /// Returns the state, including this entry's changes so far.
     pub fn read(&self) -> Layered<'_> {
         Layered { base: self.base, overlay: self.overlay }
     }
 
-    /// A place of the log that nothing else is named after.
+    /// Allocates a unique log position, from which ids and fencing tokens are made.
     pub fn next_log_position(&mut self) -> LogPosition {
         let position = LogPosition::new(self.partition, self.index, self.next_position);
         if !planted!(ReuseRunId) {
@@ -200,7 +205,7 @@ impl<'a> Apply<'a> {
         self.effects.push(effect);
     }
 
-    /// For those who follow what happens to runs.
+    /// Emits the run's current state for event subscribers.
     pub fn emit_run_changed(&mut self, run: &Run) {
         let Run { id, task, state, attempt, .. } = *run;
         self.emit(Effect::RunChanged(RunChange { index: self.index, at: self.time, run: id, task, state, attempt }));
@@ -210,7 +215,7 @@ impl<'a> Apply<'a> {
         tables::put_task(self.overlay, task);
     }
 
-    /// The task a client names, which must be there.
+    /// Finds the task that a client names, or rejects the command.
     pub fn existing_task(&self, name: &TaskName) -> ApplyResult<TaskState> {
         self.check_namespace(&name.namespace)?;
         match tables::find_task(&self.read(), self.partition, name)? {
@@ -219,7 +224,8 @@ impl<'a> Apply<'a> {
         }
     }
 
-    /// No command may overtake an occurrence that is due: preparation decides it first, in the same entry.
+    /// Rejects a change to a task that has an undecided due occurrence. The leader must decide that occurrence first,
+    /// in the same entry.
     pub fn check_nothing_due(&self, task: &TaskState) -> ApplyResult<()> {
         match task.next.filter(|_| !task.is_held(self.level())) {
             Some(next) if next.due_at <= self.time && !planted!(ChangeOvertakes) => {
@@ -230,9 +236,9 @@ impl<'a> Apply<'a> {
         }
     }
 
-    /// Enters the task's next occurrence, if there is one, in the time index. Those of a paused task lapse in ranges, with
-    /// those of all other paused tasks, and ever more seldom: one that is due every 100 ms would otherwise cost ten
-    /// entries a second, for nothing.
+    /// Arms the timer for the task's next occurrence, if it has one. Paused tasks wake together and less and less
+    /// often, and skip their occurrences in ranges: a paused task that is due every 100 ms would otherwise cost ten
+    /// entries a second.
     pub fn arm_task_timer(&mut self, task: &TaskState) {
         let Some(next) = task.next else { return };
         if task.is_held(self.level()) {
@@ -246,7 +252,7 @@ impl<'a> Apply<'a> {
             TaskStatus::Paused if self.cached.globals.level >= Level::ROOM => {
                 paused_wake_at(wake_at, PAUSED_MIN_INTERVAL)
             }
-            // As builds before this level have it: each by itself.
+            // Below `Level::ROOM`, each paused task wakes on its own.
             TaskStatus::Paused => wake_at.max(self.time.saturating_add(PAUSED_MIN_INTERVAL)),
             _ => wake_at,
         };
@@ -259,7 +265,8 @@ impl<'a> Apply<'a> {
         self.emit(Effect::TaskArmed { task: task.id, wake_at, timer });
     }
 
-    /// Replies the number of timers entered: one or none.
+    /// Arms a task's timer for `wake_at`, but not before the task is due. Replies with the number of timers armed: 0 or
+    /// 1.
     pub fn postpone_timer(&mut self, id: TaskId, version: u32, wake_at: Timestamp) -> ApplyResult {
         let task = tables::task(&self.read(), id)?.filter(|task| task.version == version);
         let Some((task, next)) = task.and_then(|task| task.next.map(|next| (task, next))) else {
@@ -275,19 +282,20 @@ impl<'a> Apply<'a> {
         self.emit(Effect::ExpiryArmed { task, wake_at });
     }
 
-    /// The reply to a change of a task that has cancelled `cancelled` buffered runs.
+    /// Builds the reply to a task change that cancelled `cancelled` buffered runs.
     pub fn task_reply(&self, task: &TaskState, change: TaskChange, cancelled: u32) -> Reply {
         let cancelled = if self.level() >= Level::V16 { cancelled } else { 0 };
         let TaskState { id, version, status, next, .. } = *task;
         Reply::Task(TaskReply { id, version, change, status, next, cancelled })
     }
 
-    /// Who delivers the task's runs now.
+    /// Returns the current owner of the task's shard, which delivers its runs.
     pub fn shard_owner(&self, task: TaskId) -> ShardOwner {
         self.cached.shards.shards[usize::from(ShardId::of(task).0)]
     }
 
-    /// Whether nobody can be working on the attempt any more: its node has been fenced since, or it never had one.
+    /// Returns whether no node can still be working on an attempt: its node was fenced after it began, or it never had
+    /// one.
     pub fn is_fenced(&self, owner: NodeId, token: Token) -> bool {
         owner == NodeId::default() || self.cached.nodes.get(&owner).is_some_and(|node| token < node.fence)
     }
@@ -310,7 +318,7 @@ mod tests {
     use super::{PAUSED_MIN_INTERVAL, PAUSED_WAKE_OFFSET, paused_wake_at};
     use crate::Effect;
 
-    /// When the task's timer rings that the last entry has armed.
+    /// Returns the wake-up time of the task timer that the last entry armed.
     fn armed_at(m: &Machine) -> Option<Timestamp> {
         m.effects.iter().find_map(|effect| match effect {
             Effect::TaskArmed { wake_at, .. } => Some(*wake_at),
@@ -340,7 +348,7 @@ mod tests {
 
     #[test]
     fn fifty_paused_tasks_wake_as_often_as_one() {
-        // Whenever each of them is due.
+        // Collects the distinct wake-up times of tasks that are due at any time.
         let wake_times = |interval: Millis| {
             let after = |ms| paused_wake_at(at(0).saturating_add(Millis(ms)), interval);
             let mut times: Vec<Timestamp> = (0..100_000).step_by(100).map(after).collect();
@@ -349,12 +357,12 @@ mod tests {
         };
         let often = wake_times(PAUSED_MIN_INTERVAL);
         assert_eq!(often[..3], [0, 5, 10].map(|secs| at(secs).saturating_add(PAUSED_WAKE_OFFSET)));
-        // And those that are looked at more seldom join them.
+        // Longer intervals wake at a subset of the same times.
         let seldom = wake_times(Millis(PAUSED_MIN_INTERVAL.0 << 3));
         assert!(seldom.len() <= 4 && seldom[..2].iter().all(|wake_time| often.contains(wake_time)), "{seldom:?}");
     }
 
-    /// How long after each look the next one is, in seconds, while a task stays paused for two hours.
+    /// Returns the seconds between wake-ups of a task that stays paused for two hours.
     fn wake_gaps_while_paused(level: Level, spacing: Millis, schedules: usize) -> Vec<u64> {
         let mut m = Machine::at_level(level).with_node();
         let due = |at: Timestamp| Some(Next { scheduled_at: at, due_at: at });
@@ -384,7 +392,7 @@ mod tests {
         let gaps = wake_gaps_while_paused(Level::PACE, often, 1);
         assert!(gaps.len() < 40, "{gaps:?}");
         assert_eq!((gaps[0], gaps.last()), (5, Some(&2560)));
-        // Where the leader goes through its occurrences one by one, few of them come together.
+        // With two schedules the leader enumerates occurrences, so few may accumulate.
         assert_eq!(wake_gaps_while_paused(Level::PACE, often, 2).iter().max(), Some(&40));
         assert_eq!(wake_gaps_while_paused(Level::PACE, Millis::from_mins(1), 2).iter().max(), Some(&2560));
         let before = wake_gaps_while_paused(Level::PATIENCE, often, 1);

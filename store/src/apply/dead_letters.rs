@@ -1,7 +1,7 @@
-//! Dead letters: runs that failed for good, until somebody wants them again or purges them, or until they go.
+//! Dead letters: runs that failed permanently and have not been replayed, purged or removed by retention.
 //!
-//! Each has a row under its queue's name, beside the run, which stays where it is. Nothing here starts a run or removes
-//! one.
+//! Each dead letter is an index row under its queue's name; the run's own row does not move. This module never starts
+//! or removes a run.
 
 use campanile_model::{Code, Level, Millis, Overlap, Reply, Run, RunId, RunReply, RunState, TaskState, TaskStatus};
 
@@ -13,7 +13,7 @@ use crate::keys::RunBlob;
 use crate::{dead_letters, keys, tables};
 
 impl Apply<'_> {
-    /// A run of this namespace has ended. If it failed for good, it is a dead letter from now on.
+    /// Adds a finished run of this namespace to the dead letters, if it failed permanently.
     pub fn add_dead_letter(&mut self, run: &Run, namespace: &str) {
         let key = self.dead_letter_key(run, namespace);
         if let Some(key) = key {
@@ -21,8 +21,8 @@ impl Apply<'_> {
         }
     }
 
-    /// A replay must not cancel other runs. Refuses a replay that the task's `overlap` would let do so, and returns the
-    /// live run that holds its dedup key, if there is one. In both cases the dead letter stays.
+    /// Checks that a replay cancels no other run. Rejects it if the task's `overlap` would do so, and returns the live
+    /// run that holds its dedup key, if any. In both cases the dead letter stays.
     pub fn check_replay(&self, task: &TaskState, input: &RunInput) -> ApplyResult<Option<RunReply>> {
         if self.level() < Level::V16 {
             return Ok(None);
@@ -45,7 +45,7 @@ impl Apply<'_> {
         Ok(None)
     }
 
-    /// A run was cancelled or missed before it began. If it was a replay, the run that it replayed is a dead letter again.
+    /// Handles a run that ended before it started. If it was a replay, the original run becomes a dead letter again.
     pub fn restore_dead_letter(&mut self, replay: &Run, namespace: &str) -> StoreResult<()> {
         // A replay that has failed is a dead letter itself.
         let Some(id) = replay.retry_of.filter(|_| replay.state != RunState::Failed) else { return Ok(()) };
@@ -58,7 +58,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Takes a finished run of this namespace off the dead letters. Answers whether it had failed for good.
+    /// Removes a finished run of this namespace from the dead letters. Returns whether the run had failed permanently.
     pub fn remove_dead_letter(&mut self, run: &Run, namespace: &str) -> bool {
         let key = self.dead_letter_key(run, namespace);
         let has_failed = key.is_some();
@@ -68,7 +68,7 @@ impl Apply<'_> {
         has_failed
     }
 
-    /// Whether nobody has started a run of this namespace again, or purged it, since it failed for good.
+    /// Returns whether a run of this namespace failed permanently and has not been replayed or purged since.
     pub fn is_dead_letter(&self, run: &Run, namespace: &str) -> StoreResult<bool> {
         let Some(key) = self.dead_letter_key(run, namespace) else { return Ok(false) };
         Ok(self.read().get(keys::NAMES, &key)?.is_some())
@@ -83,7 +83,8 @@ impl Apply<'_> {
         Some(self.queue_key(namespace, queue))
     }
 
-    /// Whether a finished run is a dead letter that its queue still keeps, although its task does not.
+    /// Returns whether a finished run is a dead letter that its queue's retention still keeps, whatever its task's
+    /// retention says.
     pub fn is_retained_dead_letter(&self, run: &Run, task: &TaskState) -> StoreResult<bool> {
         let queue = self.dead_letter_queue_key(run, &task.namespace).filter(|_| task.status != TaskStatus::Deleted);
         let Some(queue) = queue else { return Ok(false) };
@@ -91,7 +92,7 @@ impl Apply<'_> {
         dead_letters::is_retained(&self.read(), (&queue, &settings), run, self.time)
     }
 
-    /// Forgets dead letters, the runs of other namespaces aside.
+    /// Purges dead letters. Ignores runs of other namespaces.
     pub fn purge_dead_letters(&mut self, namespace: &str, runs: &[RunId]) -> ApplyResult {
         self.check_namespace(namespace)?;
         let mut done = 0;
@@ -103,7 +104,8 @@ impl Apply<'_> {
             }
             let has_finished = task.status == TaskStatus::Finished && self.may_expire(&task);
             if has_finished && self.is_retained_dead_letter(&run, &task)? {
-                // The task may have stayed only for this letter. Then it can go now, and not with the next day's look.
+                // The task may have been kept only for this dead letter. It can then expire now, rather than at the
+                // next daily check.
                 self.arm_expiry(task.id, Millis(0));
             }
             done += u32::from(self.remove_dead_letter(&run, namespace));
@@ -202,7 +204,7 @@ mod tests {
                 assert_eq!(code(&m.run(command)), None);
             }
             assert_eq!(dead_webhooks(&m), [], "way {nth}");
-            // A row that is left behind is one.
+            // The integrity check reports any leftover index row.
             assert_eq!(m.view().check_integrity().unwrap(), [""; 0], "way {nth}");
         }
     }
@@ -225,7 +227,7 @@ mod tests {
         assert_eq!(m.view().counts().unwrap().live_runs, 1);
     }
 
-    /// Dead letters of this queue stay for three days.
+    /// Builds a machine in which this queue keeps dead letters for three days.
     fn with_retention(queue: &str) -> Machine {
         let mut m = Machine::new();
         let settings = QueueSettings { retention: Some(Millis::from_days(3)), ..QueueSettings::default() };

@@ -1,7 +1,7 @@
-//! Dedup keys: a run takes its key for a `ttl`, and other occurrences with that key do not fire meanwhile.
+//! Dedup keys: a run holds its key for a `ttl`, and other occurrences with that key do not fire meanwhile.
 //!
 //! The `ttl` counts from the due time, so a late fire does not suppress the next occurrence. A run that ends without
-//! having begun frees its key.
+//! having started frees its key.
 
 use campanile_model::{
     Admission, Dedup, DedupMode, IdempotencyRow, Level, Millis, Origin, Overlap, Reply, Run, RunId, RunReply, RunState,
@@ -16,8 +16,8 @@ use crate::keys::{self, TtlKeyKind};
 use crate::tables;
 
 impl Apply<'_> {
-    /// The run that holds the key of an occurrence that is due at `due_at`, if that keeps the occurrence from firing.
-    /// With `replace`, a run that has not begun is cancelled instead.
+    /// Applies the dedup mode to an occurrence that is due at `due_at`. Returns the run that holds the key, if that
+    /// keeps the occurrence from firing. With `replace`, a holder that has not started is cancelled instead.
     pub fn apply_dedup(
         &mut self,
         task: &mut TaskState,
@@ -34,7 +34,7 @@ impl Apply<'_> {
             && !run.has_begun()
         {
             if self.is_blocked_even_without(task, &run, origin)? {
-                // Both would be lost. The caller refuses or skips the new one.
+                // Cancelling the holder would lose both runs. The caller rejects or skips the new one.
                 return Ok(None);
             }
             sometimes!(RunReplaced);
@@ -42,7 +42,7 @@ impl Apply<'_> {
             let run = self.end_run_as_cancelled(run, &task.namespace)?;
             self.on_run_ended(tables::required_task(&self.read(), run.task)?, &run, false)?;
             if self.level() >= Level::V16 {
-                // The cancel has freed the key, but `take_dedup_key` finds the replaced run by it.
+                // The cancel has freed the key, but `take_dedup_key` needs the row to find the replaced run.
                 self.put_expiring_key(key, &row)?;
             }
             *task = tables::required_task(&self.read(), task.id)?;
@@ -55,7 +55,7 @@ impl Apply<'_> {
         Ok(Some(holder))
     }
 
-    /// The key's row and the run that holds the key, if it is taken for an occurrence that is due at `due_at`.
+    /// Returns the key's row and the run that holds the key, if it is taken for an occurrence that is due at `due_at`.
     pub fn dedup_holder(
         &self,
         namespace: &str,
@@ -106,14 +106,15 @@ impl Apply<'_> {
         keys::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, &dedup.key)
     }
 
-    /// The row stays for a whole `ttl` from now, because other occurrences with the key may be as late as this one.
+    /// Builds the row of a dedup key. It stays for a whole `ttl` from now, because other occurrences with the key may
+    /// be as late as this one. The `fingerprint` field stores the lateness.
     fn dedup_row(&self, holder: &RunReply, ttl: Millis, due_at: Timestamp) -> IdempotencyRow {
         let lateness = if self.level() >= Level::V16 { self.time.since(due_at).0 } else { 0 };
         let (expires_at, reply) = (self.time.saturating_add(ttl), Reply::Run(holder.clone()));
         IdempotencyRow { fingerprint: lateness.into(), expires_at, reply }
     }
 
-    /// Whether one more run of the task would be skipped or refused even without this run.
+    /// Returns whether a new run of the task would be skipped or rejected even if `run` were cancelled.
     fn is_blocked_even_without(&self, task: &TaskState, run: &Run, origin: Origin) -> StoreResult<bool> {
         // Builds before this level do not check the quota.
         let checks_quota = origin != Origin::Schedule && self.level() >= Level::ROOM;
@@ -128,7 +129,7 @@ impl Apply<'_> {
         })
     }
 
-    /// Notes in the key's previous holder, if this entry cancelled it, which run replaced it.
+    /// Records in the key's previous holder, if this entry cancelled it, which run replaced it.
     fn mark_replaced(&mut self, key: &[u8], replacement: RunId) -> StoreResult<()> {
         let row = tables::idempotency(&self.read(), key)?.filter(|row| row.expires_at > self.time);
         let Some(Reply::Run(previous)) = row.map(|row| row.reply) else { return Ok(()) };

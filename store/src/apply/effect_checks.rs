@@ -1,5 +1,6 @@
-//! Whether an entry's effects tell of all that it has changed. They are hints only: who misses some reads the tables. But nobody
-//! reads them before half a minute has passed or the leader has changed, so what is not told is late by as much.
+//! Checks that the effects of a log entry report everything that it changed. Effects are only hints, and the tables are
+//! the truth. But components reread the tables only after half a minute or a leader change, so a missing effect delays
+//! work by that long.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use campanile_model::*;
 use super::testing::{gpu, worker};
 use crate::{Effect, TimerKey, TimerRow, View};
 
-/// Holds the effects of one entry against the states before and after it.
+/// Compares the effects of one entry with the states before and after it.
 pub fn check_effects(before: &View, after: &View, effects: &[Effect]) {
     check_timers(before, after, effects);
     let live = |view: &View| view.live_runs(None, usize::MAX).unwrap();
@@ -33,7 +34,7 @@ pub fn check_effects(before: &View, after: &View, effects: &[Effect]) {
     );
 }
 
-/// The row of the time index that an effect speaks of.
+/// Returns the timer row that an effect reports as armed.
 fn armed_timer(effect: &Effect) -> Option<TimerRow> {
     let (wake_at, timer, task, token) = match *effect {
         Effect::TaskArmed { task, wake_at, timer } => (wake_at, Timer::Task(task), Some(timer), None),
@@ -78,7 +79,7 @@ fn check_run(before: Option<&Run>, run: &Run, effects: &[Effect]) {
     }
 }
 
-/// Where there is something to be claimed that was not there before, somebody is called who may have it.
+/// Checks that a queue that became claimable has a `QueueReady` effect for the workers that match.
 fn check_queues(before: &View, after: &View, effects: &[Effect]) {
     for (namespace, queue, _) in after.first_queues(usize::MAX).unwrap() {
         for labels in [Labels::new(), gpu()] {

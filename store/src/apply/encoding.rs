@@ -1,4 +1,4 @@
-//! Every type that is written reads back as it was, and nothing that is read makes a node panic.
+//! Tests that every stored type round-trips, and that decoding damaged bytes never panics.
 
 use std::ops::Bound;
 
@@ -16,7 +16,7 @@ use crate::tables::{
     VersionRow,
 };
 
-/// What a type does with bytes: whether they decode, and to what they are encoded again, in the form that they had.
+/// Decodes bytes as one type and encodes them again in the same format version. Returns `None` if they do not decode.
 type Recode = fn(&[u8]) -> Option<Vec<u8>>;
 
 fn recode<T: Versioned>(bytes: &[u8]) -> Option<Vec<u8>> {

@@ -1,7 +1,7 @@
-//! `Fire`: the next occurrence of a task is decided, and the one after it takes its place.
+//! Applies `Fire`: decides a task's next occurrence, and advances the task to the one after it.
 //!
-//! This is the hot path. For a one-shot that is due it reads the task's row, writes it back, writes the run and an
-//! expiry timer, and touches nothing else.
+//! This is the hot path. For a due one-shot it reads and rewrites the task's row, writes the run and an expiry timer,
+//! and touches nothing else.
 
 use campanile_model::{Decision, FireItem, Next, Origin, Reason, Reply, TaskId, TaskState, TaskStatus, Timestamp};
 use campanile_seam::{planted, sometimes};
@@ -12,7 +12,7 @@ use crate::TaskTimer;
 use crate::effect::Effect;
 use crate::tables;
 
-/// Rows read together: one after the other, they were half of what it cost to apply a fire.
+/// How many task rows are fetched in one read. Reading them one by one would be half the cost of a fire.
 const READ_BATCH_SIZE: usize = 512;
 
 impl Apply<'_> {
@@ -27,7 +27,7 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    /// Whether the line took effect. `below` is the task before this batch.
+    /// Applies one item, and returns whether it took effect. `base_task` is the task as it was before this batch.
     fn apply_fire_item(&mut self, item: &FireItem, base_task: Option<TaskState>) -> ApplyResult<bool> {
         let Some(mut task) = tables::overlaid_task(self.overlay, base_task, item.task)? else { return Ok(false) };
         let Some(next) = task.next.filter(|next| is_applicable(item, &task, *next) || planted!(SkipCompareAndSet))
@@ -36,7 +36,7 @@ impl Apply<'_> {
             return Ok(false);
         };
         if next.due_at > self.time && !planted!(EarlyFire) {
-            // The clock that found it due was ahead of the log's. Its row in the time index is still there.
+            // The leader's clock was ahead of log time. The timer's row is still in the time index.
             let timer = TaskTimer::of(&task, next);
             self.emit(Effect::TaskArmed { task: task.id, wake_at: next.due_at, timer });
             return Ok(false);
@@ -82,7 +82,7 @@ impl Apply<'_> {
     }
 }
 
-/// The last occurrence that the line decides.
+/// Returns the last occurrence that the item decides.
 fn last_decided(item: &FireItem) -> Timestamp {
     match item.decision {
         Decision::Fire => item.scheduled_at,
@@ -90,7 +90,7 @@ fn last_decided(item: &FireItem) -> Timestamp {
     }
 }
 
-/// Whether the line is about the task as it is, and makes sense: time goes on with it.
+/// Returns whether the item matches the task's status, version and next occurrence, and advances its schedule.
 fn is_applicable(item: &FireItem, task: &TaskState, next: Next) -> bool {
     let status = match item.decision {
         Decision::Lapse { reason: Reason::Paused, .. } => TaskStatus::Paused,
@@ -128,7 +128,7 @@ mod tests {
         let stored = m.get_run(run);
         assert_eq!((stored.attempt, stored.owner, stored.epoch), (1, NodeId(1), 1));
         assert_eq!(stored.token.0, run.0);
-        // The same line again finds nothing to decide.
+        // Repeating the item is a no-op.
         assert_eq!(m.run(Command::Fire { lines: vec![item] }), Reply::Lines { done: 0 });
         assert_eq!(m.task(id), task);
         let ledger = m.view().ledger(id, &LedgerQuery::default()).unwrap();
@@ -160,7 +160,7 @@ mod tests {
         }
         assert_eq!(m.task(id), before);
         assert_eq!(m.run(Command::Fire { lines: vec![good.clone(), good] }), Reply::Lines { done: 1 });
-        // Second 120 is not yet: the line is dropped, and its sender is told when it will be.
+        // The occurrence at second 120 is not due yet: the item is dropped, and the timer is armed again.
         let early = m.fire_item(id, Decision::Fire, next(180));
         m.now = at(119);
         assert_eq!(m.run(Command::Fire { lines: vec![early] }), Reply::Lines { done: 0 });

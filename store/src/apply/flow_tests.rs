@@ -1,4 +1,4 @@
-//! Limits that tasks share: which runs begin, and which wait.
+//! Tests of concurrency limits and dedup keys: which runs start, and which wait.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ fn removing_a_limit_admits_all_waiting_runs() {
     let runs = [m.trigger("a"), m.trigger("a"), m.trigger("a")];
     m.put("a", manual_task(), None);
     assert_eq!((m.ready_attempts(), m.effects.contains(&Effect::LimitRaised)), (runs[1..].to_vec(), true));
-    // Nor when it is tried again, anyone who waits by then.
+    // A retry also bypasses the runs that wait by then.
     m.create("b", limited(1), None);
     let waiting = m.trigger("b");
     m.outcome(runs[1], Outcome::Retry { after: Millis::from_secs(5), timed_out: false });
@@ -197,7 +197,7 @@ fn run_is_not_replaced_by_a_skipped_occurrence() {
     let id = m.create("a", with_dedup("k", DedupMode::Replace, spec), next(90));
     m.trigger("a");
     m.claim(claim_of("w", None, 1));
-    // The first has the key no longer, and is live.
+    // The first run is still live, but its key has expired.
     m.now = at(61);
     let waiting = m.trigger("a");
     assert_eq!(m.fire(id, next(150)), None);
@@ -209,7 +209,7 @@ fn run_is_not_replaced_by_one_over_quota() {
     let cases = [
         (Level::ROOM, 1, Some(Code::QuotaExceeded), RunState::Pending),
         (Level::ROOM, 2, None, RunState::Cancelled),
-        // As members have it that know no better: both are lost.
+        // At the older level both runs are lost.
         (Level::TENANCY, 1, Some(Code::QuotaExceeded), RunState::Cancelled),
     ];
     for (level, live_runs, rejection, state) in cases {
@@ -233,7 +233,7 @@ fn scheduled_run_replaces_the_only_live_run() {
     let spec = TaskSpec { schedules: vec![Schedule::Every(Millis::from_secs(60))], ..base };
     let id = m.create("a", with_dedup("k", DedupMode::Replace, spec), next(50));
     let waiting = m.trigger("a");
-    // Nobody asks for what is due: it fires whatever the quota says.
+    // Scheduled occurrences fire regardless of the quota.
     let quota = Quota { live_runs: Some(0), ..Quota::default() };
     assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
     assert!(m.fire(id, next(110)).is_some());
@@ -351,7 +351,7 @@ fn one_entry_admits_a_bounded_number_across_raised_limits() {
     assert_eq!(m.ready_attempts().len(), super::MAX_ADMITTED_PER_ENTRY as usize);
     let remaining = u64::from(2 * each - super::MAX_ADMITTED_PER_ENTRY);
     assert_eq!(m.view().concurrency_wait_queue("default", "b").unwrap().waiting, remaining, "they go when others end");
-    // Or when the leader has found one of them.
+    // They also start when the leader checks one of them again.
     let live = m.view().live_runs(None, usize::MAX).unwrap();
     let waiting = live.iter().find(|run| run.waits_for_limit()).expect("somebody waits");
     assert!(m.attempt(waiting.id, waiting.token, AttemptAction::Retry));
@@ -388,8 +388,8 @@ fn run_admitted_after_a_fence_in_one_entry_is_not_fenced() {
     assert!(m.outcome(waiting, Outcome::Succeeded));
 }
 
-/// Rings all timers of runs up to this instant, each in its time, as the leader does. Answers who begins, and how many
-/// milliseconds after the start.
+/// Expires all run timers up to `last`, in order, as the leader does. Returns each started run with its start time in
+/// milliseconds since the test began.
 pub(super) fn run_timers_until(m: &mut Machine, last: Timestamp) -> Vec<(i64, RunId)> {
     let mut started = Vec::new();
     loop {
@@ -406,10 +406,11 @@ pub(super) fn run_timers_until(m: &mut Machine, last: Timestamp) -> Vec<(i64, Ru
     }
 }
 
-/// By priority and age, and since when each waits.
+/// A model of a wait queue: when each run joined, ordered by priority and run id.
 pub(super) type ModelQueue = BTreeMap<(Reverse<i8>, RunId), Timestamp>;
 
-/// Who goes next: of the first run of each priority the one that has waited longest, five seconds being worth a point.
+/// Returns the model's next run: of the first runs of all priorities, the one that has waited longest. A priority point
+/// counts as five seconds.
 pub(super) fn model_next(queue: &ModelQueue) -> Option<(Reverse<i8>, RunId)> {
     let mut first = BTreeMap::new();
     for ((priority, run), since) in queue {
@@ -420,7 +421,7 @@ pub(super) fn model_next(queue: &ModelQueue) -> Option<(Reverse<i8>, RunId)> {
 }
 
 proptest! {
-    /// Of a key two runs are under way, as long as there are two; and what is known of the line is what its rows say.
+    /// Two runs hold permits whenever there are at least two, and the cached queue heads match the rows.
     #[test]
     fn next_run_takes_a_permit_as_soon_as_one_is_free(
         steps in proptest::collection::vec((0..9u8, 0..6usize), 1..60),

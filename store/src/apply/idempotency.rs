@@ -1,5 +1,5 @@
-//! Requests that carry an `Idempotency-Key`: the first one's answer is kept and given again. Other keys that count for a time
-//! lie with them, and run out in the same way.
+//! Stores the first reply to a request with an `Idempotency-Key`, and returns it for repeats. Dedup and rate keys share
+//! the same table and expire in the same way.
 
 use std::ops::Bound;
 
@@ -13,7 +13,7 @@ use crate::error::StoreResult;
 use crate::keys::{self, TtlKeyKind};
 use crate::tables;
 
-/// How many keys of runs a namespace has, of each kind.
+/// How many rate keys and dedup keys a namespace has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RunKeyCounts {
     rates: u64,
@@ -44,7 +44,8 @@ impl RunKeyCounts {
 }
 
 impl Apply<'_> {
-    /// The answer given to this key before, if it is remembered. Refuses the key if it cannot be used.
+    /// Returns the stored reply for this key, if any. Rejects the command if the key was used for another request, or
+    /// if it is new and the namespace has too many keys.
     pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
         let limit = knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS);
@@ -61,7 +62,7 @@ impl Apply<'_> {
                 self.is_repeated = true;
                 Ok(Some(row.reply))
             }
-            // The expired row's place is taken.
+            // The expired row will be overwritten, so it needs no quota.
             Some(_) => Ok(None),
             None if self.idempotency_key_count(namespace) >= limit => {
                 sometimes!(KeysFull);
@@ -71,7 +72,7 @@ impl Apply<'_> {
         }
     }
 
-    /// Keeps the answer of an accepted request.
+    /// Stores the reply to an accepted request under its idempotency key.
     pub fn store_reply(
         &mut self,
         namespace: &str,
@@ -84,15 +85,15 @@ impl Apply<'_> {
         Ok(self.put_expiring_key(keys::namespaced_key(self.partition, namespace, key), &row)?)
     }
 
-    /// How many idempotency keys a namespace has.
+    /// Counts a namespace's idempotency keys.
     fn idempotency_key_count(&self, namespace: &str) -> u64 {
         let CachedNamespace { row, run_keys, .. } = &self.cached.namespaces[namespace];
-        // Until all members know better, those of runs take their room.
+        // Below this level, dedup and rate keys count against the same limit.
         let excluded = if self.cached.globals.level < Level::ROOM { 0 } else { run_keys.rates + run_keys.dedups };
         row.counts.idempotency_keys - excluded
     }
 
-    /// A key has come, or has gone.
+    /// Updates the namespace's counts after a key was added or removed.
     pub fn adjust_key_count(&mut self, row_key: &[u8], change: i64) -> StoreResult<()> {
         let namespace = keys::parse_key_namespace(row_key).ok_or_else(|| tables::bad_key(keys::IDEM, row_key))?;
         let add = |count: &mut u64| *count = count.saturating_add_signed(change);
@@ -103,14 +104,14 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Keeps a row until it expires, in the place of the one that it has.
+    /// Writes a row that expires, replacing any row with the same key, and updates the expiry index.
     pub fn put_expiring_key(&mut self, row_key: Vec<u8>, row: &IdempotencyRow) -> StoreResult<()> {
         match tables::idempotency(&self.read(), &row_key)? {
             Some(before) => self.overlay.delete(keys::IDEM_EXPIRY, keys::expiry_key(before.expires_at, &row_key)),
             None => self.adjust_key_count(&row_key, 1)?,
         }
         self.overlay.put(keys::IDEM_EXPIRY, keys::expiry_key(row.expires_at, &row_key), Vec::new());
-        // A row that is entered with an instant that housekeeping has passed would never be found again.
+        // Move the cursor back if needed: garbage collection would never find a row that expires before it.
         self.cached.keys_expired_until = self.cached.keys_expired_until.min(row.expires_at);
         tables::put_idempotency(self.overlay, row_key, row);
         Ok(())
@@ -124,7 +125,7 @@ mod tests {
     use super::super::testing::*;
     use super::RunKeyCounts;
 
-    /// Its runs take a key of each kind.
+    /// Builds a task whose runs take a dedup key and a rate key.
     fn with_keys() -> TaskSpec {
         let rate = Rate { count: 1, per: Millis::from_secs(9) };
         TaskSpec {
@@ -134,7 +135,7 @@ mod tests {
         }
     }
 
-    /// As if the namespace had so many keys.
+    /// Overwrites the namespace's cached key counts.
     fn set_key_counts(m: &mut Machine, run_keys: RunKeyCounts, all: u64) {
         let namespace = m.applier.pending_batch().unwrap().cached.namespaces.get_mut("default").unwrap();
         (namespace.run_keys, namespace.row.counts.idempotency_keys) = (run_keys, all);

@@ -1,4 +1,4 @@
-//! Leases of workers, and how their runs end: by themselves, by a time that is over, or by a cancel.
+//! Tests of workers' leases, and of how leased runs end: by completion, timeout or cancellation.
 
 use campanile_model::*;
 

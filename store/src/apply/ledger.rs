@@ -1,4 +1,4 @@
-//! The ledger: every occurrence decided gets a line, or a share in one, and is counted.
+//! Writes the ledger. Every decided occurrence is counted, and gets its own ledger entry or joins a range.
 
 use campanile_model::{LedgerRow, OpenRange, Origin, Reason, Run, TaskState, Timestamp, limits};
 use campanile_seam::{knob, probe_row};
@@ -8,11 +8,11 @@ use crate::effect::Effect;
 use crate::keys::LedgerKey;
 use crate::tables;
 
-/// Ledger lines above the retained number between two reminders to trim them.
+/// While a ledger is over its retention, `TrimDue` is emitted once per this many new entries.
 const TRIM_EVERY: u32 = 64;
 
 impl Apply<'_> {
-    /// The occurrence fired as this run. A one-shot keeps the line in its own row.
+    /// Records that an occurrence fired as this run. A one-shot keeps the ledger entry in its task row.
     pub fn record_fired(&mut self, task: &mut TaskState, run: &Run) {
         task.tally.fired += 1;
         task.version_lines += 1;
@@ -27,8 +27,8 @@ impl Apply<'_> {
         self.add_ledger_entry(task, key, &LedgerRow::Fired { run: run.id });
     }
 
-    /// The `count` occurrences from `first` to `last` do not fire. They join the line before them if that is alike.
-    /// A manual trigger between the two has a line of its own and does not part them.
+    /// Records that the `count` occurrences from `first` to `last` did not fire. They extend the open range if it has
+    /// the same reason and version. A manual trigger in between has its own ledger entry and does not split the range.
     pub fn record_skipped(
         &mut self,
         task: &mut TaskState,
@@ -63,7 +63,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Before a one-shot gets a new version, its line moves to the ledger, to make room for the next one's.
+    /// Moves a one-shot's ledger entry from its task row to the ledger, so that a new version can use the field.
     pub fn move_one_shot_to_ledger(&mut self, task: &mut TaskState) {
         if let Some((scheduled_at, run)) = task.one_shot_run.take() {
             let key = LedgerKey { task: task.id, scheduled_at, origin: Origin::Schedule };

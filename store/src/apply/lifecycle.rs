@@ -1,4 +1,4 @@
-//! What operators do to tasks and runs by hand: pause, resume, delete, trigger, cancel.
+//! Operators' commands: pause, resume, delete and trigger a task; start, retry, stop, prioritize and cancel a run.
 
 use campanile_model::{
     Code, Counts, DELETED_KEPT, DeleteTask, FanOut, Json, Level, Millis, Next, Origin, PauseTask, Reason, Reply,
@@ -28,8 +28,8 @@ impl Apply<'_> {
         Ok(self.task_reply(&task, TaskChange::Paused, cancelled))
     }
 
-    /// From here on the task's occurrences are skipped, or held if it is a one-shot. Its buffered runs are cancelled;
-    /// returns their number.
+    /// Pauses the task: from now on its occurrences are skipped, or held if it is a one-shot. Cancels its buffered runs
+    /// and returns their number.
     pub fn set_paused(&mut self, task: &mut TaskState) -> ApplyResult<u32> {
         let cancelled = self.cancel_buffered_runs(task)?;
         task.status = TaskStatus::Paused;
@@ -38,7 +38,7 @@ impl Apply<'_> {
         Ok(cancelled)
     }
 
-    /// Records a held occurrence that is overdue as paused: it will never fire.
+    /// Records an overdue held occurrence as skipped by the pause. It will never fire.
     pub fn skip_held(&mut self, task: &mut TaskState) -> ApplyResult<()> {
         let Some(held) = task.overdue_held(self.level(), self.time) else { return Ok(()) };
         self.record_skipped(task, (held.scheduled_at, held.scheduled_at), 1, Reason::Paused)?;
@@ -46,7 +46,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// An overdue held occurrence is due from now, so no catch-up policy can miss it. With `skip` it does not fire.
+    /// Resumes a task. An overdue held occurrence becomes due now, so no catch-up policy can miss it. With `skip` it
+    /// does not fire.
     pub fn resume_task(&mut self, resume: &ResumeTask, skip: bool) -> ApplyResult {
         let mut task = self.existing_task(&resume.task)?;
         check_version(&task, resume.if_version)?;
@@ -103,9 +104,10 @@ impl Apply<'_> {
         Ok(self.task_reply(&task, TaskChange::Deleted, cancelled))
     }
 
-    /// Fires a task by hand, whatever its schedule says: also if it is paused or finished.
-    /// The operator's wish goes before `overlap: skip`: the run starts beside the live one. Under `buffer_one` and
-    /// `buffer_all` it waits like any other, and is refused where a scheduled one would be dropped.
+    /// Starts a manual run, even if the task is paused or finished.
+    ///
+    /// A manual run overrides `overlap: skip` and starts beside the live run. Under `buffer_one` and `buffer_all` it is
+    /// buffered like any other, and is rejected where a scheduled run would be dropped.
     pub fn trigger_task(&mut self, trigger: &TriggerTask) -> ApplyResult {
         let namespace = &trigger.task.namespace;
         self.check_namespace(namespace)?;
@@ -118,8 +120,8 @@ impl Apply<'_> {
         Ok(reply)
     }
 
-    /// One whose dedup key is taken is not started: the answer names the run that has it. A run that is wanted again is not
-    /// kept from it by one that has ended.
+    /// Starts a manual run. If its dedup key is taken, starts nothing and replies with the run that holds the key. A
+    /// retry is not blocked by a holder that has finished.
     pub fn start_manual_run(&mut self, mut task: TaskState, input: &RunInput) -> ApplyResult {
         let flow = input.policy_for(&task);
         self.check_run_keys(&task.namespace, flow.as_ref())?;
@@ -127,7 +129,7 @@ impl Apply<'_> {
         if let Some(holder) = self.apply_dedup(&mut task, dedup.as_ref(), Origin::Manual(0), self.time)?
             && (input.retry_of.is_none() || tables::is_live(&self.read(), holder.run)?)
         {
-            // To builds before this level it is a run like any other.
+            // Below this level the reply does not reveal the deduplication.
             let reports_dedup = self.cached.globals.level >= Level::ACCOUNTS;
             return Ok(if reports_dedup { Reply::Deduplicated(holder) } else { Reply::Run(holder) });
         }
@@ -144,7 +146,7 @@ impl Apply<'_> {
         Ok(Reply::Run(started))
     }
 
-    /// Starts a run that is given something.
+    /// Applies `StartRun`: a manual run, retry or replay with its own payload, keys or trace context.
     pub fn handle_start_run(&mut self, start: &StartRun) -> ApplyResult {
         let StartRun { namespace, what: source, payload, carried: context, idempotency } = start;
         self.check_namespace(namespace)?;
@@ -166,7 +168,7 @@ impl Apply<'_> {
         Ok(reply)
     }
 
-    /// Starts a run in the place of one that has finished. What was a dead letter is none any more.
+    /// Starts a new run to retry a finished one, which then stops being a dead letter.
     pub fn retry_run(&mut self, retry: &RetryRun) -> ApplyResult {
         let namespace = &retry.namespace;
         self.check_namespace(namespace)?;
@@ -180,7 +182,8 @@ impl Apply<'_> {
         Ok(reply)
     }
 
-    /// One that is given no payload has that of the run in whose place it comes, with the keys that it makes now.
+    /// Starts a new run to retry the finished run `id`. Without a new payload it reuses that run's payload, and
+    /// resolves its keys from the current definition. With `is_replay`, the run must still be a dead letter.
     fn start_retry_run(&mut self, namespace: &str, id: RunId, mut input: RunInput, is_replay: bool) -> ApplyResult {
         let live = tables::live_run(&self.read(), id)?;
         let is_live = live.is_some();
@@ -193,7 +196,7 @@ impl Apply<'_> {
         let (Some(run), Some(task)) = (run, task.filter(is_visible)) else {
             return reject(Code::RunNotFound, format!("there is no run {id}, or its task is gone"));
         };
-        // Not before it is known to be of this namespace: others are not told that it is there.
+        // Checked after the namespace, so that other namespaces do not learn that the run exists.
         if is_live {
             return reject(Code::RunLive, format!("run {id} has not finished"));
         }
@@ -214,29 +217,29 @@ impl Apply<'_> {
         }
         let reply = self.start_manual_run(task, &input)?;
         let Reply::Run(started) = &reply else { return Ok(reply) };
-        // If its dedup key is taken, it has not come in that place.
+        // If the dedup key was taken, the reply may name another run.
         let is_the_retry = tables::required_live_run(&self.read(), started.run)?.retry_of == Some(id);
         let letter_removed = is_the_retry && self.remove_dead_letter(&run, namespace);
         if letter_removed && self.cached.globals.level >= Level::PACE {
-            // Who does not hear the answer asks again.
+            // Remember the new run for a caller that loses the reply and asks again.
             tables::put_run_blob(self.overlay, id, RunBlob::Replay, &Json::from_value(&started.run.to_string().into()));
         }
         Ok(reply)
     }
 
-    /// What the templates of the task's definition come to for a run that has this payload.
+    /// Resolves the key templates of the task's definition for a run with this payload.
     pub fn resolve_run_keys(&self, task: &TaskState, payload: Option<&Json>) -> ApplyResult<RunContext> {
         let spec = tables::required_spec(&self.read(), task.id, task.version)?;
         let name = TaskName { namespace: task.namespace.clone(), name: task.display_name() };
         templates::keys(&spec, &name, payload, self.cached.globals.level).map_err(ApplyError::Rejected)
     }
 
-    /// Cancels a run. The worker that has it, or those that have its parts, may end it by themselves for a while.
+    /// Cancels a run, giving the worker that holds it, or the workers of its child runs, a grace period to stop.
     pub fn handle_stop_run(&mut self, namespace: &str, id: RunId, grace: Millis) -> ApplyResult {
         let (mut run, _) = self.unfinished_run(namespace, id)?;
         let already_requested = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         if already_requested && grace > Millis(0) && self.level() >= Level::V16 {
-            // A repeated request leaves the grace of the first.
+            // A repeated request keeps the first request's grace period.
             return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
         }
         let (has_grace, deadline) = (grace > Millis(0) && !already_requested, self.time.saturating_add(grace));
@@ -270,7 +273,7 @@ impl Apply<'_> {
         if run.blocked_on().is_some() {
             self.advance_combined_queue(&run)?;
         } else if run.waits_for_rate() {
-            // By its own task's rate its time may come sooner than that of whose turn it was.
+            // Under its own task's rate, its slot may come sooner than that of the previous head of the queue.
             self.recheck_waiting_run(run)?;
         }
         Ok(())
@@ -284,7 +287,7 @@ impl Apply<'_> {
         Ok(Reply::Run(RunReply { run: id, occurrence }))
     }
 
-    /// A run that somebody wants to change, with its task.
+    /// Returns a live run and its task. Rejects the command if the run is unknown in this namespace or has finished.
     pub fn unfinished_run(&self, namespace: &str, id: RunId) -> ApplyResult<(Run, TaskState)> {
         self.check_namespace(namespace)?;
         let live = tables::live_run(&self.read(), id)?;
@@ -302,16 +305,16 @@ impl Apply<'_> {
         Ok((run, task))
     }
 
-    /// Whether a task is of this namespace, and not of one that had its name and was deleted.
+    /// Returns whether a task belongs to this namespace, and not to a deleted namespace of the same name.
     fn task_is_in_namespace(&self, task: &TaskState, namespace: &str) -> bool {
-        // To builds before this level the name says it all.
+        // Below this level only the names are compared.
         let level_reached = self.cached.globals.level >= Level::ROOM;
         let cached = self.cached.namespaces.get(namespace).filter(|_| level_reached);
         task.namespace == namespace && cached.is_none_or(|cached| cached.row.owns(task))
     }
 }
 
-/// What comes with one more run of the task. Each of its parts is a task, and has a run.
+/// Returns the quota that one more run of the task uses. Each child of a fan-out takes one task and one run.
 pub(super) fn quota_for_run(task: &TaskState) -> Counts {
     let parts = match task.flow.as_ref().and_then(|flow| flow.fan) {
         Some(FanOut::Whole { parts, .. }) => u64::from(parts),
@@ -410,7 +413,7 @@ mod tests {
         let ended = m.fire(id, next(120)).unwrap();
         m.outcome(ended, Outcome::Succeeded);
         m.now = at(120);
-        // As preparation has it: what is due is decided in front of the change.
+        // As the leader does, decide the due occurrence before the change.
         let fire = Command::Fire { lines: vec![m.fire_item(id, Decision::Fire, next(180))] };
         let delete = Command::DeleteTask(DeleteTask { task: named("a"), if_version: None, cancel_runs: true });
         let replies = m.run_all(vec![fire, delete]);
@@ -538,7 +541,7 @@ mod tests {
 
     #[test]
     fn run_of_a_deleted_namespace_is_not_found_in_its_namesake() {
-        // To builds before that level the name says it all.
+        // At the older level only the names are compared.
         for (level, rejection) in [(Level::ROOM, Code::RunNotFound), (Level::TENANCY, Code::RunFinished)] {
             let mut m = Machine::at_level(level).with_node();
             let namespace = || "x".to_owned();
@@ -556,7 +559,7 @@ mod tests {
             ];
             let codes = |m: &mut Machine| commands.clone().map(|command| code(&m.run(command)));
             assert_eq!(codes(&mut m), [Some(Code::RunFinished); 3]);
-            // The log's time stands still: it cannot tell the two apart.
+            // Log time does not advance here, so it cannot distinguish the two namespaces.
             let deleted = m.run(Command::DeleteNamespace { namespace: namespace(), force: false, max_keys: 9 });
             assert_eq!(deleted, Reply::Namespace(NamespaceChange::Deleted));
             m.run(Command::CreateNamespace { namespace: namespace() });

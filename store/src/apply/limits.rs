@@ -1,11 +1,13 @@
-//! Flow: limits that runs of many tasks share by a key. A run passes them before each of its attempts.
+//! Limits that runs of many tasks share by key. A run must pass them before each attempt.
 //!
-//! 1. **Concurrency.** So many runs of a key are under way at one time. The others stand in line, and go by priority and age
-//!    ([`effective_wait_start`]). Who leaves lets in the next one, in the same entry: waiting costs nothing, and no place stays empty.
-//! 2. **Rate.** The attempts of a key begin apart. Who comes too early stands in line as well: see [`admit_by_rate`].
+//! 1. **Concurrency.** A key has a limited number of permits. Runs without one join the key's wait queue, which is
+//!    ordered by priority and age ([`effective_wait_start`]). Releasing a permit admits the next run in the same entry,
+//!    so waiting costs nothing and no permit stays unused.
+//! 2. **Rate.** Attempts with one key start at spaced rate slots. A run that is too early also joins a wait queue: see
+//!    [`rate`].
 //!
-//! A place is held until the attempt has ended, also while the run waits in a queue: so workers find no run that they may not
-//! have. A run that waits for its time holds none: see [`combined_key`].
+//! A run holds its permit until the attempt ends, including while it waits in a work queue, so workers only find runs
+//! that they may start. A run that waits for a rate slot holds no permit: see [`combined`].
 
 mod combined;
 mod rate;
@@ -26,22 +28,24 @@ use crate::error::StoreResult;
 use crate::keys::{self, Subspace, TtlKeyKind};
 use crate::{lookups, tables};
 
-/// Who leaves lets in so many at most: one takes the place, and one more where the limit was raised.
+/// The most runs that releasing a permit admits: one for that permit, and one more in case the limit was raised.
 const MAX_ADMITTED_PER_RELEASE: u32 = 2;
-/// Where limits are raised, an entry lets in so many at most, whatever it raises; and so many whose times have come.
+/// The most runs that one entry admits because limits were raised or rate slots came due, over all keys.
 const MAX_ADMITTED_PER_ENTRY: u32 = 1000;
 
-/// A run's priority, and itself.
+/// A run's position in a wait queue: its priority and id.
 type WaitPosition = (i8, RunId);
 
-/// Of lines in which runs of several priorities wait, by what their keys begin with: the first run of each priority but the
-/// highest, whose first the line's own row knows. It says nothing that the rows do not say, and spares the one who looks for the
-/// next one their runs, and the remains of those who went before.
+/// The first run of each priority in every wait queue that has several priorities, by the queue's key prefix. The
+/// highest priority is left out, because the queue's row holds its first run.
+///
+/// This cache is derived from the rows. It saves reading runs and scanning over tombstones to find the next run.
 pub(super) type LowerPriorityHeads = BTreeMap<Vec<u8>, Heads>;
 
-/// By priority: a run, and since when it waits.
+/// For each priority, the first run and since when it has waited.
 type Heads = BTreeMap<i8, (RunId, Timestamp)>;
 
+/// Rebuilds the cache from the rows of all wait queues.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPriorityHeads> {
     let (mut heads, mut previous) = (LowerPriorityHeads::new(), (Vec::new(), 0));
     for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::WaitQueueEntry)) {
@@ -58,7 +62,8 @@ pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPr
 }
 
 impl Apply<'_> {
-    /// Whether a run may start its next attempt now. One that may not is left where it waits, and goes on by itself.
+    /// Returns whether a run may start its next attempt now. Otherwise the run is stored as waiting, and is admitted
+    /// later without the caller's help.
     pub fn admit(&mut self, run: &mut Run) -> StoreResult<bool> {
         let Some(flow) = run.flow.as_deref() else { return Ok(true) };
         if let Some(combined_key) = self.combined_wait_queue(flow).filter(|_| !flow.is_paced) {
@@ -70,7 +75,7 @@ impl Apply<'_> {
             let mut queue = tables::wait_queue(&self.read(), &key)?;
             let limit = self.concurrency_limit_of(run)?;
             let has_permit = has_capacity(&queue, limit);
-            // Without a limit it passes all who wait for a place.
+            // A run whose limit was removed bypasses the wait queue.
             if !has_permit || (queue.waiting > 0 && limit.is_some()) {
                 sometimes!(RunQueuedOnKey);
                 self.block_in_wait_queue(run, &key, queue, Admission::InLine { since: self.time })?;
@@ -87,7 +92,7 @@ impl Apply<'_> {
         self.admit_by_rate(run)
     }
 
-    /// The run's attempt has ended, or the run while it waited.
+    /// Releases a run's permit, or removes it from its wait queues, when its attempt or the waiting run ends.
     pub fn release_limits(&mut self, run: &mut Run) -> StoreResult<()> {
         if run.blocked_on().is_some() {
             self.leave_combined_queue(run)?;
@@ -116,13 +121,14 @@ impl Apply<'_> {
         self.admit_waiting_runs(&key, MAX_ADMITTED_PER_RELEASE).map(drop)
     }
 
-    /// How many of a run's key may be under way.
+    /// Returns the concurrency limit that currently applies to a run.
     fn concurrency_limit_of(&self, run: &Run) -> StoreResult<Option<u32>> {
         let limit = |flow: &RunPolicy| Some(flow.concurrency.as_ref()?.limit);
         self.effective_limit(run, limit, |spec| Some(spec.concurrency?.key))
     }
 
-    /// A limit of a run. What its task has changed since it fired holds for it, too: there may be no limit any more.
+    /// Returns the current value of one of a run's limits. A limit that the task has changed or removed since the run
+    /// fired applies to the run too, unless the key has also changed.
     fn effective_limit<T: PartialEq>(
         &self,
         run: &Run,
@@ -142,13 +148,14 @@ impl Apply<'_> {
         if current.is_none() {
             return Ok(None);
         }
-        // It may be that of other keys.
+        // The new limit may be for another key.
         let key_of = |version| -> StoreResult<Option<String>> { Ok(tables::spec(&read, id, version)?.and_then(key)) };
         Ok(if key_of(version)? == key_of(task.version)? { current } else { original })
     }
 
-    /// The task's limit may have been raised since it was `before`, or taken away: those who wait by its own key go on. Payloads make
-    /// other keys, and there may be more than one entry lets in: the leader looks for them.
+    /// Admits runs that wait on the task's own concurrency key, after an update may have raised or removed the limit
+    /// `before`. The leader finds the rest: runs whose keys come from payloads, and runs beyond what one entry may
+    /// admit.
     pub fn on_concurrency_changed(&mut self, task: &TaskState, before: Option<Concurrency>) -> StoreResult<()> {
         if !self.uses_aging_and_current_limits() {
             return Ok(());
@@ -165,14 +172,14 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// A run that stands in line is looked at again, because its task's limit was raised or taken away, or because it
-    /// is time. Whether anybody goes.
+    /// Checks a run in a wait queue again, because its task's limit was raised or removed, or its timer expired.
+    /// Returns whether any run advanced.
     pub fn recheck_waiting_run(&mut self, mut run: Run) -> StoreResult<bool> {
         if run.blocked_on() == Some(BlockedOn::Turn) {
             if self.concurrency_limit_of(&run)?.is_some() && self.rate_limit_of(&run)?.is_some() {
                 return Ok(false);
             }
-            // Those before it wait for what does not concern it any more.
+            // The runs ahead of it wait for a limit that no longer applies to it.
             run = self.move_to_wait_queue(run, BlockedOn::Time)?;
         }
         if run.waits_for_rate() {
@@ -185,7 +192,7 @@ impl Apply<'_> {
         let (key, position) =
             (self.concurrency_queue_key(&flow.namespace, &concurrency.key), (flow.flow.priority, run.id));
         if self.concurrency_limit_of(&run)?.is_none() {
-            // Anyone who stands before it may have to wait all the same.
+            // The runs ahead of it may still have to wait.
             let queue = tables::wait_queue(&self.read(), &key)?;
             self.grant_permit(run, &key, position, queue)?;
             return Ok(true);
@@ -195,8 +202,8 @@ impl Apply<'_> {
         Ok(admitted > 0)
     }
 
-    /// Whether a line goes by age and by the limits as they are now. To builds before this level it goes by priority, and by the limits
-    /// that its runs have fired under: until all members know better, all do the same.
+    /// Returns whether wait queues use aging and the current limits. Below `Level::ROOM` they use only priority and the
+    /// limits at fire time, as older builds do.
     fn uses_aging_and_current_limits(&self) -> bool {
         self.cached.globals.level >= Level::ROOM
     }
@@ -205,7 +212,7 @@ impl Apply<'_> {
         keys::subspace_key(self.partition, Subspace::WaitQueue, namespace, key)
     }
 
-    /// The line in which a run stands, beside that of those who have both of its keys.
+    /// Returns the key of the concurrency or rate wait queue that a run is in. The combined queue does not count.
     fn current_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
         match flow.gate {
             Admission::Outside
@@ -227,7 +234,7 @@ impl Apply<'_> {
         Some(keys::rate_wait_queue_key(self.partition, &flow.namespace, &flow.flow.rate.as_ref()?.key))
     }
 
-    /// The caller writes the run.
+    /// Makes a run pending in a wait queue, and arms its deadline. The caller writes the run.
     fn block_in_wait_queue(&mut self, run: &mut Run, key: &[u8], queue: WaitQueue, gate: Admission) -> StoreResult<()> {
         set_gate(run, gate);
         (run.state, run.retry_at) = (RunState::Pending, None);
@@ -237,7 +244,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Enters a run in a line.
+    /// Adds a run to a wait queue, and updates the cached heads.
     fn insert_waiting_run(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue) -> StoreResult<()> {
         let since = waiting_since(run);
         let position = (run.flow.as_ref().map_or(0, |flow| flow.flow.priority), run.id);
@@ -258,7 +265,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The caller writes the line.
+    /// Removes a run from a wait queue, and updates the cached heads. The caller writes the queue's row.
     fn remove_waiting_run(&mut self, key: &[u8], position: WaitPosition, queue: &mut WaitQueue) -> StoreResult<()> {
         let (row, prefix) = (keys::wait_entry_key(key, position), keys::wait_entry_prefix(key));
         self.overlay.delete(keys::NAMES, row.clone());
@@ -268,7 +275,7 @@ impl Apply<'_> {
         if !is_first && !self.cached.wait_queue_heads.get(&prefix).is_some_and(is_head) {
             return Ok(());
         }
-        // Behind it, so that nobody wades through the remains of those who went before, and among those of its priority.
+        // Scan only this priority, and start after the removed row to avoid the tombstones of earlier runs.
         let end = keys::prefix_end(&row[..=prefix.len()]);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.read().scan(keys::NAMES, Bound::Excluded(&row), upper, false).next().transpose()?;
@@ -288,7 +295,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Who goes next of a line that is not empty.
+    /// Returns the next run of a non-empty wait queue, by priority and age.
     fn next_waiting_run(&self, key: &[u8], first: WaitPosition) -> StoreResult<(WaitPosition, Run)> {
         let read = self.read();
         let run = tables::required_live_run(&read, first.1)?;
@@ -308,7 +315,7 @@ impl Apply<'_> {
         Ok((next, run))
     }
 
-    /// Lets in those who are next, as far as there is room for them, and so many at most. Answers how many it were.
+    /// Admits up to `max` waiting runs, in order, while permits are free. Returns their number.
     fn admit_waiting_runs(&mut self, key: &[u8], max: u32) -> StoreResult<u32> {
         let mut admitted = 0;
         while admitted < max {
@@ -320,13 +327,13 @@ impl Apply<'_> {
             }
             let before = queue.under_way;
             self.grant_permit(run, key, position, queue)?;
-            // One whose time has yet to come leaves the place to the next.
+            // A run that still needs a rate slot leaves the permit to the next run.
             admitted += u32::from(tables::wait_queue(&self.read(), key)?.under_way > before);
         }
         Ok(admitted)
     }
 
-    /// A run that stood in line is under way, unless it has to have its time as well.
+    /// Gives a waiting run a permit and starts it, unless it also needs a rate slot.
     fn grant_permit(
         &mut self,
         mut run: Run,
@@ -338,7 +345,8 @@ impl Apply<'_> {
             return self.on_permit_available(run);
         }
         self.remove_waiting_run(key, position, &mut queue)?;
-        // It may have come before the level from which on it holds no place until then.
+        // A run with both limits may have joined this queue at an older level. It must hold no permit until it has a
+        // rate slot.
         let has_both = run.flow.as_deref().is_some_and(|flow| self.combined_wait_queue(flow).is_some());
         queue.under_way += u64::from(!has_both);
         tables::put_wait_queue(self.overlay, key, &queue);
@@ -347,7 +355,8 @@ impl Apply<'_> {
         self.start_attempt(run, token)
     }
 
-    /// Gives a run that has not ended another priority.
+    /// Changes the priority of a live run, and moves it in its wait queues and its work queue. The caller writes the
+    /// run.
     pub fn set_priority(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
         if let Some(flow) = run.flow.as_deref() {
             let (gate, position) = (flow.gate, (flow.flow.priority, run.id));
@@ -365,7 +374,7 @@ impl Apply<'_> {
         self.set_priority_in_queue(run, priority)
     }
 
-    /// Too late, it is given up: see [`Run::expires_at`].
+    /// Arms the timer that gives up on a waiting run: see [`Run::expires_at`].
     pub fn arm_deadline(&mut self, run: &Run) {
         if let Some(wake_at) = run.expires_at().map(|at| at.max(self.time)) {
             tables::put_retry_timer(self.overlay, wake_at, run.id, run.token);
@@ -373,7 +382,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Refuses a run that somebody starts if there is no room for its keys. What is due fires all the same, and has them.
+    /// Rejects a manual run that needs a new dedup or rate key when the namespace has too many. Scheduled runs are not
+    /// checked, and always get their keys.
     pub fn check_run_keys(&self, namespace: &str, flow: Option<&RunPolicy>) -> ApplyResult<()> {
         let Some(flow) = flow.filter(|_| self.cached.globals.level >= Level::ROOM) else { return Ok(()) };
         let (mut used, limit) = (self.cached.namespaces[namespace].run_keys, knob!(RunKeys, limits::RUN_KEYS));
@@ -392,7 +402,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// For runs that an entry lets in: each gets one at most, and only tokens of one run are compared.
+    /// Returns one fencing token for all runs that this entry admits. Sharing is safe: each run gets it at most once,
+    /// and only tokens of the same run are compared.
     fn shared_token(&mut self) -> Token {
         match self.shared_position {
             Some(position) => Token::at(position),
@@ -411,12 +422,12 @@ fn set_gate(run: &mut Run, gate: Admission) {
     }
 }
 
-/// Whether another run may go that has this limit, or none.
+/// Returns whether a permit is free for a run with this limit.
 fn has_capacity(queue: &WaitQueue, limit: Option<u32>) -> bool {
     limit.is_none_or(|limit| queue.under_way < u64::from(limit))
 }
 
-/// Since when a run stands in line.
+/// Returns when a run joined its wait queue.
 fn waiting_since(run: &Run) -> Timestamp {
     match run.flow.as_deref().map(|flow| flow.gate) {
         Some(Admission::InLine { since } | Admission::Slowed { since } | Admission::Both { since, .. }) => since,

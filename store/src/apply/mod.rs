@@ -1,14 +1,15 @@
-//! The state machine: log entries in, one write batch, replies and effects out.
+//! The state machine: turns log entries into one write batch, replies and effects.
 //!
-//! [`Applier::apply`] is a pure function of the state and the entry. It reads no clock, draws no random number, knows no
-//! configuration and iterates in key order only, so that every node that applies the same entries holds the same rows.
-//! Its duties, per entry:
+//! [`Applier::apply`] is a pure function of the state and the entry. It must never read a clock, draw a random number,
+//! use configuration or iterate in any order but key order, so that all nodes that apply the same entries hold the same
+//! rows. For each entry it:
 //!
-//! 1. run every command against what the commands before it left behind, and answer each;
-//! 2. give out ids and tokens from the entry's index and one position counter that all its commands share;
-//! 3. collect effects for the parts that drive timers and deliveries.
+//! 1. runs every command against the state that the previous commands left, and replies to each;
+//! 2. allocates ids and tokens from the entry's index and a position counter that all its commands share;
+//! 3. collects effects for the components that drive timers and deliveries.
 //!
-//! One file per family of commands. A handler checks first and writes after, so a rejected command has changed nothing.
+//! Each family of commands has a module. A handler checks first and writes afterwards, so a rejected command changes
+//! nothing.
 
 mod access;
 mod attempt;
@@ -63,15 +64,15 @@ use context::Apply;
 use idempotency::RunKeyCounts;
 use queues::CachedQueue;
 
-/// The single writer of state. An error leaves it half way through an entry: it is fatal to the node, and the entry is
-/// applied again from the log when the node comes back.
+/// The single writer of state. An error leaves an entry half applied and is fatal to the node, which applies the entry
+/// again from the log when it restarts.
 pub struct Applier {
     shared: Arc<Shared>,
     /// `None` until the first use.
     pending: Option<PendingBatch>,
 }
 
-/// A batch being built on top of a database.
+/// The write batch under construction, on top of a database.
 struct PendingBatch {
     database: Arc<Database>,
     cached: StateCache,
@@ -88,23 +89,23 @@ struct StateCache {
     shards: ShardTable,
     nodes: BTreeMap<NodeId, NodeState>,
     namespaces: BTreeMap<String, CachedNamespace>,
-    /// By key.
+    /// Work queues, by row key.
     queues: BTreeMap<Vec<u8>, CachedQueue>,
-    /// Those whose rows have changed since they were written.
+    /// Keys of the queues that have changed since the last commit.
     changed_queues: BTreeSet<Vec<u8>>,
-    /// Who stands in lines behind more urgent ones.
+    /// The first run of each lower priority in the wait queues of limit keys.
     wait_queue_heads: limits::LowerPriorityHeads,
     /// How many workers each namespace has.
     workers: BTreeMap<String, u64>,
-    /// Of tokens and the audit, and whether that was changed since it was written. What it came to before does not matter:
-    /// whether there is a row must not depend on which entries share a batch.
+    /// Counts of tokens and audit rows. `access_changed` is set by any update, even one that restores the old value:
+    /// whether the row exists must not depend on which entries share a batch.
     access: AccessCounts,
     access_changed: bool,
-    /// How many rows of the audit are whose.
+    /// The number of audit rows in each bucket.
     audit_counts: BTreeMap<u64, u64>,
-    /// Of whom that has changed since it was written.
+    /// The audit buckets whose counts have changed since the last commit.
     changed_audit_buckets: BTreeSet<u64>,
-    /// Idempotency keys that expired before this instant are known to be gone: where the next search may start.
+    /// Idempotency keys that expired before this instant have been removed, so the next scan may start here.
     keys_expired_until: Timestamp,
 }
 
@@ -112,7 +113,7 @@ struct StateCache {
 struct CachedNamespace {
     row: Namespace,
     changed: bool,
-    /// Of the keys that it counts.
+    /// How many of the namespace's counted keys are dedup and rate keys.
     run_keys: RunKeyCounts,
 }
 
@@ -147,12 +148,12 @@ impl PendingBatch {
 }
 
 impl Applier {
-    /// A caller that makes a second one while there is a first breaks the state: see [`crate::Store::applier`].
+    /// Creates the applier. Two appliers at once would corrupt the state: see [`crate::Store::applier`].
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, pending: None }
     }
 
-    /// Applies one entry into the batch being built. One reply per command, in order.
+    /// Applies one entry to the pending batch. Returns one reply per command, in order.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> StoreResult<Vec<Reply>> {
         let batch = self.pending_batch()?;
         let last = batch.applied;
@@ -174,8 +175,8 @@ impl Applier {
         entry.commands.iter().map(apply_command).collect()
     }
 
-    /// Writes everything applied since the last commit, together with `mark` and `index`, in one unsynced batch.
-    /// There need not be any: blank and membership entries of the log only move the mark.
+    /// Writes everything applied since the last commit, together with Raft's `applied_meta` and `index`, in one
+    /// unsynced batch. There may be no changes: blank and membership entries only advance the metadata and the index.
     pub fn commit(&mut self, index: u64, applied_meta: &[u8]) -> StoreResult<Effects> {
         let shared = self.shared.clone();
         let batch = self.pending_batch()?;
@@ -213,20 +214,19 @@ impl Applier {
         Ok(Effects { index, time: globals.time, list: std::mem::take(&mut batch.effects) })
     }
 
-    /// Goes on from a received state, and drops what was being built on the old one. Views taken before stay as
-    /// they are.
+    /// Switches to a received snapshot, and drops the pending batch. Existing views keep seeing the old state.
     pub fn install_snapshot(&mut self, received: ReceivedSnapshot) -> StoreResult<()> {
         self.shared.install(received)?;
         self.pending = None;
         Ok(())
     }
 
-    /// Bytes of the batch being built.
+    /// Returns the size of the pending batch in bytes.
     pub fn pending_bytes(&self) -> usize {
         self.pending.as_ref().map_or(0, |batch| batch.overlay.bytes())
     }
 
-    /// The batch being built.
+    /// Returns the pending batch, loading the cached state on first use.
     fn pending_batch(&mut self) -> StoreResult<&mut PendingBatch> {
         match &mut self.pending {
             Some(batch) => Ok(batch),
@@ -235,7 +235,7 @@ impl Applier {
     }
 }
 
-/// Tells the simulator that a command is done, and of the rows that are only written with its batch.
+/// Reports to the simulator that a command is done, with the changed rows that are only written at commit.
 #[cfg(madsim)]
 fn report_command_applied(apply: &Apply<'_>) {
     use campanile_model::codec::encode;

@@ -1,4 +1,4 @@
-//! `CreateNamespace`, `DeleteNamespace`, and what is counted in each; `RaiseLevel`, from which on they are rows.
+//! Creates and deletes namespaces, and enforces their quotas. Also applies `RaiseLevel`.
 
 use std::ops::Bound;
 
@@ -22,7 +22,7 @@ impl Apply<'_> {
         reject(Code::NamespaceNotFound, format!("there is no namespace {name:?}"))
     }
 
-    /// The same for what would be added to it.
+    /// Rejects the command unless the namespace exists and is not being deleted.
     pub fn check_namespace_open(&self, name: &str) -> ApplyResult<()> {
         self.check_namespace(name)?;
         if self.cached.namespaces[name].row.closing {
@@ -31,7 +31,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Refuses tasks and runs for which their namespace has no room.
+    /// Rejects the command if `additional` tasks and runs would exceed the namespace's quota.
     pub fn check_quota(&self, name: &str, additional: Counts) -> ApplyResult<()> {
         match self.exceeded_quota(name, additional, 0) {
             Some(reason) => {
@@ -42,13 +42,13 @@ impl Apply<'_> {
         }
     }
 
-    /// Whether there would be room for so much more if one live run had gone.
+    /// Returns whether `additional` would fit in the quota with one live run less.
     pub fn fits_quota_without_one_run(&self, name: &str, additional: Counts) -> bool {
         self.exceeded_quota(name, additional, 1).is_none()
     }
 
-    /// Why something that a run brings about cannot come: there is no room for so much more. To builds before this level there
-    /// always is.
+    /// Returns why the quota has no room for a run's callback or child runs, if so. Below `Level::ACCOUNTS` these are
+    /// not limited.
     pub fn check_derived_quota(&self, name: &str, additional: Counts) -> Option<String> {
         let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
         let reason = self.exceeded_quota(name, additional, 0).filter(|_| level_reached);
@@ -56,7 +56,7 @@ impl Apply<'_> {
         reason
     }
 
-    /// What there would be too much of, after so many live runs have gone.
+    /// Describes the quota that `additional` would exceed, if any, once `ended_runs` live runs have ended.
     pub fn exceeded_quota(&self, name: &str, additional: Counts, ended_runs: u64) -> Option<String> {
         let namespace = self.cached.namespaces.get(name)?;
         let counts = namespace.row.counts;
@@ -64,12 +64,12 @@ impl Apply<'_> {
         namespace.row.quota().exceeded(name, counts, additional)
     }
 
-    /// Refuses a payload that is longer than the namespace takes.
+    /// Rejects a payload that is larger than the namespace's quota allows.
     pub fn check_payload(&self, name: &str, payload: Option<&Json>) -> ApplyResult<()> {
         let quota = self.cached.namespaces.get(name).map(|namespace| namespace.row.quota()).unwrap_or_default();
         match quota.payload_error(name, payload) {
             Some(reason) => {
-                // The audit has the code, on every node the same.
+                // The code is written to the audit log, so it must be the same on every node.
                 let level_reached = self.cached.globals.level >= Level::PACE;
                 let code = if level_reached { Code::QuotaExceeded } else { Code::LimitExceeded };
                 Err(ApplyError::Rejected(Rejection::new(code, reason).with_field("payload")))
@@ -94,10 +94,10 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Counts for the namespace and for all together.
+    /// Applies a change to the namespace's counts and to the global counts.
     pub fn update_counts(&mut self, name: &str, change: impl Fn(&mut Counts)) {
         change(&mut self.cached.globals.counts);
-        // Whatever is counted keeps its namespace from being removed.
+        // A namespace is not removed while it has anything that is counted.
         let namespace = self.cached.namespaces.get_mut(name).expect("what is counted has a namespace");
         change(&mut namespace.row.counts);
         namespace.changed = true;
@@ -111,7 +111,7 @@ impl Apply<'_> {
         if self.cached.namespaces.len() >= limits::NAMESPACES {
             return reject(Code::LimitExceeded, format!("there are {} namespaces already", limits::NAMESPACES));
         }
-        // Builds before this level cannot read it.
+        // Builds before this level cannot decode the position.
         let level_reached = self.cached.globals.level >= Level::ROOM;
         let position = level_reached.then(|| self.next_log_position());
         let row = Namespace { place: position, ..Namespace::new(self.time, Counts::default()) };
@@ -120,7 +120,8 @@ impl Apply<'_> {
         Ok(Reply::Namespace(NamespaceChange::Created))
     }
 
-    /// Tasks and runs go before it, by commands of their own; its idempotency keys with it, a part at a time.
+    /// Starts deleting a namespace. Separate commands delete its tasks and runs first. Its idempotency keys and workers
+    /// are removed here, up to `max_keys` of each per call.
     pub fn remove_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> ApplyResult {
         self.check_namespace(name)?;
         if name == DEFAULT_NAMESPACE {
@@ -134,6 +135,7 @@ impl Apply<'_> {
         self.close_namespace(name, max_keys)
     }
 
+    /// Continues the deletion of a closing namespace. Does nothing to any other.
     pub fn finish_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
         let is_closing = |namespace: &CachedNamespace| namespace.row.closing;
         if self.cached.namespaces.get(name).is_some_and(is_closing) {
@@ -142,7 +144,7 @@ impl Apply<'_> {
         Ok(Reply::Namespace(NamespaceChange::Unchanged))
     }
 
-    /// Removes it if it is empty, and has it take nothing more if not.
+    /// Removes a namespace if it is empty. Otherwise marks it as closing, so that nothing more can be added.
     fn close_namespace(&mut self, name: &str, max_keys: u32) -> ApplyResult {
         let namespace = self.cached.namespaces.get_mut(name).expect("the caller has looked for it");
         let Counts { tasks, live_runs, .. } = namespace.row.counts;
@@ -164,7 +166,7 @@ impl Apply<'_> {
         Ok(Reply::Namespace(NamespaceChange::Deleted))
     }
 
-    /// Forgets idempotency keys of a namespace. Whether none is left.
+    /// Deletes up to `max_keys` of a namespace's idempotency, dedup and rate keys. Returns whether none is left.
     fn delete_namespace_keys(&mut self, name: &str, max_keys: u32) -> ApplyResult<bool> {
         let prefix = keys::namespaced_key(self.partition, name, "");
         let end = keys::prefix_end(&prefix);
@@ -181,7 +183,8 @@ impl Apply<'_> {
         Ok(self.cached.namespaces[name].row.counts.idempotency_keys == 0)
     }
 
-    /// A no-op unless it is the next one: another leader may have said so too.
+    /// Raises the feature level by one. Any other target is a no-op, because another leader may have proposed the same
+    /// step.
     pub fn raise_level(&mut self, to: Level) -> ApplyResult {
         if to != self.cached.globals.level.next() {
             return Ok(Reply::Lines { done: 0 });
@@ -190,7 +193,7 @@ impl Apply<'_> {
         self.cached.globals.level = to;
         self.overlay.level = to;
         if to == Level::NAMESPACES {
-            // The one that there is becomes a row, with what all have counted so far.
+            // The default namespace becomes a row, with the global counts so far.
             self.cached.namespaces.values_mut().for_each(|namespace| namespace.changed = true);
         }
         Ok(Reply::Lines { done: 1 })
@@ -375,7 +378,7 @@ mod tests {
         }
     }
 
-    /// What would add something to the other namespace, or change it.
+    /// Returns commands that add to or change the namespace `other`.
     fn changes(m: &Machine) -> [Command; 5] {
         let namespace = || "other".to_owned();
         let secret = Box::new(Secret { hosts: Vec::new(), value: "sealed".into(), before: None, changed_at: at(0) });

@@ -1,8 +1,8 @@
-//! `NodeUp`, `NodeLost`, `MoveShards`, `NodeRemoved`: which nodes deliver what, and from which token on their outcomes
-//! count.
+//! Applies `NodeUp`, `NodeLost`, `MoveShards` and `NodeRemoved`: which node owns each shard, and the fence below which
+//! a node's outcomes are rejected.
 //!
-//! A node's row is never removed. After the node has gone its fence still refuses what it may report, and the row shows
-//! that its id has been used.
+//! A node's row is never removed. After the node has left, its fence still rejects late reports, and the row shows that
+//! its id has been used.
 
 use campanile_model::{Code, Level, NodeId, NodeState, Reply, ShardId, ShardOwner, Token};
 use campanile_seam::planted;
@@ -47,7 +47,8 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Membership itself is not the state machine's. What a member leaves behind moves when it is lost.
+    /// Records that a node id has been used. Raft handles the membership change, and the node's shards move when it is
+    /// reported lost.
     pub fn node_removed(&mut self, id: NodeId) -> ApplyResult {
         if !self.cached.nodes.contains_key(&id) {
             let fence = Token::at(self.next_log_position());
@@ -58,17 +59,17 @@ impl Apply<'_> {
 
     fn set_node(&mut self, node: NodeState) {
         if self.cached.globals.level >= Level::PACE {
-            // What the entry lets in from here on is not void: it comes after the fence.
+            // Runs that this entry admits from here on need a token above the fence.
             self.shared_position = None;
         }
         tables::put_node(self.overlay, self.partition, &node);
         self.cached.nodes.insert(node.id, node);
     }
 
-    /// Gives the shards to the nodes listed, then those whose owner is not up to the nodes that are, in turn: the list
-    /// was made from tables that another change may have overtaken, and an attempt is never to be handed to a node that
-    /// is not there. While no node is up, nobody owns them. Every move is under a new epoch. Shards that the cluster
-    /// does not have are ignored.
+    /// Assigns the listed shards to their nodes, then distributes shards whose owner is down over the nodes that are
+    /// up, round-robin. The list may be stale, and an attempt must never go to a node that is down.
+    ///
+    /// While no node is up, shards have no owner. Every move starts a new epoch. Unknown shard ids are ignored.
     fn move_shards(&mut self, shards: &[(ShardId, NodeId)], token: Token) {
         let as_listed = planted!(LostNodeGivenShards);
         let up: Vec<NodeId> = self.cached.nodes.values().filter(|node| node.up).map(|node| node.id).collect();
@@ -97,7 +98,7 @@ impl Apply<'_> {
         }
         tables::put_shards(self.overlay, self.partition, &self.cached.shards);
         if adopted && self.cached.globals.counts.live_runs > 0 {
-            // Attempts handed out while nobody owned their shard were never made.
+            // Attempts that started while their shard had no owner were never delivered.
             self.emit(Effect::NodeFenced { node: NodeId::default(), fence: token });
         }
         self.emit(Effect::ShardsMoved);

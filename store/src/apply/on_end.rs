@@ -1,7 +1,7 @@
-//! What follows the end of a run: other tasks are triggered, and those who want to know are called back.
+//! Triggers a run's successors and creates its callback after the run has ended.
 //!
-//! A run that ends only says that something is to follow, and arms a timer. What does is started by an entry of its own, once:
-//! so the end of many runs costs no more than that, and whatever follows may lie in another partition one day.
+//! Ending a run only marks it and arms a timer. A separate entry then starts the follow-up work, exactly once. This
+//! keeps ending many runs cheap, and leaves room for successors in other partitions.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,7 +19,8 @@ use crate::effect::Effect;
 use crate::keys::RunBlob;
 use crate::{lookups, tables};
 
-/// Who is to be called may be away for long: for a day it is tried again, once an hour at last.
+/// The retry policy of callbacks. The receiver may be down for long, so retries last a day and slow down to one an
+/// hour.
 const CALLBACK_RETRY: Retry = Retry {
     max_attempts: 36,
     initial: Millis::from_secs(1),
@@ -29,7 +30,7 @@ const CALLBACK_RETRY: Retry = Retry {
 };
 
 impl Apply<'_> {
-    /// A run has ended: what is to follow is due at once.
+    /// Arms an immediate timer for the follow-up work of a finished run, if it has any.
     pub fn arm_follow_up(&mut self, run: &Run) {
         if run.is_on_end_due() {
             tables::put_retry_timer(self.overlay, self.time, run.id, run.token);
@@ -37,7 +38,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Whether the line took effect.
+    /// Triggers the successors of a finished run, creates its callback, and counts it toward its fan-out parent.
+    /// Returns whether the item took effect.
     pub fn apply_follow_up(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
         let run = tables::finished_run(&self.read(), item.run)?;
         let is_pending = |run: &Run| run.token == item.expected && run.is_on_end_due();
@@ -54,7 +56,7 @@ impl Apply<'_> {
         };
         self.record_part_result(&run)?;
         let (mut runs, mut callback) = (Vec::new(), None);
-        // Into a namespace that is being deleted, nothing comes.
+        // Nothing may be added to a namespace that is being deleted.
         if self.check_namespace_open(&task.namespace).is_ok() {
             let mut triggered = None;
             for name in next.into_iter().chain(&spec.on_end) {
@@ -80,13 +82,15 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// The trace of a run is that of whatever it brings about. To builds before this level it ends with the run.
+    /// Returns the trace context that a run passes to its successors, callbacks and retries. Below `Level::ACCOUNTS` it
+    /// passes none.
     pub fn inherited_trace(&self, run: &Run) -> Option<String> {
         let trace = run.flow.as_deref().and_then(|flow| flow.flow.trace.clone());
         trace.filter(|_| self.cached.globals.level >= Level::ACCOUNTS)
     }
 
-    /// Nothing, if the task has no room, or has a key that this outcome does not make, or that is taken.
+    /// Starts a successor with the outcome as its payload. Returns `None` if the start is rejected or deduplicated: for
+    /// example, over quota, or because a key template does not resolve.
     fn trigger_successor(&mut self, run: &Run, task: TaskState, outcome: Json) -> ApplyResult<Option<RunId>> {
         let (payload, caused_by) = (Some(outcome), Some(run.id));
         let started = self.resolve_run_keys(&task, payload.as_ref()).and_then(|context| {
@@ -101,7 +105,7 @@ impl Apply<'_> {
         }
     }
 
-    /// A task of its own: it is delivered, tried again and kept like any other.
+    /// Creates a callback as a one-shot task, which is delivered, retried and retained like any other.
     fn create_callback_task(&mut self, run: &Run, task: &TaskState, target: HttpTarget, outcome: Json) -> TaskId {
         let mut spec = TaskSpec::new(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
@@ -114,7 +118,7 @@ impl Apply<'_> {
         self.make_one_shot(&task.namespace, spec)
     }
 
-    /// A task without a name that is due now, and no other time.
+    /// Creates an unnamed one-shot task that is due now.
     pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec) -> TaskId {
         let task = TaskName { namespace: namespace.to_owned(), name: String::new() };
         let (mode, begins) = (PutMode::Create, TaskStatus::Active);
@@ -125,7 +129,7 @@ impl Apply<'_> {
         self.create_task(&put, &prepared).id
     }
 
-    /// Refuses a definition whose runs would bring about runs of the same task, over whatever others: there would be no end.
+    /// Rejects a definition whose successors lead back to the same task, or include too many tasks.
     pub fn check_no_successor_cycle(&self, put: &PutTask, current: Option<TaskId>) -> ApplyResult<()> {
         let reject_field = |code, field: &'static str, message: String| {
             Err(ApplyError::Rejected(Rejection::new(code, message).with_field(field)))
@@ -191,7 +195,7 @@ mod tests {
             (Some(Outcome::Succeeded), [1, 0, 1]),
             (Some(Outcome::Failed), [0, 1, 1]),
             (Some(Outcome::TimedOut), [0, 1, 1]),
-            // It is cancelled.
+            // `None` cancels the run.
             (None, [0, 0, 1]),
         ];
         for (outcome, expected) in cases {

@@ -1,4 +1,4 @@
-//! `Outcomes`: attempts that ended, reported by the nodes that delivered them.
+//! Applies `Outcomes`: the results of attempts, reported by the nodes that delivered them.
 
 use campanile_model::{
     AttemptResult, Millis, Outcome, OutcomeItem, QueueStage, Reply, Run, RunId, RunState, TaskId, TaskState,
@@ -15,7 +15,7 @@ impl Apply<'_> {
         let mut accepted = Vec::with_capacity(items.len());
         let runs: Vec<RunId> = items.iter().map(|item| item.run).collect();
         let runs = tables::live_runs(self.base, &runs)?;
-        // A run's task is only looked at once the outcome counts, but most outcomes do.
+        // Only accepted outcomes need the task, but most are accepted, so all tasks are fetched in one read.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
         let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
         for (item, run) in items.iter().zip(runs) {
@@ -25,9 +25,10 @@ impl Apply<'_> {
         Ok(Reply::Outcomes { accepted })
     }
 
-    /// Whether the outcome was accepted. It must be of the run's current attempt, and its node must not have been
-    /// fenced since that began: then the attempt counts as unknown, whatever the node says.
-    /// The run and its task are as they were before this batch.
+    /// Applies one outcome, and returns whether it was accepted. It must be for the run's current attempt, and its node
+    /// must not have been fenced since the attempt began: the result then counts as unknown, whatever the node reports.
+    ///
+    /// `run` and `task` are as they were before this batch.
     fn apply_outcome(&mut self, item: &OutcomeItem, run: Option<Run>, task: Option<TaskState>) -> ApplyResult<bool> {
         let Some(run) = tables::overlaid_live_run(self.overlay, run, item.run)? else { return Ok(false) };
         let stale = run.token != item.token && !planted!(StaleTokenAccepted);
@@ -42,8 +43,10 @@ impl Apply<'_> {
         Ok(true)
     }
 
-    /// What the end of its attempt makes of a run, and of the run's task: as it was before this batch, if it was read then.
-    /// Answers the run's state.
+    /// Records the end of an attempt, then schedules a retry, or ends the run and updates its task. Returns the run's
+    /// new state.
+    ///
+    /// `task` is the task as it was before this batch, if the caller has read it.
     pub fn finish_attempt(
         &mut self,
         mut run: Run,
@@ -60,7 +63,7 @@ impl Apply<'_> {
         self.record_attempt(&mut run, result, status, error);
         let is_cancelled = run.flow.as_ref().is_some_and(|flow| flow.cancelled_by.is_some());
         let (state, gone) = match outcome {
-            // Its worker has stopped as it was asked to, in whatever way.
+            // The worker was asked to stop, so any failure counts as the cancellation.
             Outcome::Retry { .. } | Outcome::Failed | Outcome::TimedOut if is_cancelled => (RunState::Cancelled, false),
             Outcome::Retry { after, .. } => {
                 self.leave_queue(&run)?;
@@ -73,7 +76,7 @@ impl Apply<'_> {
             Outcome::Gone => (RunState::Failed, true),
             Outcome::Missed => (RunState::Missed, false),
         };
-        // One that the batch itself has made was not there to be read.
+        // The caller may not have read the task, for example if this batch created the run.
         let prefetched = tables::overlaid_task(self.overlay, task, run.task)?;
         let task = prefetched.map_or_else(|| tables::required_task(&self.read(), run.task), Ok)?;
         let run = self.end_run(run, state, &task.namespace)?;

@@ -1,8 +1,8 @@
-//! Runs that are done in parts (`shards`, `broadcast`). Each part is a task of its own that fires once: so its limits, leases, retries and
-//! deliveries are those of any other.
+//! Fan-out: a parent run that is split into parts (`shards`, `broadcast`). Each part is a one-shot task of its own, so
+//! limits, leases, retries and delivery work as for any other run.
 //!
-//! Here parts are made, counted as they end, and taken back when their run has ended before them, a few at a time, because
-//! an entry is bounded by the work it causes. How a part is done is nobody's business here.
+//! This module creates the parts, counts them as they end, and cancels them if the parent is cancelled or ends first.
+//! Parts are created and cancelled in batches, because the work per log entry is bounded. Nothing here executes a part.
 
 use campanile_model::{
     AttemptItem, CatchUp, CatchUpPolicy, Counts, EXEC_QUEUE, FanOut, HANDLER_QUEUE, Inherited, Json, Level, Millis,
@@ -19,14 +19,14 @@ use crate::error::StoreResult;
 use crate::keys::{self, RunBlob, Subspace};
 use crate::{lookups, tables};
 
-/// What is overdue by less fires: a part always does.
+/// A catch-up policy under which a part fires however overdue it is.
 const ALWAYS_CATCH_UP: CatchUp =
     CatchUp { grace: Millis::from_days(36_500), window: Millis::from_days(36_500), policy: CatchUpPolicy::FireAll };
 
-/// Nodes have said by then that they do what is in a new queue.
+/// Time that nodes need to register as workers of a new queue.
 pub(super) const NODE_REGISTRATION_DELAY: Millis = Millis::from_secs(2);
 
-/// The definition of a part, which holds for it alone what the whole says of every run.
+/// Builds the definition of a part. The part inherits the per-run settings of the parent's task.
 fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<Json>, now: Timestamp) -> TaskSpec {
     let flow = run.flow.as_deref();
     let fair = flow.and_then(|flow| flow.parts.as_ref()?.fair.clone());
@@ -49,7 +49,7 @@ fn part_spec(part: Part, run: &Run, parent_spec: TaskSpec, own_payload: Option<J
     }
 }
 
-/// Why there is none to do what all are to do. It fits into an attempt's record, however long the queue's name is.
+/// Explains why a broadcast found no worker. The text fits into an attempt record for any queue name.
 fn no_workers_error(queue: &str, have_labels: bool) -> String {
     let with_labels = if have_labels { " with the labels wanted" } else { "" };
     match queue.strip_prefix(HANDLER_QUEUE) {
@@ -62,7 +62,8 @@ fn no_workers_error(queue: &str, have_labels: bool) -> String {
 }
 
 impl Apply<'_> {
-    /// Begins a run that is done in parts. Nobody delivers it, so it has no owner.
+    /// Starts an attempt of a parent run and arms the timer that creates its parts. A parent is never delivered, so it
+    /// has no owner.
     pub fn start_fan_out(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
         let start_at = self.fan_out_start_time(&run)?;
         (run.state, run.token, run.retry_at) = (RunState::Running, token, None);
@@ -78,7 +79,8 @@ impl Apply<'_> {
         self.emit(Effect::RunTimerArmed { run: run.id, token: run.token, wake_at });
     }
 
-    /// Makes the next parts of a run or, if it was cancelled, takes some back. Whether the line took effect.
+    /// Creates the next batch of a run's parts, or cancels the next batch if the run was cancelled or has ended.
+    /// Returns false if the item is stale.
     pub fn advance_fan_out(&mut self, item: &AttemptItem) -> ApplyResult<bool> {
         let run = match tables::live_run(&self.read(), item.run)? {
             Some(run) => Some(run),
@@ -102,7 +104,7 @@ impl Apply<'_> {
         let workers = match self.plan_parts(&mut run, &task, &spec)? {
             Ok(workers) => workers,
             Err(error) => {
-                // Those that are there go on, and the next attempt makes the others.
+                // Existing parts keep running, and the next attempt creates the rest.
                 let after = spec.retry.initial;
                 let retry = Outcome::Retry { after, timed_out: false };
                 let outcome = if run.attempt < spec.retry.max_attempts { retry } else { Outcome::Failed };
@@ -126,7 +128,7 @@ impl Apply<'_> {
             if let Some(worker) = for_worker {
                 spec.labels.insert("campanile/worker".to_owned(), worker.clone());
                 if spec.deadline.is_none() {
-                    // Nobody else may begin it: without an end it would wait for ever.
+                    // Only this worker may start the part, so without a deadline it could wait forever.
                     let start_by = spec.start_by.unwrap_or(limits::BROADCAST_DEADLINE);
                     spec.start_by = Some(start_by);
                     spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
@@ -148,13 +150,13 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// What the parts of a run, and its replays, take over from it.
+    /// Returns the task name and scheduled time that a run's parts and replays inherit. `None` below level 16.
     pub fn inheritance(&self, run: &Run, task: &TaskState) -> Option<Box<Inherited>> {
         let name = run.task_name(&task.display_name()).to_owned();
         (self.level() >= Level::V16).then(|| Box::new(Inherited { task: name, scheduled_at: run.scheduled_for() }))
     }
 
-    /// The receiver of a part has answered 410: pauses the task whose run it is a part of, as that run's own 410 would.
+    /// Pauses the parent's task after the receiver of a part answered 410, as a 410 to an ordinary run would.
     pub fn pause_parent_task(&mut self, part: &Run) -> ApplyResult<()> {
         let (id, version) = lookups::definition_of(&self.read(), part, self.level())?;
         let is_current = |task: &TaskState| task.version == version && task.status == TaskStatus::Active;
@@ -167,7 +169,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Gives the parts that a run has so far a new priority. There are at most [`limits::SHARDS`] of them.
+    /// Sets the priority of the parts created so far, at most [`limits::SHARDS`].
     pub fn prioritize_parts(&mut self, parent: &Run, priority: i8) -> ApplyResult<()> {
         let task_ranges = parent.parts().map_or(&[][..], |parts| &parts.tasks);
         for id in task_ranges.iter().flat_map(|(first, count)| first.0..first.0 + u64::from(*count)) {
@@ -184,8 +186,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Before a part is replayed, gives its task the target and the policies that the task of the whole run has by now,
-    /// as the replay of any other run gets them. Other tasks are returned as they are.
+    /// Updates a part's task, before a replay, to the current target and policies of the parent's task, because any
+    /// other replay also uses the current ones. Returns other tasks unchanged.
     pub fn refresh_part(&mut self, mut task: TaskState) -> ApplyResult<TaskState> {
         let Some(FanOut::Part(part)) = task.flow.as_ref().and_then(|flow| flow.fan) else { return Ok(task) };
         let read = self.read();
@@ -198,7 +200,7 @@ impl Apply<'_> {
         let TaskSpec { target, timeout, retry, delivery, .. } =
             tables::required_spec(&read, parent_task.id, parent_task.version)?;
         let spec = TaskSpec { target, timeout, retry, delivery, ..before.clone() };
-        // A part of a broadcast is for one worker of one queue.
+        // A broadcast part is bound to one worker of one queue, so its queue must not change.
         if spec == before || (spec.for_worker.is_some() && spec.target.queue() != before.target.queue()) {
             return Ok(task);
         }
@@ -211,8 +213,9 @@ impl Apply<'_> {
         Ok(task)
     }
 
-    /// The workers that a run's parts are for, if each has its own; or why its next parts cannot be made now. There has to be room
-    /// for all that are left, so that no run begins what it cannot end.
+    /// Checks that the run's next parts can be created. Returns the worker of each part for a broadcast, `None` for a
+    /// sharded run, or an error for the attempt record. The quota must fit all remaining parts, so that a run does not
+    /// start a fan-out that it cannot finish.
     fn plan_parts(
         &mut self,
         run: &mut Run,
@@ -231,13 +234,13 @@ impl Apply<'_> {
         };
         let workers = self.broadcast_workers(&task.namespace, spec)?.and_then(|workers| {
             let parts = workers.len() as u32;
-            // Who has triggered it was let in with one run: nobody knew of how many parts.
+            // The trigger's quota check counted one run, because the number of parts was not known then.
             check_quota(self, parts, if run.origin == Origin::Schedule { 0 } else { parts }).map(|()| workers)
         });
         Ok(workers.map(|workers| Some(self.fix_broadcast_workers(run, workers, ratio))))
     }
 
-    /// The workers that are to do a run now, by name; or why there are none.
+    /// Returns the names of the workers that a broadcast would reach now, or an error for the attempt record.
     fn broadcast_workers(&self, namespace: &str, spec: &TaskSpec) -> StoreResult<Result<Vec<String>, String>> {
         let (Some(queue), Some(broadcast)) = (spec.target.queue(), &spec.broadcast) else {
             return Ok(Err("no worker does what it wants".to_owned()));
@@ -262,7 +265,7 @@ impl Apply<'_> {
             }
         }
         Ok(match found.len() {
-            // Builds before this level say so whatever is wanted, and the run's row has to be the same.
+            // Older builds write this text even if no labels are required, and all replicas must store the same row.
             0 if self.cached.globals.level < Level::RETRY_NOW => {
                 Err(format!("no worker of queue {queue:?} that was heard in the last minute has the labels wanted"))
             }
@@ -274,7 +277,8 @@ impl Apply<'_> {
         })
     }
 
-    /// Whether a worker of a queue is there. A node is for as long as it is up: one that was lost may have been heard a moment before.
+    /// Whether a worker can take a broadcast part. A node must be up: a recent contact is not enough, because the node
+    /// may have been lost since.
     fn is_worker_available(&self, queue: &str, worker: &str, row: &WorkerState) -> bool {
         match parse_node_worker(worker).filter(|_| self.is_node_queue(queue)) {
             Some(id) => row.order == WorkerOrder::Work && self.cached.nodes.get(&id).is_some_and(|node| node.up),
@@ -282,12 +286,13 @@ impl Apply<'_> {
         }
     }
 
-    /// Whether a queue is one of the nodes. To builds before this level they are workers like others.
+    /// Whether the queue is an internal one that nodes serve. Always false at levels whose builds treat nodes as
+    /// ordinary workers.
     fn is_node_queue(&self, queue: &str) -> bool {
         self.cached.globals.level >= Level::ROOM && queue.starts_with('@')
     }
 
-    /// Whether a run waits for one node alone, which is lost.
+    /// Whether a run waits in the private queue of a node that is lost.
     pub fn targets_lost_node(&self, run: &Run) -> bool {
         let route = run.work.as_ref().map(|work| &work.route).filter(|_| run.is_in_queue());
         let worker = route.filter(|route| self.is_node_queue(&route.queue)).and_then(|route| route.worker.as_deref());
@@ -295,7 +300,7 @@ impl Apply<'_> {
         node.is_some_and(|id| self.cached.nodes.get(&id).is_none_or(|node| !node.up))
     }
 
-    /// To have waited for a lost node counts as an attempt. For the next one it may be there again.
+    /// Records the wait for a lost node as a failed attempt. The node may be back in time for a retry.
     pub fn fail_on_lost_node(&mut self, mut run: Run, retry_after: Option<Millis>) -> ApplyResult<()> {
         self.leave_queue(&run)?;
         let mut error = String::new();
@@ -310,7 +315,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// When the first parts of a run are made: now, unless its queue has just begun, and nodes have yet to say that they do what is in it.
+    /// Returns when to create a run's first parts: now, unless it is a broadcast to a node queue so new that nodes may
+    /// not have registered for it yet.
     fn fan_out_start_time(&self, run: &Run) -> StoreResult<Timestamp> {
         let is_broadcast = run.flow.as_ref().is_some_and(|flow| matches!(flow.flow.fan, Some(FanOut::Each(_))));
         let task = if is_broadcast { Some(tables::required_task(&self.read(), run.task)?) } else { None };
@@ -319,7 +325,7 @@ impl Apply<'_> {
         Ok(created_at.map_or(self.time, |created_at| created_at.saturating_add(NODE_REGISTRATION_DELAY).max(self.time)))
     }
 
-    /// From now on the run has a part for each of these.
+    /// Stores the workers of a broadcast, which fixes the run's number of parts at one for each.
     fn fix_broadcast_workers(&mut self, run: &mut Run, workers: Vec<String>, ratio: Ratio) -> Vec<String> {
         sometimes!(BroadcastBegun);
         if let Some(flow) = run.flow.as_mut() {
@@ -329,9 +335,9 @@ impl Apply<'_> {
         workers
     }
 
-    /// A run has ended, and was perhaps a part. The last part ends the run that it is of.
+    /// If the ended run is a part, counts its result in the parent. The last part ends the parent.
     pub fn record_part_result(&mut self, ended: &Run) -> ApplyResult<()> {
-        // To do a part again changes nothing of what was.
+        // Running a part again by hand does not change the parent's counts.
         let is_original = ended.origin == Origin::Schedule;
         let Some(part) = ended.part().filter(|_| is_original) else { return Ok(()) };
         let Some(mut parent) = tables::live_run(&self.read(), part.of)? else { return Ok(()) };
@@ -355,20 +361,21 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The parts of a cancelled run are to end by then, and it ends with the last of them. Whether it has all its parts.
+    /// Cancels a parent with a grace period: its parts must end by the deadline, and it ends with the last one. Returns
+    /// false and changes nothing unless the run is running, all its parts exist, and the feature level allows it.
     pub fn cancel_parts_by(&mut self, run: &mut Run, deadline: Timestamp) -> bool {
         let has_all_parts = run.state == RunState::Running && run.shards().is_some() && !run.has_pending_parts();
         let is_supported = self.cached.globals.level >= Level::ROOM;
         let Some(flow) = run.flow.as_mut().filter(|_| has_all_parts && is_supported) else { return false };
         flow.cancelled_by = Some(deadline);
-        // From here on those are counted that know of it.
+        // From here on, `made` counts the parts that have been notified of the cancel.
         flow.parts.iter_mut().for_each(|parts| parts.made = 0);
         tables::put_live_run(self.overlay, run);
         self.arm_parts_timer(run, self.time);
         true
     }
 
-    /// Tells the next parts of a run that it was cancelled.
+    /// Passes the parent's cancel deadline on to the next batch of parts.
     fn notify_next_parts(&mut self, mut run: Run, deadline: Timestamp) -> ApplyResult<()> {
         let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
         let task_ids = |(first, count): &(TaskId, u32)| first.0..first.0 + u64::from(*count);
@@ -384,7 +391,7 @@ impl Apply<'_> {
         batch.into_iter().try_for_each(|part| self.cancel_part(TaskId(part), Some(deadline)))
     }
 
-    /// The run was cancelled. Its parts are, too.
+    /// Cancels one batch of the parts of a parent that has already ended, newest batch first.
     fn cancel_leftover_parts(&mut self, mut run: Run) -> ApplyResult<()> {
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
         let parts = flow.parts.as_mut();
@@ -393,7 +400,7 @@ impl Apply<'_> {
         if is_last && !flow.flow.is_followed {
             flow.followed = OnEndState::No;
         }
-        // They were made by one entry, one after the other.
+        // One log entry created this batch, so its task ids are consecutive.
         for offset in 0..u64::from(count) {
             self.cancel_part(TaskId(first.0 + offset), None)?;
         }
@@ -403,11 +410,11 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Cancels a part. The worker that has it may end it until then, if that is said.
+    /// Cancels a part. If a deadline is given, a worker that holds the part's lease may finish until then.
     fn cancel_part(&mut self, id: TaskId, deadline: Option<Timestamp>) -> ApplyResult<()> {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(()) };
         if let Some(next) = task.next.take() {
-            // Its only occurrence has fired, then, and its run never begins.
+            // The part has not fired yet. Fire its only occurrence as a waiting run, which is cancelled below.
             let due = (next.scheduled_at, next.due_at);
             self.start_run(&mut task, due, Origin::Schedule, true, &RunInput::default())?;
             task.decided_until = next.scheduled_at;

@@ -1,4 +1,4 @@
-//! Runs in parts: how they are made, what each gets, and how their ends are joined.
+//! Tests of fan-out: how parts are created, what they inherit, and how their results end the parent run.
 
 use campanile_model::*;
 
@@ -9,14 +9,15 @@ fn sharded(shards: u32, ratio: u32) -> TaskSpec {
     TaskSpec { shards: Some(shards), success_ratio: Some(Ratio(ratio)), ..manual_task() }
 }
 
-/// The parts' tasks, in their order.
+/// Returns the task ids of a run's parts, in order.
 fn parts_of(m: &Machine, run: RunId) -> Vec<TaskId> {
     let flow = m.get_run(run).flow;
     let tasks = flow.as_ref().unwrap().parts.as_ref().unwrap().tasks.clone();
     tasks.into_iter().flat_map(|(first, count)| (0..u64::from(count)).map(move |n| TaskId(first.0 + n))).collect()
 }
 
-/// Lets the leader do what is armed for a run, as often as it takes. Each time it is told whether there is more.
+/// Applies `action` to a run until it has no more effect, as the leader would, and returns the number of steps. Checks
+/// that each step arms a timer exactly if another step is needed.
 fn drive(m: &mut Machine, run: RunId, action: AttemptAction) -> u32 {
     let (token, mut steps) = (m.get_run(run).token, 0);
     while m.attempt(run, token, action) {
@@ -28,7 +29,7 @@ fn drive(m: &mut Machine, run: RunId, action: AttemptAction) -> u32 {
     steps
 }
 
-/// The part's run ends so, and is followed.
+/// Fires a part, ends its run with `outcome`, and applies the follow-up that counts it in the parent.
 fn finish_part(m: &mut Machine, part: TaskId, outcome: Outcome) -> RunId {
     let run = m.fire(part, None).unwrap();
     assert!(m.outcome(run, outcome));
@@ -50,7 +51,7 @@ fn parent_ends_with_its_last_part() {
             let run = finish_part(&mut m, *part, if index == 1 { Outcome::Failed } else { Outcome::Succeeded });
             assert_eq!(m.get_run(run).part(), Some(Part { of: parent, index: index as u32, total: 3 }));
             assert_eq!(m.view().is_dead_letter("default", HTTP_QUEUE, run).unwrap(), index == 1);
-            // A second time it does not count.
+            // A second run of the part is not counted.
             m.run(Command::TriggerTask(TriggerTask { task: named(&part.to_string()), idempotency: None }));
             let rerun = m.ready_attempts()[0];
             m.outcome(rerun, Outcome::Succeeded);
@@ -93,7 +94,7 @@ fn stop(run: RunId) -> Command {
     Command::StopRun { namespace: "default".into(), run, within: Millis::from_secs(10) }
 }
 
-/// In more parts than one entry makes. They have begun to wait for workers.
+/// Starts a run with more parts than one log entry creates, and fires them all into the queue.
 fn queued_fan_out(m: &mut Machine) -> (RunId, Vec<RunId>) {
     m.create("a", TaskSpec { shards: Some(PARTS_AT_ONCE + 1), ..queue_task() }, None);
     let parent = m.trigger("a");
@@ -137,7 +138,7 @@ fn second_cancel_of_a_parent_waits_only_with_a_grace_period() {
     assert_eq!(m.get_run(parent).state, RunState::Cancelled);
     drive(&mut m, parent, AttemptAction::Parts);
     assert!(parts.iter().all(|part| m.get_run(*part).state == RunState::Cancelled));
-    // Nobody has begun with one whose parts have yet to be made.
+    // A run whose parts do not exist yet has nothing to wait for.
     let parent = m.trigger("a");
     m.run(stop(parent));
     assert_eq!(m.get_run(parent).state, RunState::Cancelled);
@@ -149,10 +150,10 @@ fn graceful_cancel_waits_only_for_existing_parts() {
     let concurrency = Some(Concurrency { key: "k".into(), limit: 9 });
     let cases = [
         (Level::ROOM, sharded(2, 1000), RunState::Running),
-        // Not all members know how parts end by themselves.
+        // This level has no graceful cancel of parts.
         (Level::TENANCY, sharded(2, 1000), RunState::Cancelled),
         (Level::ROOM, TaskSpec { concurrency, ..manual_task() }, RunState::Cancelled),
-        // It waits for workers.
+        // The broadcast has found no workers yet.
         (Level::ROOM, broadcast_spec(), RunState::Cancelled),
     ];
     for (number, (level, spec, expected)) in cases.into_iter().enumerate() {
@@ -290,7 +291,7 @@ fn older_levels_treat_a_node_as_an_ordinary_worker() {
 
 #[test]
 fn lost_node_does_not_block_a_broadcast() {
-    // The first one that knows nodes from other workers.
+    // The first level that distinguishes nodes from other workers.
     let mut m = Machine::at_level(Level::ROOM).with_node();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::new(Vec::new(), target) }, None);
@@ -490,7 +491,7 @@ fn set_quota(m: &mut Machine, quota: Quota) {
     assert_eq!(m.run(Command::SetQuota { namespace: "default".into(), quota }), Reply::Done);
 }
 
-/// Makes some parts, and leaves no room for the last one.
+/// Creates the first batch of parts, then lowers the quota so that the last part does not fit.
 fn fan_out_stopped_by_quota(m: &mut Machine, retry: Retry) -> (RunId, Vec<TaskId>) {
     m.create("a", TaskSpec { retry, ..sharded(PARTS_AT_ONCE + 1, 1000) }, None);
     let parent = m.trigger("a");

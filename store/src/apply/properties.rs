@@ -1,4 +1,4 @@
-//! Random histories: whatever is asked for, in whatever order and however stale, the invariants hold.
+//! Property tests: the invariants hold for any sequence of commands, in any order and however stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -11,7 +11,7 @@ use super::testing::*;
 use crate::engine::mem::MemDisk;
 use crate::{Applier, Digest, Effect, Store, View};
 
-/// One step of a history; the numbers pick among what is there.
+/// One step of a random history. The numbers select among the tasks and runs that exist at that point.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     Put { name: u8, kind: u8, overlap: u8, delay: u8 },
@@ -116,7 +116,8 @@ fn every_shard_to(node: u8) -> Vec<(ShardId, NodeId)> {
     (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(node.into()))).collect()
 }
 
-/// The last one is nobody's name, but may be somebody's id; the one before it lies elsewhere.
+/// Returns one of four task names. Number 2 is in another namespace. Number 3 has the form of an id, so it finds a task
+/// only if one has that id.
 fn task_name(number: u8) -> TaskName {
     let namespace = if number == 2 { OTHER } else { DEFAULT_NAMESPACE };
     let name = if number == 3 { "t262144".into() } else { format!("task-{number}") };
@@ -130,7 +131,7 @@ fn seconds_after(instant: Timestamp, secs: u8) -> Next {
     Next { scheduled_at, due_at: scheduled_at.saturating_add(Millis(u64::from(secs % 2) * 700)) }
 }
 
-/// What was seen along a history.
+/// Records what happened along a history, to check invariants that span log entries.
 #[derive(Default)]
 struct HistoryChecker {
     fired: BTreeMap<OccurrenceId, RunId>,
@@ -163,20 +164,21 @@ impl HistoryChecker {
 }
 
 fn all_tasks(view: &View) -> Vec<TaskState> {
-    // Ids are places in the log, so the test knows them all: one entry gives out few.
+    // Ids are log positions and an entry here allocates only a few, so the test can enumerate them.
     (1..=view.index())
         .flat_map(|index| (0..8).map(move |position| TaskId::at(LogPosition::new(Partition::FIRST, index, position))))
         .filter_map(|id| view.task(id).unwrap())
         .collect()
 }
 
-/// What holds in every state.
+/// Checks the invariants that hold in every state.
 fn assert_integrity(view: &View) {
     let violations = view.check_integrity().unwrap();
     assert!(violations.is_empty(), "at entry {}: {violations:#?}", view.index());
 }
 
-/// The command that a step comes to in this state; `None` if there is nothing for it to be about.
+/// Turns a step into a command for the current state. Returns `None` if the step has nothing to act on, or the feature
+/// level is too low.
 fn command_for(step: Step, m: &Machine) -> Option<Command> {
     let view = m.view();
     let tasks = all_tasks(&view);
@@ -240,7 +242,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let version = task.version - u32::from(stale);
             let item =
                 FireItem { task: task.id, version, scheduled_at, decision: Decision::Fire, next: next_occurrence };
-            // The second one is stale by the first.
+            // The first item makes the second one stale.
             Command::Fire { lines: vec![item.clone(), item] }
         }
         Step::Skip { pick: number, reason, count, gap } => {
@@ -283,7 +285,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
         Step::MoveShards(node) => Command::MoveShards { shards: every_shard_to(node) },
         Step::NodeLost(node) => Command::NodeLost { node: NodeId(node.into()), shards: Vec::new() },
         Step::NodeRemoved(node) => Command::NodeRemoved { node: NodeId(node.into()) },
-        // As the conductor does: not beyond what is still to be decided.
+        // Like the scheduler, never trim past a timer that is still pending.
         Step::TrimTimers => {
             let retries = live.iter().filter_map(|run| run.retry_at);
             let leases = live.iter().filter_map(|run| run.lease()).map(|lease| lease.until);
@@ -306,7 +308,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
         }
         Step::ExpireKeys(max) => Command::ExpireKeys { before: m.now, max_keys: max.into() },
         Step::RaiseLevel(to) => Command::RaiseLevel { to: Level(to.into()) },
-        // As the proposer has it: not before the level is reached.
+        // Like the proposer, send no command before its feature level is reached.
         Step::CreateNamespace | Step::DeleteNamespace { .. } | Step::FinishNamespace { .. }
             if view.level() < Level::NAMESPACES =>
         {
@@ -349,7 +351,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 claim.queues.push(EXEC_QUEUE.into());
             }
             if view.level() >= Level::BROADCAST {
-                // One may claim from each of its queues by itself.
+                // A worker may claim from each of its queues separately.
                 if max % 2 == 0 && claim.queues.len() > 1 {
                     claim.queues.remove(0);
                 }
@@ -375,7 +377,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
                 _ => Completion::Failed { error: "why".into(), retry: Default::default(), prepared },
             };
             let item = CompleteItem { run: run.id, token: Token(run.token.0 + u64::from(stale)), result };
-            // The second one says it again.
+            // The second item is a duplicate completion.
             Command::Complete(Box::new(Complete { worker: worker("w0"), lines: vec![item.clone(), item] }))
         }
         Step::EndLease { pick: number, action } => {
@@ -437,7 +439,7 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
             let run = pick(&pending, number)?;
             let action = if run.has_pending_parts() { AttemptAction::Parts } else { AttemptAction::Follow };
             let item = AttemptItem { run: run.id, expected: run.token, action };
-            // The second one comes too late.
+            // The second item is a duplicate.
             Command::Attempts { lines: vec![item.clone(), item] }
         }
         Step::Audit(_) | Step::TrimAudit { .. } if view.level() < Level::ACCESS => return None,
@@ -453,13 +455,13 @@ fn command_for(step: Step, m: &Machine) -> Option<Command> {
     })
 }
 
-/// Runs of which parts are to be made or to go, and those that something is to follow.
+/// Returns the runs that have parts to create or cancel, or a follow-up to apply.
 fn runs_with_pending_steps(view: &View, tasks: &[TaskState]) -> Vec<Run> {
     let runs = tasks.iter().flat_map(|task| view.runs_of(task.id, &Default::default()).unwrap().items);
     runs.filter(Run::has_immediate_step).collect()
 }
 
-/// One that shares limits with others, and is followed.
+/// Builds a task with shared limits, successors and a callback, depending on `number` and `variant`.
 fn spec_with_policies(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
     let target = Target::Queue(QueueTarget::new("mail"));
     let mode = [DedupMode::Reject, DedupMode::Replace, DedupMode::Extend][usize::from(variant % 3)];
@@ -473,7 +475,7 @@ fn spec_with_policies(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
         rate_limit: (variant % 3 == 1).then(|| RateLimit { key: "all".into(), rate }),
         dedup: (variant > 5).then_some(dedup),
         start_by: (variant % 2 == 1).then(|| Millis::from_secs(9)),
-        // The one with the next number, if that is not followed by this one.
+        // The successor always has a higher number, so there is no cycle.
         on_success: (number < 2).then(|| format!("task-{}", number + 1)),
         on_end: (number == 0).then(|| "task-1".into()),
         callback: match recurring().target {
@@ -484,9 +486,9 @@ fn spec_with_policies(number: u8, for_workers: bool, variant: u8) -> TaskSpec {
     }
 }
 
-/// Runs a history and returns its log.
+/// Runs a history, checks the invariants after every entry, and returns the final state and the log.
 pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
-    // Most begin where most can happen; the others see the level rise.
+    // Two thirds of the histories start at the newest level. The rest may start lower and see the level rise.
     let newest = Level::NEWEST.0;
     let level = if steps.len().is_multiple_of(3) { steps.len() as u16 / 3 % newest + 1 } else { newest };
     let mut m = Machine::at_level(Level(level)).with_node();
@@ -507,14 +509,14 @@ pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
     (m, log)
 }
 
-/// Replays a log on a new disk, `chunk` entries to a commit, the writer closed and opened again in between if asked.
+/// Replays a log on a new disk with `chunk` entries per commit. With `reopen`, reopens the store before each chunk.
 fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Digest {
     let disk = MemDisk::new();
     let mut store = Store::open(disk.attach(), Partition::FIRST).unwrap();
     let mut applier = store.applier();
     for entries in log.chunks(chunk) {
         if reopen {
-            // The disk lets nobody open it twice.
+            // The disk can be open only once at a time.
             drop((applier, store));
             store = Store::open(disk.attach(), Partition::FIRST).unwrap();
             applier = store.applier();
@@ -558,7 +560,7 @@ proptest! {
     }
 }
 
-/// Two partitions that were asked for the same things have nothing in common: no id, no key.
+/// Two partitions that apply the same commands share no id and no key.
 #[test]
 fn ids_and_keys_of_two_partitions_cannot_collide() {
     let mut first = Machine::new();
@@ -570,7 +572,7 @@ fn ids_and_keys_of_two_partitions_cannot_collide() {
     let other = Store::open(MemDisk::new().attach(), Partition(7)).unwrap();
     let mut applier = other.applier();
     for (index, entry) in &first.log {
-        // What speaks of a task by its id speaks of the other partition's.
+        // Commands that name a task by id refer to the first partition, so only the number of replies is checked.
         let replies = applier.apply(*index, entry).unwrap();
         assert_eq!(replies.len(), entry.commands.len());
     }
@@ -595,7 +597,7 @@ fn ids_and_keys_of_two_partitions_cannot_collide() {
     assert_eq!(other.view().check_integrity().unwrap(), Vec::<String>::new());
 }
 
-/// The applier is told about every entry once, in order.
+/// The applier must receive every entry once, in order.
 #[test]
 #[should_panic(expected = "comes after")]
 fn an_entry_is_not_applied_twice() {
@@ -626,7 +628,7 @@ fn log_time_never_goes_back() {
     m.applier.apply(m.index + 1, &Entry { time: at(-1), commands: Vec::new() }).unwrap();
 }
 
-/// By this its owner knows when it has grown large enough to be written.
+/// The caller uses this size to decide when to commit the batch.
 #[test]
 fn applier_reports_its_pending_bytes() {
     let mut m = Machine::new();

@@ -1,4 +1,4 @@
-//! `PutTask`: a task is created, or gets a new version.
+//! Handles `PutTask`: creates a task or gives it a new version.
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
@@ -18,13 +18,13 @@ impl Apply<'_> {
             return Ok(reply);
         }
         let name = &put.task.name;
-        // A new task without a name has nothing to be found by.
+        // A put without a name always creates a new task.
         let current = if name.is_empty() { None } else { tables::find_task(&self.read(), self.partition, &put.task)? };
         match (put.mode, &current) {
             (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("there is a task {name:?} already")),
             (PutMode::UpdateVersion(expected), Some(task)) => super::context::check_version(task, Some(expected))?,
             (PutMode::UpdateVersion(_) | PutMode::Update, None) => return task_not_found(name),
-            // An id names a task that apply made, never one to be made.
+            // Only `apply` allocates ids, so a put by id never creates a task.
             (_, None) if name.parse::<TaskId>().is_ok() => return task_not_found(name),
             _ => {}
         }
@@ -130,14 +130,15 @@ impl Apply<'_> {
         self.move_one_shot_to_ledger(task);
         self.supersede_version(task);
         if put.spec.tracks_runs() && !task.tracks_runs() {
-            // What is live counts from here on, whatever version fired it.
+            // Track the runs that are already live, whichever version fired them.
             task.live = self.find_live_runs(task, knob!(TrackedRuns, limits::TRACKED_RUNS))?;
         }
         self.set_version(task, put, prepared);
         Ok(cancelled)
     }
 
-    /// Writes the definition as the task's next version, and the task with what `apply` needs of it.
+    /// Stores the definition as the task's next version, and copies the settings that `apply` needs into the task's
+    /// row.
     fn set_version(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) {
         let spec = &put.spec;
         task.version += 1;
@@ -162,7 +163,7 @@ impl Apply<'_> {
         }
         tables::put_spec(self.overlay, task.id, task.version, spec);
 
-        // Nothing will ever be due, and not because the task is fired by hand only.
+        // The schedules have no occurrence left. A task without schedules stays active for manual runs.
         let exhausted = task.next.is_none() && !spec.schedules.is_empty();
         match task.status {
             TaskStatus::Paused => {}
@@ -175,8 +176,8 @@ impl Apply<'_> {
     }
 }
 
-/// Until where a version written at `time` leaves nothing to be added to the ledger: until it was written, but not past
-/// its own first occurrence, which may lie before that (`at` an instant in the past).
+/// Returns the schedule watermark of a version written at `time`. That is `time`, or just before the version's first
+/// occurrence if that is not in the future (an `at` schedule in the past).
 fn initial_watermark(time: Timestamp, next: Option<Next>) -> Timestamp {
     match next {
         Some(next) if next.scheduled_at <= time => {

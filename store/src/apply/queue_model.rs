@@ -1,4 +1,4 @@
-//! Who is next in a queue, held against a naive one that looks at every run each time.
+//! Property test: a queue must hand out runs in the same order as a naive model that scans every waiting run.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ struct WaitingRun {
 #[derive(Default)]
 struct NaiveQueue {
     waiting: Vec<WaitingRun>,
-    /// Of each priority that waits, the share that was served last.
+    /// For each priority with waiting runs, the fairness bucket that was served last.
     last_served: BTreeMap<i8, FairnessBucket>,
 }
 
@@ -51,7 +51,7 @@ impl NaiveQueue {
     fn take(&mut self, has_labels: bool, max: u32, now: Timestamp) -> Vec<WaitingRun> {
         let mut taken = Vec::new();
         while taken.len() < max as usize {
-            // Of each priority the oldest run of the next share.
+            // For each priority, the oldest run of the next fairness bucket.
             let mut first: BTreeMap<i8, &WaitingRun> = BTreeMap::new();
             let order_key = |queued: &WaitingRun| {
                 let last_served = self.last_served.get(&queued.priority).copied().unwrap_or_default();
@@ -63,7 +63,7 @@ impl NaiveQueue {
                     *before = queued;
                 }
             }
-            // Five seconds are worth a point, and of equals the higher one goes.
+            // Five seconds of waiting equal one priority point. On a tie, the higher priority wins.
             let urgency = |queued: &&WaitingRun| {
                 (i64::from(queued.priority) * 5000 + now.millis_from(queued.since), queued.priority)
             };
@@ -87,7 +87,7 @@ fn task_name(priority: i8, key: &str, needs_labels: bool) -> String {
     format!("of-{key}-{priority}-{needs_labels}")
 }
 
-/// With a task for each kind of run.
+/// Creates a machine with one task for each combination of priority, fair key and label selector.
 fn machine() -> Machine {
     let mut m = Machine::new();
     for (priority, key) in PRIORITIES.into_iter().flat_map(|priority| KEYS.map(|key| (priority, key))) {

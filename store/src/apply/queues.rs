@@ -1,8 +1,9 @@
-//! Queues: which runs wait in them, who is next, and how many may go.
+//! Worker queues: their settings, the runs that wait in them, and how many runs a claim may take.
 //!
-//! A waiting run has a row, in the order in which runs go. Beside the rows there is an index in memory: the first runs of
-//! each rank. It is made when a database is opened and follows every change, so a claim begins to read where runs are, and
-//! not where thousands were that have been claimed since. It says nothing that the rows do not say.
+//! Each waiting run has a row, sorted by rank (priority, fairness bucket and label selector) and then by run id. An
+//! in-memory index holds the first runs of each rank, so that a claim never scans the tombstones of runs that were
+//! already claimed. The index is built when the database is opened and updated with every change. It must hold nothing
+//! that cannot be rebuilt from the rows.
 
 mod picking;
 
@@ -25,23 +26,23 @@ use crate::keys::{self, QueuePosition, Rank, Subspace};
 use crate::tables;
 use picking::Picker;
 
-/// Runs of a rank that are read together: to begin to read costs as much as dozens of rows.
+/// Number of runs of a rank that are read and cached together, because a seek costs as much as dozens of rows.
 const PREFETCH_RUNS: usize = 16;
 
-/// A queue's row, and the index over its runs.
+/// A queue's row, and the in-memory index of its waiting runs.
 pub(super) struct CachedQueue {
     pub row: Queue,
-    /// See [`private_queue`].
+    /// Whether this is one worker's private queue: see [`private_queue`].
     is_private: bool,
     heads: BTreeMap<Rank, RankHead>,
 }
 
-/// The runs of one rank.
+/// The index of the waiting runs of one rank.
 #[derive(Clone, Debug, Default)]
 struct RankHead {
-    /// The first of them, in their order: one at least.
+    /// The first runs of the rank, in order. Never empty.
     prefetched: VecDeque<WaitingRun>,
-    /// How many there are in all.
+    /// Number of all waiting runs of the rank, prefetched or not.
     count: u64,
 }
 
@@ -49,14 +50,14 @@ impl RankHead {
     fn add(&mut self, new: WaitingRun) {
         self.count += 1;
         let index = self.prefetched.partition_point(|waiting| waiting.run < new.run);
-        // Between the last one at hand and a later one there may be others.
+        // Do not append after the last prefetched run: other runs may lie between the two on disk.
         if index < self.prefetched.len() || self.prefetched.is_empty() {
             self.prefetched.insert(index, new);
             self.prefetched.truncate(PREFETCH_RUNS);
         }
     }
 
-    /// What it is when one of them has gone; nothing, if that was the last.
+    /// Removes a run, and prefetches more if needed. Returns `None` if it was the last run of the rank.
     fn without(mut self, position: QueuePosition, read: &dyn Read, queue: &[u8]) -> StoreResult<Option<Self>> {
         self.count -= 1;
         self.prefetched.retain(|waiting| waiting.run != position.run);
@@ -72,7 +73,7 @@ impl RankHead {
     }
 }
 
-/// A run that waits, and since when.
+/// A queued run, and the time since which it has waited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WaitingRun {
     pub run: RunId,
@@ -85,7 +86,8 @@ impl CachedQueue {
         Self { row, is_private, heads: BTreeMap::new() }
     }
 
-    /// The place of these labels among those that are wanted, from 1; 0 for none. Those that were never wanted get one.
+    /// Returns the 1-based index of a label selector in the queue's row, and adds the selector if it is new. The empty
+    /// selector has index 0.
     fn selector_index(&mut self, labels: &Labels) -> u16 {
         if labels.is_empty() {
             return 0;
@@ -93,7 +95,7 @@ impl CachedQueue {
         let selectors = self.row.wanted.get_or_insert_default();
         let existing = selectors.iter().position(|selector| selector.labels == *labels);
         let index = existing.unwrap_or_else(|| {
-            // Who has refused runs that are gone is of no interest: the next set takes the place.
+            // Reuse the slot of a node-exclusion selector that no waiting run uses any more.
             let is_free =
                 |selector: &LabelSelector| selector.waiting == 0 && selector.labels.contains_key(EXCLUDED_NODES_LABEL);
             let free = selectors.iter().position(is_free).unwrap_or(selectors.len());
@@ -104,7 +106,8 @@ impl CachedQueue {
             }
             free
         });
-        // Tasks that would make it more than a few are refused, unless they were made for an earlier queue of this name.
+        // `check_queue_fits` keeps the list short. Only tasks created for an earlier queue of this name can exceed its
+        // limit.
         u16::try_from(index + 1).unwrap_or(u16::MAX)
     }
 
@@ -112,7 +115,7 @@ impl CachedQueue {
         Rank::new(route.priority, route.share, self.selector_index(&route.labels))
     }
 
-    /// Counts runs that come or go.
+    /// Adjusts the waiting counts of the queue and of the rank's label selector.
     fn adjust_waiting(&mut self, rank: Rank, change: i64) {
         let add = |count: &mut u64| *count = count.saturating_add_signed(change);
         add(&mut self.row.waiting);
@@ -122,7 +125,7 @@ impl CachedQueue {
     }
 }
 
-/// All queues, with their indexes.
+/// Loads all queues and builds their indexes.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<Vec<u8>, CachedQueue>> {
     let rows = tables::queues(read, &keys::subspace_prefix(partition, Subspace::Queue))?.into_iter();
     let mut queues: BTreeMap<Vec<u8>, CachedQueue> = rows
@@ -140,7 +143,7 @@ pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMa
     Ok(queues)
 }
 
-/// The rows of a rank behind one of its runs.
+/// Scans the rows of the same rank that come after `position`.
 fn rows_after<'a>(read: &'a dyn Read, queue: &[u8], position: QueuePosition) -> Rows<'a> {
     let end = keys::prefix_end(&keys::queue_rank_prefix(queue, position.rank));
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -164,12 +167,12 @@ impl Apply<'_> {
         reject(Code::QueueNotFound, format!("there is no queue {queue:?}"))
     }
 
-    /// Refuses a queue for which there is no room, and labels for which there is none in it.
+    /// Rejects a new queue or a new label selector that would exceed its limit.
     pub fn check_queue_fits(&self, namespace: &str, queue: &str, labels: &Labels) -> ApplyResult<()> {
         let key = self.queue_key(namespace, queue);
         let selectors = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.selectors());
         let is_known = labels.is_empty() || selectors.iter().any(|selector| selector.labels == *labels);
-        // Which nodes have refused a run is no task's wish.
+        // Node-exclusion selectors do not come from tasks, so they do not count against the limit.
         let task_selectors =
             selectors.iter().filter(|selector| !selector.labels.contains_key(EXCLUDED_NODES_LABEL)).count();
         if !is_known && task_selectors >= limits::QUEUE_LABELS {
@@ -188,7 +191,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The queue, to be changed. One that is not there is made: a task may go on firing into one that was deleted.
+    /// Returns the queue and marks it as changed. Creates it if needed, because a task may keep firing into a deleted
+    /// queue.
     fn queue_mut(&mut self, key: Vec<u8>) -> &mut CachedQueue {
         let now = self.time;
         if !self.cached.changed_queues.contains(&key) {
@@ -203,9 +207,10 @@ impl Apply<'_> {
         }
     }
 
+    /// Creates the route's queue and label selector if they do not exist yet.
     pub fn ensure_queue(&mut self, route: &QueueBinding) {
         if route.worker.is_some() {
-            // It is there as long as something waits in it.
+            // A private queue exists only while runs wait in it.
             return;
         }
         let key = self.queue_key(&route.namespace, &route.queue);
@@ -216,13 +221,14 @@ impl Apply<'_> {
         if !is_known {
             self.queue_mut(key).selector_index(&route.labels);
             if route.queue.starts_with('@') {
-                // Nodes say in which queues they look. So they have to hear of it before anything waits there.
+                // Nodes register for the queues that they serve, so they must learn of a new one before a run waits in
+                // it.
                 self.emit_queue_ready(&route.namespace, &route.queue);
             }
         }
     }
 
-    /// When the queue of a task began.
+    /// Returns when the route's queue was created.
     pub fn queue_created_at(&self, route: &QueueBinding) -> Option<Timestamp> {
         let existing = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
         existing.map(|cached| cached.row.created_at)
@@ -238,12 +244,12 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Of the queue that has this key.
+    /// Returns the settings of the queue with this key.
     pub fn queue_settings(&self, key: &[u8]) -> Option<QueueSettings> {
         self.cached.queues.get(key).map(|cached| cached.row.settings)
     }
 
-    /// Whether any queue of a namespace says how long its dead letters stay.
+    /// Whether any queue of the namespace sets a retention for its dead letters.
     pub fn has_dead_letter_retention(&self, namespace: &str) -> bool {
         let prefix = self.queue_key(namespace, "");
         let from = self.cached.queues.range(prefix.clone()..);
@@ -251,14 +257,14 @@ impl Apply<'_> {
         queues.any(|(_, cached)| cached.row.settings.retention.is_some())
     }
 
-    /// How long workers may be silent that have runs of this queue.
+    /// Returns how long a worker that holds runs of this queue may be silent before it counts as lost.
     pub fn lost_after(&self, route: &QueueBinding) -> Millis {
         let cached = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
         cached.map_or(limits::WORKER_LOST_AFTER, |cached| cached.row.settings.lost_after())
     }
 
-    /// How long one may be that claims from these before it is lost, and before it is weak: the shortest times that any
-    /// of them says.
+    /// Returns the shortest `lost_after` and the shortest `weak_after` of these queues. The second is empty if no queue
+    /// sets `weak_after`, and the first is empty if no queue sets either.
     pub fn shortest_worker_timeouts<'a>(
         &self,
         namespace: &str,
@@ -290,7 +296,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// All queues of a namespace in which there is nothing any more.
+    /// Deletes all queues of a namespace. They must be empty.
     pub fn delete_namespace_queues(&mut self, namespace: &str) {
         let prefix = self.queue_key(namespace, "");
         let from = self.cached.queues.range(prefix.clone()..);
@@ -301,7 +307,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Somebody may have a run of this queue that waits there.
+    /// Signals that runs of this queue may be claimable. If every waiting run requires labels, the effect lists their
+    /// selectors.
     fn emit_queue_ready(&mut self, namespace: &str, queue: &str) {
         let Some(cached) = self.cached.queues.get(&self.queue_key(namespace, queue)) else { return };
         let selectors = cached.row.selectors().iter().filter(|selector| selector.waiting > 0);
@@ -311,14 +318,14 @@ impl Apply<'_> {
         self.emit(Effect::QueueReady { namespace: namespace.to_owned(), queue: queue.to_owned(), selectors: wanted });
     }
 
-    /// The same for what waits beside a queue, for one worker each: the queue's limits hold that back, too.
+    /// Signals the private queues that belong to a queue, because its limits also apply to them.
     fn emit_private_queues_ready(&mut self, namespace: &str, queue: &str) {
         for private in self.private_queues_of(namespace, queue) {
             self.emit_queue_ready(namespace, &private);
         }
     }
 
-    /// Puts a run that is in no queue, and with no worker, where workers find it. It has waited there since then.
+    /// Adds a run that is neither queued nor leased to its queue, as waiting since `since`. The caller writes the run.
     pub fn enqueue(&mut self, run: &mut Run, since: Timestamp) {
         let id = run.id;
         let work = run.work.as_mut().expect("only runs for workers wait in queues");
@@ -328,7 +335,8 @@ impl Apply<'_> {
         self.emit_run_changed(run);
         let name = route.queue_name();
         if route.worker.is_some() {
-            // Its limits hold for what waits beside it. It may have been deleted since the part was made.
+            // The shared queue holds the limits of the private one, and may have been deleted since the part was
+            // created.
             let shared = self.queue_key(&route.namespace, &route.queue);
             if !self.cached.queues.contains_key(&shared) {
                 self.queue_mut(shared);
@@ -346,7 +354,8 @@ impl Apply<'_> {
         self.emit(Effect::QueueReady { namespace, queue, selectors: wanted });
     }
 
-    /// A run in a queue goes to its place there, as if it had always had this priority. The caller writes it.
+    /// Sets the priority of a run for workers. A queued run moves to its new position and keeps its waiting time. The
+    /// caller writes the run.
     pub fn set_priority_in_queue(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
         let Some(stage) = run.work.as_ref().map(|work| work.stage.clone()) else { return Ok(()) };
         if let QueueStage::Waiting { .. } = stage {
@@ -361,7 +370,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The run leaves its queue, or its worker: it ends, or goes back.
+    /// Removes a run from its queue, or frees its lease's slot there, because the run ends or is requeued.
     pub fn leave_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(work) = &run.work else { return Ok(()) };
         let QueueBinding { namespace, queue, .. } = &work.route;
@@ -383,7 +392,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// What waits beside a queue for one worker each, by name.
+    /// Returns the names of the private queues that belong to a queue.
     fn private_queues_of(&self, namespace: &str, queue: &str) -> Vec<String> {
         let prefix = self.queue_key(namespace, &private_queue(queue, ""));
         let keys = self.cached.queues.range(prefix.clone()..).map(|(key, _)| key);
@@ -391,7 +400,7 @@ impl Apply<'_> {
         keys.filter_map(|key| Some(keys::parse_subspace_key(key)?.1.to_owned())).collect()
     }
 
-    /// What waits for one worker alone has a row as long as there is anything.
+    /// Deletes a private queue once no run waits in it.
     fn delete_private_queue_if_empty(&mut self, key: Vec<u8>) {
         if self.cached.queues.get(&key).is_some_and(|cached| cached.is_private && cached.row.waiting == 0) {
             self.cached.queues.remove(&key);
@@ -399,7 +408,7 @@ impl Apply<'_> {
         }
     }
 
-    /// Takes one run out of a queue from wherever it is.
+    /// Removes one run from any position in a queue.
     fn dequeue(&mut self, key: Vec<u8>, position: QueuePosition) -> StoreResult<()> {
         self.overlay.delete(keys::NAMES, keys::queue_entry_key(&key, position));
         let head = self.cached.queues[&key].heads[&position.rank].clone();
@@ -413,8 +422,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Takes the runs out of a queue that go next to a worker with these labels, at most so many; and says after how long
-    /// its rate allows more, if that is what holds them back.
+    /// Dequeues up to `max` runs for a worker with these labels. If the queue's rate limit holds back more runs, also
+    /// returns the delay until it allows the next.
     pub fn dequeue_for_claim(
         &mut self,
         (namespace, queue): (&str, &str),
@@ -491,7 +500,7 @@ mod tests {
         Command::DeleteQueue { namespace: "default".into(), queue: "mail".into() }
     }
 
-    /// With a run for every worker, of which there is one, and the task that is its part.
+    /// Starts a broadcast to a single worker. Returns the machine and the task of the only part.
     fn with_part() -> (Machine, TaskId) {
         let mut m = Machine::new();
         m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() }, None);
@@ -528,7 +537,7 @@ mod tests {
         m.create("a", queue_task(), None);
         let mut runs: Vec<RunId> = (0..3 * super::PREFETCH_RUNS).map(|_| m.trigger("a")).collect();
         let first = m.claim(claim_of("w", None, 1))[0];
-        // One that is at hand, and one that is not.
+        // Cancel one run that is prefetched and one that is not.
         for index in [2, 2 * super::PREFETCH_RUNS] {
             let run = runs.remove(index);
             m.run(Command::CancelRun { namespace: "default".into(), run });

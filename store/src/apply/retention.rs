@@ -1,5 +1,6 @@
-//! What is removed, and when: timers, ledger lines with their runs, finished and deleted tasks, idempotency keys.
-//! The leader decides how much at a time; what is still needed stays, whatever it asks for.
+//! Garbage collection of timers, ledger entries and their runs, finished and deleted tasks, and idempotency keys. The
+//! leader chooses the batch sizes and cutoffs. Apart from timers, which the leader vouches for, data that is still
+//! needed stays whatever the command asks.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -15,8 +16,9 @@ use crate::keys::{self, RunBlob};
 use crate::tables;
 
 impl Apply<'_> {
-    /// No timer is ever entered below the time of its entry, so nothing that is still to come can be lost up to there. What is
-    /// there already the leader has looked at.
+    /// Deletes the timers before `before`, capped at the log time. A timer is never armed earlier than the time of its
+    /// log entry, so no future timer can land in the trimmed range. The leader has already handled the timers in that
+    /// range.
     pub fn trim_timers(&mut self, before: Timestamp) -> ApplyResult {
         let before = before.min(self.time);
         if before > self.cached.globals.timers_trimmed_until {
@@ -27,7 +29,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Replies the number of lines folded.
+    /// Compacts a task's ledger, and replies with the number of entries removed.
     pub fn trim_ledger(&mut self, id: TaskId, before: Timestamp, max_entries: u32) -> ApplyResult {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
         let done = self.compact_ledger(&mut task, before, max_entries)?;
@@ -38,8 +40,9 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    /// Folds the oldest lines that lie wholly before `before`. Those of live runs stay, and hold up no others: one run may
-    /// be repeated for weeks. So do those of dead letters that their queue keeps, up to [`limits::DEAD_KEPT`].
+    /// Removes the oldest ledger entries that lie wholly before `before`, with their runs, and adds them to the task's
+    /// compacted counts. Skips the entries of live runs, because one run may be retried for weeks. Also skips runs
+    /// whose follow-up is pending, and up to [`limits::DEAD_KEPT`] dead letters that their queue retains.
     fn compact_ledger(&mut self, task: &mut TaskState, before: Timestamp, max_entries: u32) -> ApplyResult<u32> {
         let mut scan_limit = max_entries as usize + task.live.len();
         if task.lines as usize > scan_limit && self.has_dead_letter_retention(&task.namespace) {
@@ -92,13 +95,14 @@ impl Apply<'_> {
         Ok(done)
     }
 
-    /// Replies `Done` when the task is gone or is to stay, and the number of lines removed while there are more.
+    /// Removes an expired task in batches. Replies with the number of ledger entries removed while more remain, and
+    /// `Done` once the task is gone or has to stay.
     pub fn expire_task(&mut self, id: TaskId, max_entries: u32) -> ApplyResult {
         let Some(mut task) = tables::task(&self.read(), id)? else { return Ok(Reply::Done) };
         match expires_at(&task) {
             Some(at) if at <= self.time => {}
             Some(at) => {
-                // The clock that found it due was ahead of the log's, or a run has ended since.
+                // The leader's clock was ahead of the log time, or a run has ended since the timer was armed.
                 self.arm_expiry(id, at.since(self.time));
                 return Ok(Reply::Done);
             }
@@ -119,7 +123,7 @@ impl Apply<'_> {
             None => false,
         };
         if task.lines > 0 || one_shot_stays || !task.live.is_empty() {
-            // A run is live, or a dead letter that its queue keeps: look again later.
+            // A run is live, awaits its follow-up, or is a retained dead letter: check again later.
             let deleted = task.status == TaskStatus::Deleted;
             let delay = if deleted { knob!(DeletedKept, DELETED_KEPT) } else { knob!(FinishedKept, FINISHED_KEPT) };
             self.arm_expiry(id, delay);
@@ -134,7 +138,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    /// Removes a run that has finished, and what lies with it.
+    /// Removes a finished run and the rows that belong to it.
     fn remove_run(&mut self, run: &Run, namespace: &str) {
         tables::delete_finished_run(self.overlay, run.id);
         if self.remove_dead_letter(run, namespace) {
@@ -152,7 +156,7 @@ impl Apply<'_> {
     }
 
     fn remove_task(&mut self, task: &TaskState) {
-        // Superseded versions went with the last of their lines.
+        // Superseded versions were deleted with their last ledger entry.
         tables::delete_spec(self.overlay, task.id, task.version);
         sometimes!(DeletedTaskRemoved, task.status == TaskStatus::Deleted);
         sometimes!(FinishedTaskRemoved, task.status == TaskStatus::Finished);
@@ -163,7 +167,7 @@ impl Apply<'_> {
         tables::delete_task(self.overlay, task.id);
     }
 
-    /// Replies the number of keys forgotten. Keys that are still valid stay.
+    /// Deletes expired idempotency and dedup keys, and replies with their number. Keys that are still valid stay.
     pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> ApplyResult {
         let before = before.min(self.time);
         let (lower, upper) = (
@@ -193,7 +197,7 @@ impl Apply<'_> {
             let corrupt = || crate::StoreError::Corrupt(format!("key {key:02x?} in family idem_expiry"));
             let (at, idem_key) = keys::parse_expiry_key(&key).ok_or_else(corrupt)?;
             if done == max_keys {
-                // There may be more. All before this one are gone.
+                // The batch is full, so more keys may have expired. All keys before this one are deleted.
                 self.cached.keys_expired_until = at;
             }
             self.overlay.delete(keys::IDEM, idem_key.to_vec());
@@ -204,7 +208,7 @@ impl Apply<'_> {
     }
 }
 
-/// An expiry timer outlives the state it was made for; this tells whether the task still is to go, and when.
+/// Returns when the task expires, if it does. An expiry timer may be stale, so this is computed from the current state.
 fn expires_at(task: &TaskState) -> Option<Timestamp> {
     match task.status {
         TaskStatus::Active | TaskStatus::Paused => None,
@@ -212,7 +216,7 @@ fn expires_at(task: &TaskState) -> Option<Timestamp> {
         TaskStatus::Finished => {
             let expires = task.one_shot || task.on_finish == OnFinish::Delete;
             let retention = knob!(FinishedKept, FINISHED_KEPT);
-            // A one-shot is counted from its decision, any other from the end of its last run.
+            // Retention starts when a one-shot is decided, and for any other task when its last run ends.
             let ended = if task.one_shot { task.version_at } else { task.last_ended };
             expires.then(|| ended.max(task.version_at).max(task.decided_until).saturating_add(retention))
         }

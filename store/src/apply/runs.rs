@@ -1,7 +1,8 @@
-//! The life of a run as its task sees it: room is made, it starts or waits, it ends, the next one is let in.
+//! The lifecycle of a run within its task: the overlap policy is applied, the run starts or is buffered, it ends, and
+//! the next buffered run starts.
 //!
-//! A task that tracks its runs lists the live ones in log order. Those that wait for their turn (`buffer_*`) stand at
-//! the end of the list: a run starts at once only where none waits.
+//! A task that tracks its runs lists the live ones in log order. Buffered runs (`overlap: buffer_*`) are always at the
+//! end of that list, because a run starts at once only if none is buffered.
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
@@ -17,29 +18,29 @@ use crate::error::StoreResult;
 use crate::keys::RunBlob;
 use crate::{lookups, tables};
 
-/// What the overlap policy makes of an occurrence.
+/// What the overlap policy decides for a new occurrence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OverlapDecision {
     StartNow,
-    /// Behind the runs that are live.
+    /// Wait until the live runs have ended.
     Buffer,
     Skip(Reason),
 }
 
-/// What a run is given that does not come by schedule.
+/// Extra input of a run that no schedule fired: a manual run, a retry or a successor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunInput {
-    /// In the place of its task's.
+    /// Overrides the task's payload.
     pub payload: Option<Json>,
     pub carried: Option<RunContext>,
-    /// The run that somebody wanted again.
+    /// The run that this one retries.
     pub retry_of: Option<RunId>,
-    /// The run after whose end it is started.
+    /// The run whose end triggered this one.
     pub caused_by: Option<RunId>,
 }
 
 impl RunInput {
-    /// The task's own flow, with the keys that the payload makes.
+    /// Returns the task's run policy with this run's resolved keys, or `None` if that is the default policy.
     pub fn policy_for(&self, task: &TaskState) -> Option<RunPolicy> {
         let mut flow = task.flow.as_deref().cloned();
         if let Some(carried) = &self.carried {
@@ -49,15 +50,15 @@ impl RunInput {
     }
 }
 
-/// Whether one more live run is listed. The policies that hold runs back bound the list by themselves, and need all of
-/// it.
+/// Whether another run may be added to the task's list of live runs. Only `allow` and `skip` need a cap: the other
+/// overlap policies need the complete list, and bound it themselves.
 fn can_track_run(task: &TaskState) -> bool {
     let needs_full_list = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
     needs_full_list || task.live.len() < knob!(TrackedRuns, limits::TRACKED_RUNS)
 }
 
 impl Apply<'_> {
-    /// Applies the overlap policy to the task's live runs before another one comes.
+    /// Applies the overlap policy before a new run is created. The policy may cancel live runs.
     pub fn apply_overlap(&mut self, task: &mut TaskState, origin: Origin) -> StoreResult<OverlapDecision> {
         if task.live.is_empty() {
             return Ok(OverlapDecision::StartNow);
@@ -85,7 +86,8 @@ impl Apply<'_> {
         })
     }
 
-    /// Those that wait stand at the end of the list.
+    /// Whether the task has the maximum number of buffered runs. They are at the end of the list, so one lookup is
+    /// enough.
     pub fn buffer_is_full(&self, task: &TaskState) -> StoreResult<bool> {
         let Some(index) = task.live.len().checked_sub(knob!(BufferedRuns, limits::BUFFERED_RUNS)) else {
             return Ok(false);
@@ -99,7 +101,7 @@ impl Apply<'_> {
         lookups::live_runs_of(&self.read(), task, max)
     }
 
-    /// Makes the run of an occurrence and its ledger line; the first attempt starts at once unless it is to wait.
+    /// Creates the run and the ledger entry of an occurrence. Starts the first attempt unless the run is buffered.
     pub fn start_run(
         &mut self,
         task: &mut TaskState,
@@ -119,7 +121,7 @@ impl Apply<'_> {
             let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
             Box::new(RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() })
         });
-        // Its parts are what waits for workers, who find them by the queue.
+        // A parent is never queued. Its parts are, so workers must be able to find the queue.
         let mut route = task.route.clone().filter(|_| !is_parent);
         if let Some(route) = task.route.as_ref().filter(|_| is_parent) {
             self.ensure_queue(route);
@@ -169,8 +171,9 @@ impl Apply<'_> {
         Ok(started)
     }
 
-    /// Starts the run's next attempt, if no limit holds it back: the owner of the task's shard delivers it. One for workers
-    /// waits for a claim, which gives it a token of its own.
+    /// Starts the run's next attempt, unless a limit blocks it. The owner of the task's shard delivers the attempt
+    /// under `token`. A run for workers is enqueued instead, and gets its token when it is claimed. A parent run starts
+    /// its fan-out.
     pub fn start_attempt(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
         if run.shards().is_some() {
             return self.start_fan_out(run, token);
@@ -199,14 +202,15 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Enters how the current attempt ended in the run's history.
+    /// Appends the result of the current attempt to the run's history, dropping the oldest record if the history is
+    /// full.
     pub fn record_attempt(&self, run: &mut Run, result: AttemptResult, status: Option<i32>, error: String) {
         assert!(run.state == RunState::Running, "an attempt of run {} ends while it is {:?}", run.id, run.state);
         if run.attempts.len() >= knob!(AttemptHistory, limits::ATTEMPT_HISTORY) {
             sometimes!(AttemptForgotten);
             run.attempts.remove(0);
         }
-        // To builds before this level, what a node has claimed is nobody's.
+        // Older builds record no node for an attempt that a node claimed from a queue.
         let records_claiming_node = self.cached.globals.level >= Level::ROOM;
         let node = if records_claiming_node { run.node().unwrap_or_default() } else { run.owner };
         run.attempts.push(AttemptRecord {
@@ -220,7 +224,7 @@ impl Apply<'_> {
         });
     }
 
-    /// Ends a run of this namespace. What that means for its task is up to the caller: see [`Self::on_run_ended`].
+    /// Moves a run to a final state. The caller must then update the task: see [`Self::on_run_ended`].
     pub fn end_run(&mut self, mut run: Run, state: RunState, namespace: &str) -> StoreResult<Run> {
         assert!(!run.state.is_finished(), "run {} ends twice", run.id);
         assert!(state.is_finished(), "run {} ends as {state:?}", run.id);
@@ -254,6 +258,7 @@ impl Apply<'_> {
         Ok(run)
     }
 
+    /// Ends a run as cancelled, and notifies the worker that holds its lease. The caller must then update the task.
     pub fn end_run_as_cancelled(&mut self, mut run: Run, namespace: &str) -> StoreResult<Run> {
         if let Some(lease) = run.lease() {
             let worker = WorkerName { namespace: namespace.to_owned(), name: lease.worker.clone() };
@@ -265,7 +270,7 @@ impl Apply<'_> {
         self.end_run(run, RunState::Cancelled, namespace)
     }
 
-    /// Cancels the runs that wait for their turn: they were fired, but will not start. Returns their number.
+    /// Cancels the task's buffered runs, and returns their number.
     pub fn cancel_buffered_runs(&mut self, task: &mut TaskState) -> StoreResult<u32> {
         let mut cancelled = 0;
         while let Some(id) = task.live.last() {
@@ -280,7 +285,8 @@ impl Apply<'_> {
         Ok(cancelled)
     }
 
-    /// Lets the task know that its run has ended, if that concerns it. With `gone`, the receiver wants no more.
+    /// Updates a task after one of its runs ended: counts the result, and starts the next buffered run. `gone` means
+    /// that the receiver answered 410, which pauses the task.
     pub fn on_run_ended(&mut self, mut task: TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
         if run.state == RunState::Missed {
             sometimes!(RunMissed);
@@ -304,7 +310,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Runs of an older version say nothing about the current one, which may go to another place.
+    /// Updates the count of consecutive failures, and pauses the task at its limit or on a 410. Ignores runs of older
+    /// versions, which may have had another target.
     fn count_failure(&mut self, task: &mut TaskState, run: &Run, gone: bool) -> ApplyResult<()> {
         if run.version != task.version {
             return Ok(());
@@ -321,7 +328,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Starts the first waiting run if no other is live.
+    /// Starts the first buffered run if no other run is live.
     fn start_next_buffered_run(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(first) = task.live.first() else { return Ok(()) };
         let run = tables::required_live_run(&self.read(), *first)?;
@@ -332,7 +339,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The task has no next occurrence and will get none by itself.
+    /// Marks a task that has no occurrence left as finished.
     pub fn finish_task(&mut self, task: &mut TaskState) {
         assert!(task.next.is_none(), "task {} is finished with an occurrence left", task.id);
         task.status = TaskStatus::Finished;
@@ -343,8 +350,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Whether a finished task is to go by itself. A one-shot goes, run and all, a day after it was decided, if its run
-    /// has ended by then; another task only if it says so, and counted from the end of its last run.
+    /// Whether a finished task is removed automatically. A one-shot is removed with its run a day after it was decided,
+    /// once the run has ended. Any other task is removed only with `on_finish: delete`, a day after its last run ended.
     pub fn may_expire(&self, task: &TaskState) -> bool {
         task.one_shot || (task.on_finish == OnFinish::Delete && task.live.is_empty())
     }

@@ -1,4 +1,5 @@
-//! A state machine to play with: a simulated disk, a clock that is a number, and the leader's part of a write.
+//! Test harness for the state machine: an in-memory disk, a manual clock, and a stand-in for the leader's preparation
+//! of writes.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +8,12 @@ use campanile_model::*;
 use crate::engine::mem::MemDisk;
 use crate::{Applier, Effect, Store, View};
 
-/// Seconds after an arbitrary start, as an instant.
+/// Returns the instant `secs` seconds after an arbitrary start.
 pub fn at(secs: i64) -> Timestamp {
     Timestamp::from_millis(1_800_000_000_000 + secs * 1000)
 }
 
-/// An occurrence that is due when it is scheduled.
+/// Returns an occurrence that is scheduled and due at second `secs`.
 pub fn next(secs: i64) -> Option<Next> {
     Some(Next { scheduled_at: at(secs), due_at: at(secs) })
 }
@@ -32,7 +33,7 @@ fn target() -> Target {
     })
 }
 
-/// Fires every minute, but the tests say when.
+/// A task that fires every minute. The tests supply the actual occurrences.
 pub fn recurring() -> TaskSpec {
     TaskSpec::new(vec![Schedule::Every(Millis::from_secs(60))], target())
 }
@@ -41,11 +42,12 @@ pub fn one_shot(secs: i64) -> TaskSpec {
     TaskSpec::new(vec![Schedule::At(at(secs))], target())
 }
 
+/// A webhook task without schedules.
 pub fn manual_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), target())
 }
 
-/// Fires by hand, and waits in the queue `mail`.
+/// A task without schedules whose runs wait in the queue `mail`.
 pub fn queue_task() -> TaskSpec {
     TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("mail")))
 }
@@ -54,7 +56,7 @@ pub fn worker(name: &str) -> WorkerName {
     WorkerName { namespace: "default".into(), name: name.into() }
 }
 
-/// What the runs of one task want of a worker, and what one worker says of itself.
+/// Labels for both sides of a match: a task's selector and a worker's labels.
 pub fn gpu() -> Labels {
     [("gpu".to_owned(), "yes".to_owned())].into()
 }
@@ -68,7 +70,7 @@ pub fn with_overlap(overlap: Overlap) -> TaskSpec {
     TaskSpec { overlap, ..recurring() }
 }
 
-/// A store with its applier; every call is a log entry of its own, committed at once.
+/// A store and its applier. Each command is applied as its own log entry and committed at once.
 pub struct Machine {
     pub store: Store,
     pub applier: Applier,
@@ -97,14 +99,14 @@ impl Machine {
         Self::at_level(Level::NEWEST)
     }
 
-    /// Nothing has been applied.
+    /// Creates a state to which no entry has been applied, not even a level change.
     pub fn blank() -> Self {
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
         let applier = store.applier();
         Self { store, applier, index: 0, now: at(0), effects: Vec::new(), log: Vec::new() }
     }
 
-    /// The same as a cluster begins, or as one of an earlier build is.
+    /// Creates an empty state at the given feature level.
     pub fn at_level(level: Level) -> Self {
         let mut machine = Self::blank();
         while machine.store.level() < level {
@@ -113,7 +115,7 @@ impl Machine {
         machine
     }
 
-    /// The same as a new applier finds it, which has only the rows to go by.
+    /// Replaces the applier with a new one, which must rebuild its caches from the rows.
     pub fn reloaded(self) -> Self {
         let Self { store, applier, index, now, effects, log } = self;
         drop(applier);
@@ -138,7 +140,7 @@ impl Machine {
         self.run_all(vec![command]).remove(0)
     }
 
-    /// Fills in what preparation would find.
+    /// Builds a `PutTask` with the fields that the leader would prepare.
     pub fn prepared_put(&self, name: &str, spec: TaskSpec, mode: PutMode, next: Option<Next>) -> PutTask {
         self.prepared(named(name), spec, mode, next)
     }
@@ -160,7 +162,7 @@ impl Machine {
         self.run(Command::PutTask(Box::new(put)))
     }
 
-    /// Creates a task and answers its id.
+    /// Creates a task and returns its id. Panics if the put is rejected.
     pub fn create(&mut self, name: &str, spec: TaskSpec, next: Option<Next>) -> TaskId {
         match self.put(name, spec, next) {
             Reply::Task(TaskReply { id, change: TaskChange::Created, .. }) => id,
@@ -182,7 +184,7 @@ impl Machine {
         FireItem { task: id, version: task.version, scheduled_at, decision, next: next_occurrence }
     }
 
-    /// Fires the task's next occurrence when it is due. The run, if it got one.
+    /// Advances the clock to the task's next occurrence and fires it. Returns the run, if one was created.
     pub fn fire(&mut self, id: TaskId, next_occurrence: Option<Next>) -> Option<RunId> {
         self.decide(id, Decision::Fire, next_occurrence);
         let index = self.index;
@@ -214,7 +216,7 @@ impl Machine {
         self.run(Command::Attempts { lines: items }) == Reply::Lines { done: 1 }
     }
 
-    /// The run that there is then: a new one, unless its dedup key is taken.
+    /// Triggers a task. Returns the new run, or the existing run that holds the dedup key.
     pub fn trigger(&mut self, name: &str) -> RunId {
         match self.run(Command::TriggerTask(TriggerTask { task: named(name), idempotency: None })) {
             Reply::Run(reply) | Reply::Deduplicated(reply) => reply.run,
@@ -264,7 +266,7 @@ impl Machine {
         self.run(Command::DeleteTask(delete))
     }
 
-    /// Whether each attempt handed out by the last entry is of this run.
+    /// Returns the runs for which the last entry started an attempt that a node is to deliver.
     pub fn ready_attempts(&self) -> Vec<RunId> {
         let ready = self.effects.iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run } => Some(run.id),
@@ -274,6 +276,7 @@ impl Machine {
     }
 }
 
+/// Returns the error code of a rejection, or `None` for any other reply.
 pub fn code(reply: &Reply) -> Option<Code> {
     match reply {
         Reply::Rejected(rejection) => Some(rejection.code),

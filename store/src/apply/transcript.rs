@@ -1,5 +1,6 @@
-//! One day in the life of the state machine as a text that people can read: commands, replies, effects, rows.
-//! It is compared with `tests/golden/apply.txt`; `UPDATE_GOLDEN=1 cargo test -p campanile-store` writes it anew.
+//! Golden test: applies a scripted day of commands, and prints the commands, replies, effects and rows as readable
+//! text. The text is compared with `tests/golden/apply.txt`. To record it again, run `UPDATE_GOLDEN=1 cargo test -p
+//! campanile-store`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -23,6 +24,7 @@ struct Transcript {
 }
 
 impl Transcript {
+    /// Applies the commands as one log entry at second `secs`, and prints the result under `title`.
     fn step(&mut self, title: &str, secs: i64, commands: Vec<Command>) -> Vec<Reply> {
         self.m.now = at(secs);
         let replies = self.m.run_all(commands.clone());
@@ -60,7 +62,7 @@ impl Transcript {
         self.m.view().live_runs(None, usize::MAX).unwrap().last().expect("a live run").id
     }
 
-    /// Every row of the state.
+    /// Prints every row of the state.
     fn dump_rows(&mut self, title: &str) {
         let view = self.m.view();
         writeln!(self.text, "\n## {title}\nrows at index {}, time {}", view.index(), view.time()).unwrap();
@@ -135,7 +137,7 @@ fn escaped(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }
 
-/// The debug form, with instants as seconds since the start, and shard lists by their length.
+/// Returns the debug form, with instants as seconds since the start and shard lists as their length.
 fn short(value: &dyn std::fmt::Debug) -> String {
     let mut text = format!("{value:?}");
     while let Some(start) = text.find("Timestamp(") {
@@ -290,7 +292,7 @@ fn record_transcript() -> Transcript {
     t
 }
 
-/// Workers come and do what waits in a queue: most of it.
+/// Scripts the worker protocol: claims, heartbeats, completions and retries.
 fn script_workers(t: &mut Transcript) {
     let deadline = Some(Millis::from_secs(3600));
     t.put("A task for workers", 5051, "mails", TaskSpec { deadline, ..queue_task() }, None);
@@ -333,7 +335,8 @@ fn script_workers(t: &mut Transcript) {
     t.step("Somebody wants it again, and one that is not over", 5058, vec![retry(run), retry(RunId(run.0 + 1)), purge]);
 }
 
-/// Runs that share limits, and what follows them. Answers those that are left.
+/// Scripts shared limits, successors, fan-out, tokens, secrets and quotas. Returns the two limited runs that are still
+/// live.
 fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     let Target::Http(receiver) = manual_task().target else { panic!("a webhook") };
     let limited = TaskSpec {
@@ -457,7 +460,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     [run(1), run(2)]
 }
 
-/// Rows and commands of this build, in all their forms: see [`campanile_model::fixtures`].
+/// Checks this build's rows and commands against every format ever stored: see [`campanile_model::fixtures`].
 #[test]
 fn every_stored_format_still_decodes() {
     let mut all = Fixtures::new("..", "state.txt");
@@ -472,7 +475,7 @@ fn every_stored_format_still_decodes() {
     let id = "300-00000001".into();
     all.add(&Manifest { id, partition: Partition::FIRST, index: 300, applied_meta: vec![1], files });
     for at in [5050, 5056, 5059, 90_000] {
-        // Rows of the state in the middle and at the end.
+        // Collect rows from intermediate states and from the final one.
         let mut replayed = Machine::blank();
         for (index, entry) in machine.log.iter().filter(|(_, entry)| entry.time <= super::testing::at(at)) {
             replayed.applier.apply(*index, entry).unwrap();

@@ -1,5 +1,6 @@
-//! Runs that a node has and cannot do, because a program, a user or a right is missing there. They wait for a node that has not said
-//! so, however busy that is, and have failed when none has been heard in the last minute.
+//! Reassigns runs that a node claimed but cannot execute, because it lacks a program, a user or a permission. Such a
+//! run waits for a node that has not refused it, however busy that node is. The attempt fails if no such node was seen
+//! in the last minute.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,9 @@ use crate::keys::{self, Subspace};
 use crate::tables;
 
 impl Apply<'_> {
-    /// Gives a run that its node has refused to the others that are there and have not, if there are any. Else it is the caller's to
-    /// end, and its next attempt is for all of them again.
+    /// Requeues a run that its node refused, for the eligible nodes that have not refused it, and returns `None`. If
+    /// there are none, or the run is cancelled, returns the run for the caller to finish the attempt. The next attempt
+    /// is then open to all nodes again.
     pub fn reassign_unrunnable(&mut self, mut run: Run) -> StoreResult<Option<Run>> {
         let node = run.node();
         let Some(route) = run.work.as_mut().map(|work| &mut work.route) else { return Ok(Some(run)) };
@@ -38,12 +40,12 @@ impl Apply<'_> {
         Ok(None)
     }
 
-    /// Whether a node does what waits there, and is none of these.
+    /// Whether a node outside `refused` serves the route's queue and matches its labels.
     fn has_other_eligible_node(&self, route: &QueueBinding, refused: &BTreeSet<NodeId>) -> StoreResult<bool> {
         if route.worker.is_some() {
             return Ok(false);
         }
-        // They may have yet to say what they do.
+        // Nodes may not have registered for a new queue yet, so every node that is up counts.
         let is_new =
             self.queue_created_at(route).is_some_and(|at| at.saturating_add(NODE_REGISTRATION_DELAY) > self.time);
         for node in self.cached.nodes.values().filter(|node| !refused.contains(&node.id)) {
@@ -69,7 +71,7 @@ mod tests {
 
     use super::super::testing::*;
 
-    /// Three nodes that run commands, a minute after the first task for them was made.
+    /// Sets up three nodes that run commands, one minute after their queue was created.
     fn three_nodes() -> Machine {
         let mut m = Machine::new();
         for node in [2, 3] {
@@ -107,7 +109,7 @@ mod tests {
             assert_eq!(refuse_as_node(&mut m, node, held), CompleteReply::Taken(RunState::Pending));
             assert_eq!(claim_as_node(&mut m, node, worker_info(node)), None, "it has said so");
         }
-        // It was busy until now.
+        // Node 2 was busy until now.
         m.now = at(600);
         let held = claim_as_node(&mut m, 2, worker_info(2)).expect("it waits for this node");
         m.complete("node-2", held, Completion::Succeeded { output: None });
@@ -130,7 +132,7 @@ mod tests {
             None,
             "node 3 was silent for a minute, but the run does not know"
         );
-        // Who asks for what has been refused by just these gets it.
+        // A node can claim the run by naming exactly the nodes that refused it.
         let mut info = worker_info(1);
         info.labels.insert(EXCLUDED_NODES_LABEL.to_owned(), "1,2".to_owned());
         let held = claim_as_node(&mut m, 1, info).unwrap();
@@ -179,7 +181,7 @@ mod tests {
     #[test]
     fn next_attempt_is_open_to_the_node_that_refused() {
         let mut m = three_nodes();
-        // Nobody else was heard in the last minute.
+        // No other node was seen in the last minute.
         m.now = at(120);
         let run = m.trigger("a");
         let held = claim_as_node(&mut m, 1, worker_info(1)).unwrap();

@@ -1,6 +1,8 @@
-//! How long a task's definition is kept: while it is the current one, and while a ledger line is of that version, for
-//! a run finishes under the definition that fired it. Lines are counted, so that no version has to be looked for: the
-//! current one's in the task's row, which a fire writes anyway, a superseded one's in a row of its own.
+//! Reference counting of task definitions. A version is kept while it is current or while a ledger entry refers to it,
+//! because a run finishes under the definition that fired it.
+//!
+//! Ledger entries are counted per version, so that nothing has to be scanned. The count of the current version is in
+//! the task's row, which a fire writes anyway. The count of a superseded version has a row of its own.
 
 use campanile_model::TaskState;
 
@@ -9,7 +11,8 @@ use crate::error::StoreResult;
 use crate::tables;
 
 impl Apply<'_> {
-    /// The task is about to get its next version.
+    /// Retires the current version before an update: deletes it if no ledger entry refers to it, and otherwise stores
+    /// its count.
     pub fn supersede_version(&mut self, task: &mut TaskState) {
         match std::mem::take(&mut task.version_lines) {
             0 => tables::delete_spec(self.overlay, task.id, task.version),
@@ -17,7 +20,7 @@ impl Apply<'_> {
         }
     }
 
-    /// A ledger line of this version is gone.
+    /// Releases one ledger entry's reference to a version. Deletes a superseded version with its last reference.
     pub fn release_version(&mut self, task: &mut TaskState, version: u32) -> StoreResult<()> {
         if version == task.version {
             task.version_lines -= 1;
@@ -37,7 +40,7 @@ mod tests {
 
     use super::super::testing::*;
 
-    /// The versions of a task that are kept.
+    /// Returns the versions of a task that are still stored.
     fn stored_versions(m: &Machine, id: TaskId) -> Vec<u32> {
         let newest = m.view().task(id).unwrap().map_or(99, |task| task.version);
         (1..=newest).filter(|version| m.view().spec(id, *version).unwrap().is_some()).collect()

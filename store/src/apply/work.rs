@@ -1,8 +1,8 @@
-//! `Claim`, `Beat`, `Complete`: workers take runs, say that they live, and say how it went.
+//! The worker protocol: claims, heartbeats and completions.
 //!
-//! An attempt belongs to the worker whose token is the run's, until the log says that its lease has ended. That is the
-//! leader's to propose ([`super::attempt`]); until then, what the worker says counts, however late it is. Afterwards it is
-//! refused.
+//! An attempt belongs to the worker that holds the run's fencing token, until the log records the end of the lease.
+//! Only the leader proposes that end ([`super::attempt`]). Before it, the worker's reports are accepted however late
+//! they are. After it, they are rejected.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +23,14 @@ use crate::error::StoreResult;
 use crate::keys::{RunBlob, TimerKey};
 use crate::tables;
 
-/// Leases by when they end: one timer for all that end together.
+/// Leased runs grouped by expiry time, so that leases that expire together share one timer.
 type LeaseExpiries = BTreeMap<Timestamp, Vec<RunId>>;
 
 impl Apply<'_> {
     pub fn handle_claim(&mut self, claim: &Claim) -> ApplyResult {
         let namespace = &claim.worker.namespace;
         self.check_namespace(namespace)?;
-        // What there is for this worker alone may have gone meanwhile.
+        // A private queue is deleted whenever it is empty, so a missing one is no error.
         for queue in claim.queues.iter().filter(|queue| parse_private_queue(queue).is_none()) {
             self.check_queue(namespace, queue)?;
         }
@@ -45,7 +45,7 @@ impl Apply<'_> {
         }
         if reply.runs.is_empty() && worker.order == WorkerOrder::Work {
             self.claim_new_runs(claim, max, &mut reply, &mut expiries)?;
-            // Builds before this level forget those without an id.
+            // Older builds do not store claims without an id.
             let is_stored = claim.id.is_some() || self.cached.globals.level >= Level::ACCOUNTS;
             if !reply.runs.is_empty() && is_stored {
                 self.store_claim(&claim.worker, &mut worker, id, &reply.runs);
@@ -84,8 +84,9 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Those of a claim's runs that are its worker's still. The answer may have been lost: their time begins anew, but for that
-    /// of a cancel. What it has asked for again and again, and never begun, goes back in the end.
+    /// Answers a repeated claim with the runs that the worker still holds. The first reply may have been lost, so
+    /// leases are renewed and unconfirmed attempts restart their timeout, though never past a cancel deadline. Once the
+    /// claim is old, unconfirmed runs are left out, so that they eventually return to the queue.
     fn replay_claim(&mut self, claim: &ClaimRow, expiries: &mut LeaseExpiries) -> StoreResult<Vec<LeasedRun>> {
         let now = self.time;
         let replay_window = Millis(ClaimRow::REPEAT_WINDOW_FACTOR * knob!(ConfirmWithin, limits::CONFIRM_WITHIN).0);
@@ -107,7 +108,7 @@ impl Apply<'_> {
                 lease.times_out = attempt_deadline(now, &work.route, deadline);
             }
             let claimed = LeasedRun { run: *id, token: *token, task: run.task, version: run.version };
-            // One that was begun may have taken as long as it may meanwhile.
+            // A confirmed attempt may have timed out in the meantime.
             if self.renew_lease(&mut run, expiries) > Millis(0) {
                 held.push(claimed);
             }
@@ -115,7 +116,7 @@ impl Apply<'_> {
         Ok(held)
     }
 
-    /// Gives a worker its time again. Answers how long the run is its own.
+    /// Renews a run's lease and writes the run. Returns the remaining duration of the lease.
     fn renew_lease(&mut self, run: &mut Run, expiries: &mut LeaseExpiries) -> Millis {
         let now = self.time;
         let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return Millis(0) };
@@ -126,7 +127,7 @@ impl Apply<'_> {
         duration
     }
 
-    /// Starts the next attempt of a run that was taken out of its queue.
+    /// Leases a dequeued run to the claiming worker, which starts its next attempt.
     fn grant_lease(
         &mut self,
         (run, id): (Option<Run>, RunId),
@@ -144,7 +145,7 @@ impl Apply<'_> {
         let times_out = attempt_deadline(self.time, &work.route, deadline);
         let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
         let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
-        // A node has begun when it has claimed; others say so with their first beat.
+        // A node's claim confirms the lease at once. Other workers confirm it with their first heartbeat.
         let (confirmed, progress) = (work.route.queue.starts_with('@'), None);
         work.stage = QueueStage::Leased(Lease {
             worker,
@@ -164,7 +165,7 @@ impl Apply<'_> {
         Ok(LeasedRun { run: id, token, task: run.task, version: run.version })
     }
 
-    /// Nobody led who could hear the worker: it gets the time again that it had.
+    /// Renews a lease because there was no leader to receive the worker's heartbeats.
     pub fn extend_lease(&mut self, mut run: Run) {
         sometimes!(LeaseExtended);
         let mut expiries = LeaseExpiries::new();
@@ -172,7 +173,7 @@ impl Apply<'_> {
         self.arm_leases(expiries);
     }
 
-    /// Its worker is to end a run by then, and loses it otherwise.
+    /// Cancels a leased run with a grace period: the worker must end it by `deadline`, or loses the lease.
     pub fn end_lease_by(&mut self, run: &mut Run, deadline: Timestamp) {
         if let Some(flow) = run.flow.as_mut() {
             flow.cancelled_by = Some(deadline);
@@ -247,7 +248,8 @@ impl Apply<'_> {
     pub fn handle_complete(&mut self, complete: &Complete) -> ApplyResult {
         self.check_namespace(&complete.worker.namespace)?;
         for CompleteItem { run, token, result } in &complete.lines {
-            // What follows a failure is the leader's to say, by the run as it is.
+            // The leader prepares the retry decision of a failure. It is missing if the leader did not see this lease
+            // yet.
             if matches!(result, Completion::Failed { prepared: None, .. })
                 && tables::live_run(&self.read(), *run)?
                     .is_some_and(|run| self.holds_lease(&run, *token, &complete.worker))
@@ -257,7 +259,7 @@ impl Apply<'_> {
         }
         let runs: Vec<RunId> = complete.lines.iter().map(|item| item.run).collect();
         let runs = tables::live_runs(self.base, &runs)?;
-        // Most of them end with it, which is their tasks' business.
+        // Most completions end their run and update its task, so read the tasks in one batch.
         let tasks: Vec<TaskId> = runs.iter().flatten().map(|run| run.task).collect();
         let mut tasks = tables::tasks(self.base, &tasks)?.into_iter();
         let mut results = Vec::with_capacity(complete.lines.len());
@@ -268,7 +270,7 @@ impl Apply<'_> {
         Ok(Reply::Completed { lines: results })
     }
 
-    /// The run and its task are as they were before this batch.
+    /// Applies one completion. `run` and `task` were read from the database, without the pending batch's writes.
     fn apply_completion_item(
         &mut self,
         item: &CompleteItem,
@@ -329,14 +331,14 @@ impl Apply<'_> {
         Ok(CompleteReply::Taken(state))
     }
 
-    /// Whether the worker that has a run has begun with it. What a node gives back it has not begun. Builds before this level did
-    /// not ask.
+    /// Whether the worker has started the run, which its first heartbeat shows. A node releases only runs that it has
+    /// not started. Always false at older levels.
     fn has_worker_started(&self, run: &Run) -> bool {
         let is_confirmed = run.node().is_none() && run.lease().is_some_and(|lease| lease.confirmed);
         is_confirmed && self.cached.globals.level >= Level::ACCOUNTS
     }
 
-    /// Whether nobody else may begin with it.
+    /// Whether the worker has started an at-most-once run, which no other worker may then start.
     fn is_started_at_most_once(&self, run: &Run) -> StoreResult<bool> {
         if !self.has_worker_started(run) {
             return Ok(false);
@@ -345,21 +347,21 @@ impl Apply<'_> {
         Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
     }
 
-    /// Whether an attempt is this worker's now. No two attempts share a token, but tokens can be guessed: a caller has to know the name
-    /// of the worker, too.
+    /// Whether this worker holds the run's current lease. Tokens are unique but can be guessed, so an external caller
+    /// must also give the worker's name.
     fn holds_lease(&self, run: &Run, token: Token, worker: &WorkerName) -> bool {
         let is_current = run.token == token || planted!(StaleWorkerAccepted);
         let name_matches = |lease: &Lease| lease.worker == worker.name || !self.is_external;
         is_current && run.lease().is_some_and(name_matches) && self.is_visible_to_worker(run, worker)
     }
 
-    /// Whether the run is of the worker's namespace. What nodes do is no caller's.
+    /// Whether the run is in the worker's namespace. External callers have no access to the runs of node queues.
     fn is_visible_to_worker(&self, run: &Run, worker: &WorkerName) -> bool {
         let work = run.work.as_ref().filter(|work| work.route.namespace == worker.namespace);
         work.is_some_and(|work| !self.is_external || !work.route.queue.starts_with('@'))
     }
 
-    /// A worker gives a run back, or never knew of it: its attempt does not count.
+    /// Returns a run to its queue without counting the attempt, because its worker released it or never received it.
     pub fn requeue(&mut self, mut run: Run) -> StoreResult<()> {
         let since = run.lease().map_or(self.time, |lease| lease.waited_since);
         self.undo_attempt(&mut run)?;
@@ -386,14 +388,14 @@ impl Apply<'_> {
     fn undo_attempt(&mut self, run: &mut Run) -> StoreResult<()> {
         self.leave_queue(run)?;
         run.attempt -= 1;
-        // Of the attempt before, if there was one: no token is given twice, so the one that is gone stays refused.
+        // Restore the previous attempt's token, if any. Tokens are never reused, so the undone token stays invalid.
         run.token = run.attempts.last().map_or(Token::default(), |last| last.token);
         run.state = RunState::Pending;
         Ok(())
     }
 }
 
-/// When an attempt that begins now has taken as long as it may, or its run has.
+/// Returns when an attempt that starts now times out: after its timeout, or at the run's deadline if that is earlier.
 fn attempt_deadline(now: Timestamp, route: &QueueBinding, deadline: Option<Timestamp>) -> Timestamp {
     let timeout_at = now.saturating_add(route.timeout);
     deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline))

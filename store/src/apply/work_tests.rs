@@ -1,4 +1,4 @@
-//! Claims, beats and completions, as the log takes them. How runs end that workers have is in `lease_tests`.
+//! Tests of claims, heartbeats and completions. The ways in which leases end are tested in `lease_tests`.
 
 use campanile_model::*;
 
@@ -19,7 +19,7 @@ pub(super) fn queue(m: &Machine) -> Queue {
     m.view().queue("default", "mail").unwrap().expect("the queue is there")
 }
 
-/// With one task, triggered so often.
+/// Creates a machine with one queue task that was triggered `runs` times.
 pub(super) fn machine_with_runs(runs: usize) -> (Machine, Vec<RunId>) {
     let mut m = Machine::new();
     m.create("a", queue_task(), None);
@@ -99,7 +99,7 @@ fn repeated_claim_restarts_the_timeout_of_an_unconfirmed_run() {
     m.create("a", TaskSpec { timeout: Millis::from_secs(10), ..queue_task() }, None);
     let run = m.trigger("a");
     let first = m.claim(claim_of("w", Some("1"), 1));
-    // Nobody led meanwhile.
+    // There was no leader in the meantime.
     m.now = at(12);
     assert_eq!(m.claim(claim_of("w", Some("1"), 1)), first);
     assert!(!m.attempt(run, first[0].token, AttemptAction::Return), "it has its time again");
@@ -152,7 +152,7 @@ fn most_urgent_run_goes_first_and_fair_keys_take_turns() {
 
 #[test]
 fn higher_priority_wins_a_tie_in_urgency() {
-    // Five seconds are worth a point.
+    // Five seconds of waiting equal one priority point.
     for (secs, winner) in [(5, "high"), (6, "low")] {
         let mut m = Machine::new();
         for (name, priority) in [("low", 0), ("high", 1)] {
@@ -192,7 +192,7 @@ fn only_workers_with_the_labels_get_a_run() {
     });
     assert_eq!(rejected, Some((limits::QUEUE_LABELS - 2, Code::LimitExceeded)));
     for (name, labels) in [("plain", Labels::new()), ("known", labels("5"))] {
-        // It panics if that is refused.
+        // `create` panics if the put is rejected.
         m.create(name, TaskSpec { target: target_with(labels), ..queue_task() }, None);
     }
 }
@@ -346,7 +346,7 @@ fn queues_and_workers_are_deleted_with_their_namespace() {
     assert_eq!(m.run(Command::ForgetWorkers { workers }), Reply::Lines { done: 1 });
 }
 
-/// With two runs in each of two queues.
+/// Creates a machine with two runs in each of two queues.
 fn two_queues() -> (Machine, Vec<RunId>) {
     let (mut m, mut runs) = machine_with_runs(2);
     m.create("b", TaskSpec { target: Target::Queue(QueueTarget::new("post")), ..queue_task() }, None);

@@ -1,4 +1,5 @@
-//! Workers: a row for each that has claimed, so that it can be seen, and can ask for a claim's answer again.
+//! The worker registry: one row for each worker, so that operators can list it and a repeated claim gets the same
+//! reply.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::error::StoreResult;
 use crate::keys::{self, Subspace};
 use crate::tables;
 
-/// A worker is written down as heard so often, whatever it does.
+/// Heartbeats update a worker's last-seen time at most this often, unless its queues set a short `weak_after`.
 const TOUCH_INTERVAL: Millis = Millis::from_secs(5);
 
 impl Apply<'_> {
@@ -24,13 +25,13 @@ impl Apply<'_> {
         keys::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name)
     }
 
-    /// The worker's row, heard now. The caller writes it.
+    /// Returns the worker's row marked as seen now, or a new row for an unknown worker. The caller writes it.
     pub fn touch_worker(&mut self, worker: &WorkerName) -> ApplyResult<WorkerState> {
         let stored = tables::worker(&self.read(), &self.worker_key(worker))?;
         self.touch_worker_row(worker, stored)
     }
 
-    /// The same, where its row has been read.
+    /// Like [`Self::hear`], for a row that was already read.
     fn touch_worker_row(&mut self, worker: &WorkerName, stored: Option<WorkerState>) -> ApplyResult<WorkerState> {
         if let Some(stored) = stored {
             return Ok(WorkerState { heard_at: self.time, ..stored });
@@ -53,8 +54,8 @@ impl Apply<'_> {
         })
     }
 
-    /// Writes into a worker's row what it says of itself, and how long it may be silent that claims from these queues. It may ask
-    /// for each of its queues by itself: so those that it named lately count as well.
+    /// Updates a worker's row with its self-description and with the timeouts of the queues that it claims from. A
+    /// worker may claim from each of its queues separately, so queues that it named recently count as well.
     pub fn update_worker(
         &self,
         worker: &WorkerName,
@@ -62,7 +63,7 @@ impl Apply<'_> {
         (about, claimed): (&AboutWorker, &[String]),
     ) {
         let mut recent_queues = row.other_queues.take().map_or_else(Vec::new, |recent_queues| *recent_queues);
-        // A node always names all of them.
+        // A node always names all its queues.
         let may_omit_queues = !about.queues.is_empty() && parse_node_worker(&worker.name).is_none();
         if may_omit_queues && self.cached.globals.level >= Level::ACCOUNTS {
             let until = self.time.saturating_add(limits::WORKER_LOST_AFTER);
@@ -76,7 +77,7 @@ impl Apply<'_> {
         } else {
             recent_queues.clear();
         }
-        // Most say what they said before.
+        // The description rarely changes, so avoid the clone.
         if row.about != *about {
             row.about = about.clone();
         }
@@ -93,7 +94,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Whether the worker is weak and has runs all the same: it gets little more until it has been heard again.
+    /// Whether the worker is suspect (silent for `weak_after`) while it still holds leases. Its next claim gets at most
+    /// one run.
     pub fn is_suspect_with_leases(&self, worker: &WorkerName) -> StoreResult<bool> {
         let key = self.worker_key(worker);
         let stored = tables::worker(&self.read(), &key)?;
@@ -117,10 +119,10 @@ impl Apply<'_> {
         tables::put_worker(self.overlay, key, row);
     }
 
-    /// The worker is heard by something that changes nothing else of it.
+    /// Marks the worker as seen, but writes its row only if the stored time is old enough.
     pub fn touch_worker_if_stale(&mut self, worker: &WorkerName) -> ApplyResult<()> {
         let stored = tables::worker(&self.read(), &self.worker_key(worker))?;
-        // One that is weak after a short silence already, more often.
+        // Write more often if `weak_after` is short, so that an active worker never looks suspect.
         let refresh_at =
             |stored: WorkerState| stored.heard_at.saturating_add(TOUCH_INTERVAL.min(Millis(stored.weak_after().0 / 3)));
         if stored.is_none_or(|stored| refresh_at(stored) <= self.time) {
@@ -130,14 +132,14 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// The runs that the worker got by this claim, if it has an id and is remembered.
+    /// Returns the stored claim with this id, if there is one.
     pub fn stored_claim(&self, worker: &WorkerName, row: &WorkerState, id: &str) -> StoreResult<Option<ClaimRow>> {
         let slot = claim_slot(row, id);
         slot.map_or(Ok(None), |slot| tables::claim(&self.read(), &self.worker_key(worker), slot as u8))
     }
 
-    /// Remembers a claim in the place of the oldest, or of the one of the same name. One without an id is never asked for again;
-    /// but whoever has runs by it may be overdue with them.
+    /// Stores a claim in place of the one with the same id, or else of the oldest. A claim without an id is never
+    /// repeated, but is stored to find the leases of a suspect worker.
     pub fn store_claim(&mut self, worker: &WorkerName, row: &mut WorkerState, id: &str, runs: &[LeasedRun]) {
         let slot = claim_slot(row, id).unwrap_or_else(|| {
             let slot = usize::from(row.next_claim);
@@ -160,7 +162,7 @@ impl Apply<'_> {
         let rows = tables::workers(self.base, &keys)?;
         let mut done = 0;
         for ((worker, about), (key, row)) in workers.iter().zip(keys.into_iter().zip(rows)) {
-            // Its namespace may have gone, or be full: nobody waits for an answer.
+            // Skip a worker whose namespace is gone or full: no caller waits for a rejection.
             if self.check_namespace_open(&worker.namespace).is_err() {
                 continue;
             }
@@ -190,6 +192,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
+    /// Deletes those of the listed workers that have not been seen for long enough, and replies with their number.
     pub fn expire_workers(&mut self, workers: &[WorkerName]) -> ApplyResult {
         let mut done = 0;
         for worker in workers {
@@ -216,7 +219,7 @@ impl Apply<'_> {
         }
     }
 
-    /// Forgets workers of a namespace that goes, at most so many. Whether none is left.
+    /// Deletes up to `max` workers of a namespace that is being deleted. Returns whether none is left.
     pub fn delete_namespace_workers(&mut self, namespace: &str, max: u32) -> StoreResult<bool> {
         let prefix = keys::subspace_key(self.partition, Subspace::Worker, namespace, "");
         let worker_keys: Vec<Vec<u8>> = {
@@ -229,12 +232,12 @@ impl Apply<'_> {
     }
 }
 
-/// Where the claim with this id is remembered. Without one, none is the same as another.
+/// Returns the slot of the stored claim with this id. An empty id matches nothing.
 fn claim_slot(row: &WorkerState, id: &str) -> Option<usize> {
     row.claims.iter().position(|stored_id| stored_id == id).filter(|_| !id.is_empty())
 }
 
-/// How many workers each namespace has.
+/// Counts the workers of each namespace.
 pub(super) fn count_by_namespace(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<String, u64>> {
     let mut counts = BTreeMap::new();
     for row in tables::scan_names(read, &keys::subspace_prefix(partition, Subspace::Worker)) {
@@ -363,7 +366,7 @@ mod tests {
             let expected = (Millis::from_secs(lost), Millis::from_secs(weak));
             assert_eq!((row.lost_after(), row.weak_after()), expected);
         }
-        // It is written down often enough not to be weak meanwhile.
+        // The last-seen time is written often enough that an active worker never looks suspect.
         m.claim(claim_of("w", None, 1));
         for secs in [1, 2, 3] {
             m.now = at(secs);
@@ -379,7 +382,7 @@ mod tests {
         let mut m = Machine::new();
         m.run(put_queue(Some(8)));
         m.claim(claim_of("w", None, 1));
-        // What it said before counts for a minute.
+        // A queue that the worker named earlier counts for a minute.
         for (secs, queues, lost_after) in
             [(0, vec![], 8), (0, vec!["mail"], 8), (1, vec!["post"], 8), (61, vec!["post"], 60)]
         {

@@ -1,7 +1,7 @@
-//! The real disk: a directory of the file system, with RocksDB databases and a few plain files in it.
+//! The real [`Disk`]: a file system directory with RocksDB databases and a few plain files.
 //!
-//! What it says is durable has been fsynced, and so have the directories that lead to it. It takes no lock of its own:
-//! two processes are kept apart by the lock file of the databases.
+//! Data that is reported as durable has been fsynced, together with its parent directories. The disk takes no lock of
+//! its own: the databases' lock files keep a second process out.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,17 +14,17 @@ use rustix::io::Errno;
 use super::rocks::{RocksEngine, SharedMemory};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
-/// Ending of a file that is being written and will be renamed.
+/// Suffix of a file that is being written and will then be renamed.
 const TEMP_SUFFIX: &str = ".tmp";
 
 pub struct FsDisk {
     root: PathBuf,
-    /// Shared by the databases of this disk, so that their memory has one bound.
+    /// Shared by all databases on this disk, so that one limit bounds their memory.
     memory: SharedMemory,
 }
 
 impl FsDisk {
-    /// Uses this directory, and creates it if it is not there.
+    /// Opens the directory `root`, creating it if needed.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<FsDisk> {
         let root = root.into();
         fs::create_dir_all(&root).map_err(|error| with_path(&root, error))?;
@@ -45,7 +45,7 @@ impl FsDisk {
         let mut matching = Vec::new();
         for entry in entries {
             let entry = entry.map_err(|error| with_path(&path, error))?;
-            // A name that is not text is none of ours.
+            // Campanile never creates a name that is not UTF-8.
             if let Ok(name) = entry.file_name().into_string()
                 && keep(&entry.file_type()?)
             {
@@ -139,7 +139,7 @@ impl Disk for FsDisk {
     }
 }
 
-/// Fsyncs the files of a directory, the directory, and those that lead to it.
+/// Fsyncs the files in `dir`, then `dir` and its ancestors up to `root`.
 fn sync_files(root: &Path, dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -150,7 +150,7 @@ fn sync_files(root: &Path, dir: &Path) -> io::Result<()> {
     sync_ancestors(root, dir)
 }
 
-/// Fsyncs a directory and those above it up to the root: any of them may just have been created.
+/// Fsyncs `dir` and its ancestors up to `root`, because any of them may have just been created.
 pub(super) fn sync_ancestors(root: &Path, dir: &Path) -> io::Result<()> {
     dir.ancestors().take_while(|ancestor| ancestor.starts_with(root)).try_for_each(sync)
 }
@@ -163,14 +163,14 @@ fn create_parent(path: &Path) -> io::Result<()> {
     fs::create_dir_all(parent(path))
 }
 
-/// Names are checked, so every path has the root above it.
+/// Returns the parent directory. Names are validated, so every path is below the root and has one.
 fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
-/// Says which file an error is about.
+/// Adds the path to an error.
 fn with_path(path: &Path, error: io::Error) -> io::Error {
-    // Too many open files have no kind of their own, and could not be told from a disk that fails.
+    // "Too many open files" has no `ErrorKind`. Give it one, so that callers can distinguish it from a failing disk.
     let kind = match Errno::from_io_error(&error) {
         Some(Errno::MFILE | Errno::NFILE) => io::ErrorKind::QuotaExceeded,
         _ => error.kind(),

@@ -1,8 +1,8 @@
-//! The seam to the disk. A node's data directory is a [`Disk`]; it holds two databases, each an [`Engine`]: the log,
-//! whose writes are synced, and the state, whose writes are not (it is recovered by replaying the log).
+//! The storage abstraction. A node's data directory is a [`Disk`], which holds two databases, each an [`Engine`]: the
+//! log, whose writes are synced, and the state, whose writes are not, because replaying the log recovers it.
 //!
-//! Implementations: `rocks` (RocksDB and the file system) and `mem` (ordered maps that keep unsynced writes apart and
-//! lose them on power failure). One conformance suite runs on both.
+//! There are two implementations: `rocks` (RocksDB and the file system) and `mem` (ordered maps that lose unsynced
+//! writes on a simulated power failure). The same conformance suite runs on both.
 
 #[cfg(not(madsim))]
 pub mod fs;
@@ -21,25 +21,26 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-/// A key-ordered table of a database. The number is stable: it names a RocksDB column family on disk.
+/// A key-ordered table of a database. Its name must never change: it is the name of a RocksDB column family on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Family(pub &'static str);
 
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
-/// Rows of a scan, in key order (or in reverse, if asked).
+/// The rows of a scan, in key order or in reverse.
 pub type Rows<'a> = Box<dyn Iterator<Item = io::Result<KeyValue>> + Send + 'a>;
 
 /// Point reads and range scans over one consistent state.
 pub trait Read: Send + Sync {
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// The rows under these keys, in the order of the keys. May cost much less than one [`Read::get`] after the other.
+    /// Reads several rows, and returns them in the order of `keys`. This can be much cheaper than repeated
+    /// [`Read::get`] calls.
     fn get_many(&self, family: Family, keys: &[&[u8]]) -> io::Result<Vec<Option<Vec<u8>>>> {
         keys.iter().map(|key| self.get(family, key)).collect()
     }
 
-    /// Rows with keys in `(lower, upper)`, ascending, or descending if `reverse`.
+    /// Scans the rows between `lower` and `upper` in ascending key order, or descending if `reverse`.
     fn scan<'a>(&'a self, family: Family, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Rows<'a>;
 }
 
@@ -88,64 +89,70 @@ impl Batch {
 
 /// A database.
 pub trait Engine: Read {
-    /// Writes without waiting for the disk: visible to reads at once, lost with the power, never torn.
+    /// Writes without syncing. The batch is visible to reads at once. A power failure may lose it, but never only a
+    /// part of it.
     fn write(&self, batch: Batch) -> io::Result<()>;
 
-    /// Writes and syncs: durable, together with every earlier write, when the future is ready. The real engine blocks
-    /// inside the poll, so await it where blocking does no harm (see `raft`'s log writer); the simulated one takes
-    /// virtual time.
+    /// Writes and syncs. When the future completes, this write and all earlier ones are durable.
+    ///
+    /// The real engine blocks inside `poll`, so await this only where blocking is harmless, as the Raft log writer
+    /// does. The simulated engine takes virtual time.
     fn write_synced(&self, batch: Batch) -> BoxFuture<'_, io::Result<()>>;
 
-    /// A consistent state to read from while writes go on.
+    /// Returns a consistent read-only state that later writes do not affect.
     fn snapshot(&self) -> Arc<dyn Read>;
 
-    /// Makes every earlier write durable without a log (memtables to files, all families atomically). Blocks.
+    /// Makes all earlier writes durable without a write-ahead log, by writing the memtables of all families to files
+    /// atomically. Blocks.
     fn flush(&self) -> io::Result<()>;
 
-    /// Flushes, writes a durable copy of the database as the directory `name` of its disk, sharing files where it can,
-    /// and opens that for reading. Blocks; writes go on, and each is in the copy wholly or not at all.
+    /// Flushes, writes a durable copy of the database to the directory `name` on its disk, and opens the copy for
+    /// reading. The copy shares files with the database where possible.
+    ///
+    /// Blocks. Writes can continue meanwhile; each batch is either wholly in the copy or not at all.
     fn checkpoint(&self, name: &str) -> io::Result<Arc<dyn Read>>;
 
-    /// How the engine does: each engine has its own. Asked for at every scrape, so it must be cheap.
+    /// Returns engine-specific statistics. Called on every metrics scrape, so it must be cheap.
     fn statistics(&self) -> Vec<Statistic>;
 }
 
-/// A number that an engine shows of itself, as a gauge of `/metrics`.
+/// An engine statistic, exported as a gauge in `/metrics`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Statistic {
-    /// Lower case, with the unit at its end.
+    /// Lower case, and ends with the unit.
     pub name: &'static str,
     pub help: &'static str,
     pub value: u64,
 }
 
-/// How a database is to be tuned.
+/// What a database is used for, which decides its tuning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Small synced appends, read back soon, deleted in ranges from the front.
+    /// Small synced appends that are read back soon, and deleted in ranges from the front.
     Log,
-    /// Unsynced batches, point reads, short scans; flushed rarely and atomically across families.
+    /// Unsynced batches, point reads and short scans. Flushed rarely, and atomically across families.
     State,
 }
 
-/// A node's data directory. Names are relative, may contain `/`, and never `..`.
+/// A node's data directory. Names are relative paths: they may contain `/`, but no `..` component.
 pub trait Disk: Send + Sync {
     /// Opens or creates the database in directory `name` with these families.
     fn open(&self, name: &str, purpose: Purpose, families: &[Family]) -> io::Result<Arc<dyn Engine>>;
 
-    /// Reads a small file whole; `None` if it is not there.
+    /// Reads a whole small file. Returns `None` if it does not exist.
     fn read_file(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Replaces a small file atomically and durably (write beside, fsync, rename, fsync the directory).
+    /// Replaces a small file atomically and durably: writes a temporary file, fsyncs it, renames it and fsyncs the
+    /// directory.
     fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()>;
 
-    /// Names and sizes of the plain files of a directory, sorted by name; empty if it is not there.
+    /// Lists the names and sizes of the regular files in `dir`, sorted by name. A missing directory is empty.
     fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>>;
 
-    /// Names of the sub-directories of a directory, sorted.
+    /// Lists the subdirectories of `dir`, sorted by name.
     fn list_dirs(&self, dir: &str) -> io::Result<Vec<String>>;
 
-    /// Reads at most `max` bytes of a file of any size, from `offset`; empty at its end.
+    /// Reads at most `max` bytes at `offset` from a file of any size. Returns no bytes at the end of the file.
     fn read_at(&self, name: &str, offset: u64, max: usize) -> io::Result<Vec<u8>>;
 
     /// Appends to a file, creating it and its directory as needed. Not durable before [`Disk::sync_dir`].
@@ -154,10 +161,10 @@ pub trait Disk: Send + Sync {
     /// Fsyncs every file of a directory and the directory itself.
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
 
-    /// Removes a directory and all in it; it is no error if it is not there. Open databases keep their open files.
+    /// Removes a directory recursively. A missing directory is not an error. Open databases keep their open files.
     fn remove_dir(&self, dir: &str) -> io::Result<()>;
 
-    /// Bytes free for writing, and the size of the whole.
+    /// Returns the free and total space.
     fn space(&self) -> io::Result<Space>;
 }
 

@@ -1,8 +1,9 @@
-//! Names of files and directories on a [`super::Disk`]: relative, `/` between the parts, and no way out of the disk.
+//! Validation of file and directory names on a [`super::Disk`]. A name is relative, uses `/` as its separator, and must
+//! never lead out of the data directory.
 
 use std::io;
 
-/// Refuses names that could leave the data directory or mean the same file twice.
+/// Rejects names that could escape the data directory, or that are another spelling of a valid name.
 pub fn check(name: &str) -> io::Result<()> {
     let part_is_plain = |part: &str| !part.is_empty() && part != "." && part != ".." && !part.contains(['\0', '\\']);
     if name.split('/').all(part_is_plain) {
@@ -12,7 +13,7 @@ pub fn check(name: &str) -> io::Result<()> {
     }
 }
 
-/// The directory a file is in; `None` for one at the top.
+/// Returns the directory that contains `name`, or `None` for a top-level name.
 pub fn parent(name: &str) -> Option<&str> {
     name.rsplit_once('/').map(|(dir, _)| dir)
 }

@@ -1,4 +1,4 @@
-//! A directory that goes with the last one who uses it.
+//! A directory that can be removed when its last user drops it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,12 +12,12 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// One that is removed on drop, unless [`Directory::keep`] is called.
+    /// Creates a handle that removes the directory on drop, unless [`Directory::keep`] is called.
     pub fn temporary(disk: Arc<dyn Disk>, name: String) -> Directory {
         Directory { disk, name, remove_on_drop: AtomicBool::new(true) }
     }
 
-    /// One that stays until [`Directory::remove_when_unused`] is called.
+    /// Creates a handle that keeps the directory, unless [`Directory::remove_when_unused`] is called.
     pub fn persistent(disk: Arc<dyn Disk>, name: String) -> Directory {
         Directory { disk, name, remove_on_drop: AtomicBool::new(false) }
     }
@@ -40,7 +40,7 @@ impl Drop for Directory {
         if !self.remove_on_drop.load(Ordering::SeqCst) {
             return;
         }
-        // What is left over costs space only, and the next start removes it.
+        // A leftover directory only wastes space, and the next start removes it.
         if let Err(error) = self.disk.remove_dir(&self.name) {
             tracing::warn!(directory = self.name, %error, "an unused directory could not be removed");
         }

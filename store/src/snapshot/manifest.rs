@@ -1,4 +1,4 @@
-//! What a snapshot consists of: the list of its files, by which the receiver knows that it has got all of it unharmed.
+//! A snapshot's manifest: the list of its files, with the sizes and checksums that the receiver verifies.
 
 use bincode::{Decode, Encode};
 use campanile_model::Partition;
@@ -7,23 +7,23 @@ use campanile_model::codec::Versioned;
 use crate::engine::Disk;
 use crate::{StoreError, StoreResult};
 
-/// Files are read in pieces of this size for their checksums.
+/// Files are read in chunks of this size to compute their checksums.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A state of this many files would be far beyond what a node holds.
+/// The most files that a peer's manifest may list. Far more than any real state has.
 const MAX_FILES: usize = 100_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Manifest {
-    /// The same for the same files only: index and checksum over the list of files.
+    /// Identifies this set of files: the index and a checksum of the file list.
     pub id: String,
-    /// Whose state it is.
+    /// The partition that the state belongs to.
     pub partition: Partition,
     /// Index of the last entry in the state.
     pub index: u64,
-    /// What the log's owner stored with that entry.
+    /// The Raft metadata stored with that entry.
     pub applied_meta: Vec<u8>,
-    /// In order of name.
+    /// Sorted by name.
     pub files: Vec<ManifestFile>,
 }
 
@@ -54,7 +54,7 @@ impl Manifest {
         self.files.iter().fold(0, |total, file| total.saturating_add(file.bytes))
     }
 
-    /// Checks what a peer sent before anything is done with it.
+    /// Validates a manifest from a peer. Call this before using it.
     pub(super) fn check(&self) -> StoreResult<()> {
         let reject =
             |reason: &str| Err(StoreError::SnapshotRejected(format!("manifest of snapshot {:?}: {reason}", self.id)));
@@ -71,7 +71,7 @@ impl Manifest {
     }
 }
 
-/// Files of a checkpoint lie flat in their directory and have the names that engines give.
+/// Returns whether `name` could be a checkpoint file: engines use simple names, and no subdirectories.
 fn is_valid_file_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     !name.is_empty() && name.len() <= 255 && name.chars().all(allowed) && name != "." && name != ".."

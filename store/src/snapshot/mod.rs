@@ -1,19 +1,20 @@
-//! A state as files: taken on one node, read by others, received and installed by a node that is too far behind.
+//! Snapshots: a state as a set of files. One node takes a snapshot, and a node that is too far behind receives and
+//! installs it.
 //!
-//! On the disk:
+//! Layout on disk:
 //!
 //! ```text
 //! state/CURRENT        number of the generation in use
-//! state/<generation>/  the state's database; one that is on its way in, until it is installed
-//! snapshots/<number>/  a checkpoint of a state; opened only to read its index, and closed before it is hashed
+//! state/<generation>/  the state database, or an incoming snapshot that is not installed yet
+//! snapshots/<number>/  a checkpoint; opened only to read its index, and closed before it is hashed
 //! ```
 //!
-//! A snapshot's files are for another node to read and for nothing else: they are made when one asks, and a start finds
-//! none. What the log may be purged up to is the state's own durability, not theirs.
+//! Snapshot files exist only to be sent to another node. They are created on request, and deleted at startup. How far
+//! the log may be purged depends on the durability of the state itself, never on a snapshot.
 //!
-//! [`Snapshots`] owns both directories. Its duties: the last snapshot is kept until it is released, and those that
-//! somebody still reads; a crash at any point leaves one state that opens, the old or the new one. It knows nothing of
-//! tables, and what the mark means only its owner knows.
+//! [`Snapshots`] owns both directories. It keeps the latest snapshot until that is released, and any snapshot that is
+//! still being read. After a crash at any point, either the old or the new state opens. It knows nothing about tables,
+//! and does not interpret the applied metadata.
 
 mod directory;
 mod manifest;
@@ -37,7 +38,7 @@ const SNAPSHOT_DIR: &str = "snapshots";
 /// The generation of a new node.
 const FIRST_GENERATION: u64 = 1;
 
-/// A complete snapshot. Its files stay on the disk as long as anybody holds it.
+/// A complete snapshot. Its files stay on disk until it is dropped.
 pub struct Snapshot {
     manifest: Manifest,
     disk: Arc<dyn Disk>,
@@ -49,8 +50,8 @@ impl Snapshot {
         &self.manifest
     }
 
-    /// At most `max` bytes of a file of the manifest, from `offset`; empty at its end. A peer asks for it, so a file
-    /// that is not in the manifest is refused.
+    /// Reads at most `max` bytes at `offset` from the manifest's file number `file`. Returns no bytes at the end of the
+    /// file. The request comes from a peer, so a number outside the manifest is rejected.
     pub fn read(&self, file: usize, offset: u64, max: usize) -> StoreResult<Vec<u8>> {
         let Some(ManifestFile { name, .. }) = self.manifest.files.get(file) else {
             return Err(StoreError::SnapshotRejected(format!("snapshot {} has no file {file}", self.manifest.id)));
@@ -59,10 +60,10 @@ impl Snapshot {
     }
 }
 
-/// A state's database. Its directory is removed when a snapshot was installed in its place and nobody holds it any
-/// more, so a reader of the engine holds the generation too.
+/// One generation of the state database. Its directory is removed once a snapshot has replaced it and the last
+/// reference is dropped, so readers of the engine must hold the generation too.
 pub struct Generation {
-    // Closed before the directory goes: fields are dropped in this order.
+    // Fields are dropped in order, so the engine closes before its directory is removed.
     engine: Arc<dyn Engine>,
     _directory: Arc<Directory>,
 }
@@ -73,7 +74,7 @@ impl Generation {
     }
 }
 
-/// The snapshots of a disk, and which generation of the state is in use.
+/// Manages a disk's snapshots, and tracks which generation of the state is in use.
 pub struct Snapshots {
     disk: Arc<dyn Disk>,
     families: Vec<Family>,
@@ -82,14 +83,14 @@ pub struct Snapshots {
 
 struct Inner {
     latest: Option<Arc<Snapshot>>,
-    /// For directories of snapshots and of generations; not used twice.
+    /// The next directory number, for both snapshots and generations. Numbers are not reused.
     next_number: u64,
     generation_directory: Arc<Directory>,
 }
 
 impl Snapshots {
-    /// Opens the state in use, or the first one on an empty disk, and then removes what a crash left over. The lock of
-    /// the open database says that no other process works in these directories.
+    /// Opens the current state, or creates the first one on an empty disk, and then removes what a crash left behind.
+    /// The open database's lock guarantees that no other process uses these directories.
     pub fn open(disk: Arc<dyn Disk>, families: &[Family]) -> StoreResult<(Snapshots, Arc<Generation>)> {
         let generation = current_generation(&*disk)?;
         let directory = generation_name(generation);
@@ -107,20 +108,22 @@ impl Snapshots {
         Ok((snapshots, Arc::new(Generation { engine, _directory: directory })))
     }
 
-    /// The last snapshot taken, unless it was released.
+    /// Returns the latest snapshot, unless it was released.
     pub fn latest(&self) -> Option<Arc<Snapshot>> {
         self.inner().latest.clone()
     }
 
-    /// Keeps no snapshot of before this index any longer: its files go with the last who reads them. That may be here,
-    /// and takes a while.
+    /// Releases the latest snapshot if its index is below `index`. Its files are removed when its last reader drops it.
+    /// That may happen in this call, which then blocks for a while.
     pub fn release_before(&self, index: u64) {
         let _released = self.inner().latest.take_if(|latest| latest.manifest.index < index);
     }
 
-    /// Makes a checkpoint of the engine, reads its files for their checksums, and keeps it as the latest snapshot,
-    /// unless a later one has come meanwhile. Writes go on all the time, so `position` reads index and mark in the
-    /// copy: the engine is further by then.
+    /// Takes a checkpoint of the engine and computes its checksums. The result becomes the latest snapshot, unless a
+    /// newer one was taken meanwhile.
+    ///
+    /// Writes continue throughout, so the engine may move ahead. `position` therefore reads the index and applied
+    /// metadata from the checkpoint.
     pub fn take(
         &self,
         engine: &dyn Engine,
@@ -132,7 +135,7 @@ impl Snapshots {
         let files = checksum_files(&*self.disk, directory.name())?;
         let manifest = Manifest::new(partition, index, applied_meta, files);
         let snapshot = Arc::new(Snapshot { manifest, disk: self.disk.clone(), directory });
-        // Removed when the lock is released.
+        // Declared before the guard, so that the old snapshot's files are removed after the lock is released.
         let mut _replaced = None;
         let mut inner = self.inner();
         if inner.latest.as_ref().is_none_or(|latest| latest.manifest.index <= index) {
@@ -142,21 +145,22 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// Begins to receive the snapshot that a peer described so.
+    /// Starts receiving the snapshot that a peer's manifest describes.
     pub fn receive(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
         let (generation, directory) = self.new_directory(STATE_DIR);
         IncomingSnapshot::begin(self.disk.clone(), generation, directory, manifest)
     }
 
-    /// Makes the received state the one in use. The state before it stays open for those who hold its [`Generation`].
-    /// The switch is the pointer file's replacement: before it the old state is what a restart finds, after it the new
-    /// one.
+    /// Makes the received state the current one. The previous state stays open while its [`Generation`] is held.
+    ///
+    /// Replacing the pointer file is the commit point: a restart finds the old state before it, and the new state after
+    /// it.
     pub fn install(&self, received: ReceivedSnapshot) -> StoreResult<Arc<Generation>> {
         let ReceivedSnapshot { generation, directory, .. } = received;
         let engine = self.disk.open(directory.name(), Purpose::State, &self.families)?;
-        // Held to the end: pointer and memory change together.
+        // Held to the end, so that the pointer file and the in-memory state change together.
         let mut inner = self.inner();
-        // If the pointer's write fails, it may still be on the disk: nothing it could mean may be removed.
+        // A failed write of the pointer may still have reached the disk, so keep both directories that it could name.
         directory.keep();
         self.disk.write_file(POINTER_FILE, pointer_content(generation).as_bytes())?;
 
@@ -165,7 +169,7 @@ impl Snapshots {
         Ok(Arc::new(Generation { engine, _directory: directory }))
     }
 
-    /// A new directory and its number. It goes with its owner, unless it is kept.
+    /// Allocates a directory and returns it with its number. It is removed on drop unless it is kept.
     fn new_directory(&self, parent: &str) -> (u64, Directory) {
         let mut inner = self.inner();
         let number = inner.next_number;
@@ -174,7 +178,7 @@ impl Snapshots {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        // What is under the lock changes in single steps, so it is whole even if a holder panicked.
+        // The data changes in single steps, so it is consistent even if a holder of the lock panicked.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -187,7 +191,7 @@ fn pointer_content(generation: u64) -> String {
     format!("{generation}\n")
 }
 
-/// Reads the pointer file. An empty disk gets one before its first state, so a state without a pointer has lost it.
+/// Reads the pointer file. It is written before the first state, so a state without a pointer means corruption.
 fn current_generation(disk: &dyn Disk) -> StoreResult<u64> {
     let Some(content) = disk.read_file(POINTER_FILE)? else {
         if let Some(state) = disk.list_dirs(STATE_DIR)?.first() {
@@ -200,8 +204,8 @@ fn current_generation(disk: &dyn Disk) -> StoreResult<u64> {
     let Some(generation) = number else {
         return Err(StoreError::Corrupt(format!("{POINTER_FILE} holds no number")));
     };
-    // Opening creates what is missing, and a lost state must not become an empty one. Only the first may be missing:
-    // its pointer is written before it.
+    // Opening creates a missing database, and a lost state must not silently become an empty one. Only the first
+    // generation may be missing, because its pointer is written before it.
     if generation != FIRST_GENERATION && !disk.list_dirs(STATE_DIR)?.contains(&generation.to_string()) {
         return Err(StoreError::Corrupt(format!("{POINTER_FILE} names generation {generation}, which is not there")));
     }

@@ -1,5 +1,5 @@
-//! A snapshot on its way in. What arrives is checked against the manifest; what does not fit is refused, and dropping
-//! an unfinished one removes what has come.
+//! Receiving a snapshot. Incoming data is verified against the manifest and rejected if it does not match. Dropping an
+//! unfinished transfer removes its files.
 
 use std::sync::Arc;
 
@@ -8,12 +8,13 @@ use super::manifest::Manifest;
 use crate::engine::Disk;
 use crate::{StoreError, StoreResult};
 
+/// A snapshot transfer in progress.
 pub struct IncomingSnapshot {
     disk: Arc<dyn Disk>,
     generation: u64,
     directory: Directory,
     manifest: Manifest,
-    /// What has come of each file of the manifest.
+    /// The progress of each file in the manifest.
     progress: Vec<FileProgress>,
 }
 
@@ -24,7 +25,7 @@ struct FileProgress {
 }
 
 impl IncomingSnapshot {
-    /// What comes lies in `directory`, as the database of this generation.
+    /// Starts a transfer into `directory`, which will become the database of `generation`.
     pub(super) fn begin(
         disk: Arc<dyn Disk>,
         generation: u64,
@@ -37,7 +38,7 @@ impl IncomingSnapshot {
             let needed = manifest.total_bytes();
             return Err(StoreError::SnapshotRejected(format!("it has {needed} bytes, but {free_bytes} are free")));
         }
-        // Every file is there from the beginning, also those that are empty.
+        // Create all files now, because an empty file never gets a chunk.
         for file in &manifest.files {
             disk.append(&format!("{}/{}", directory.name(), file.name), &[])?;
         }
@@ -49,12 +50,13 @@ impl IncomingSnapshot {
         &self.manifest
     }
 
-    /// How many bytes of a file have come: where its next piece begins. `None` for a file not in the manifest.
+    /// Returns how many bytes of a file have been received, which is the offset of its next chunk. Returns `None` for a
+    /// file that is not in the manifest.
     pub fn received_bytes(&self, file: usize) -> Option<u64> {
         self.progress.get(file).map(|progress| progress.bytes)
     }
 
-    /// Takes the next piece of a file.
+    /// Appends the next chunk of a file.
     pub fn write(&mut self, file: usize, offset: u64, bytes: &[u8]) -> StoreResult<()> {
         let reject = |reason: String| Err(StoreError::SnapshotRejected(reason));
         let (Some(expected), Some(progress)) = (self.manifest.files.get(file), self.progress.get_mut(file)) else {
@@ -72,7 +74,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Checks that all has come as it was sent, and makes it durable.
+    /// Verifies the size and checksum of every file, and makes the files durable.
     pub fn finish(self) -> StoreResult<ReceivedSnapshot> {
         for (expected, progress) in self.manifest.files.iter().zip(self.progress) {
             if progress.bytes != expected.bytes {
@@ -91,7 +93,7 @@ impl IncomingSnapshot {
     }
 }
 
-/// A snapshot that has come whole and is durable, to be installed.
+/// A snapshot that is complete, verified and durable, and ready to be installed.
 pub struct ReceivedSnapshot {
     pub(super) generation: u64,
     pub(super) directory: Directory,

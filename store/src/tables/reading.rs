@@ -1,4 +1,4 @@
-//! Rows, read over any consistent state.
+//! Typed reads of rows from any consistent state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -26,7 +26,7 @@ pub(crate) fn globals(read: &dyn Read, partition: Partition) -> StoreResult<Glob
     Ok(get(read, keys::META, &keys::meta_key(partition, keys::GLOBALS))?.unwrap_or_default())
 }
 
-/// The shard table; before the first node is up, nobody owns a shard.
+/// Reads the shard table. Until the first node is up, no shard has an owner.
 pub(crate) fn shards(read: &dyn Read, partition: Partition) -> StoreResult<ShardTable> {
     let table = get(read, keys::META, &keys::meta_key(partition, keys::SHARDS))?;
     Ok(table.unwrap_or_else(|| ShardTable { shards: vec![ShardOwner::default(); usize::from(ShardId::COUNT)] }))
@@ -45,13 +45,13 @@ pub(crate) fn task(read: &dyn Read, id: TaskId) -> StoreResult<Option<TaskState>
     get(read, keys::TASKS, &keys::task_key(id))
 }
 
-/// The tasks of these ids, in their order.
+/// Reads several tasks, and returns them in the order of `ids`.
 pub(crate) fn tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<Option<TaskState>>> {
     let keys: Vec<_> = ids.iter().map(|id| keys::task_key(*id)).collect();
     get_many(read, keys::TASKS, &keys)
 }
 
-/// The task, where `below` is what the engine has of it.
+/// Returns the task with the pending batch's change applied. `stored` is the engine's prefetched row.
 pub(crate) fn overlaid_task(
     overlay: &Overlay,
     stored: Option<TaskState>,
@@ -60,18 +60,18 @@ pub(crate) fn overlaid_task(
     overlaid(overlay, stored, keys::TASKS, &keys::task_key(id))
 }
 
-/// A task that another row speaks of, so it must be there.
+/// Reads a task that another row refers to. A missing task is corruption.
 pub(crate) fn required_task(read: &dyn Read, id: TaskId) -> StoreResult<TaskState> {
     task(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))
 }
 
-/// The same for tasks of which other rows speak.
+/// Reads several tasks that other rows refer to. A missing task is corruption.
 pub(crate) fn required_tasks(read: &dyn Read, ids: &[TaskId]) -> StoreResult<Vec<TaskState>> {
     let rows = tasks(read, ids)?.into_iter().zip(ids);
     rows.map(|(task, id)| task.ok_or_else(|| StoreError::Corrupt(format!("task {id} has no row")))).collect()
 }
 
-/// The task that clients mean by this name, which may be an id's text. Deleted tasks are invisible.
+/// Finds a task by the name that a client uses, which may be the text of its id. Ignores deleted tasks.
 pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
     let found = match task_name.name.parse::<TaskId>() {
         Ok(id) => task(read, id)?,
@@ -87,32 +87,32 @@ pub(crate) fn spec(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<Opt
     get(read, keys::SPECS, &keys::version_key(id, version))
 }
 
-/// These versions of tasks, in their order.
+/// Reads several task definitions, and returns them in the order of `versions`.
 pub(crate) fn specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> StoreResult<Vec<Option<TaskSpec>>> {
     let keys: Vec<_> = versions.iter().map(|(id, version)| keys::version_key(*id, *version)).collect();
     get_many(read, keys::SPECS, &keys)
 }
 
-/// The current definition of a task that is there.
+/// Reads a definition that a task refers to. A missing definition is corruption.
 pub(crate) fn required_spec(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<TaskSpec> {
     spec(read, id, version)?.ok_or_else(|| StoreError::Corrupt(format!("version {version} of task {id} has no row")))
 }
 
-/// The current definitions of tasks that are there.
+/// Reads several definitions that tasks refer to. A missing definition is corruption.
 pub(crate) fn required_specs(read: &dyn Read, versions: &[(TaskId, u32)]) -> StoreResult<Vec<TaskSpec>> {
     let missing = |(id, version)| StoreError::Corrupt(format!("version {version} of task {id} has no row"));
     let rows = specs(read, versions)?.into_iter().zip(versions);
     rows.map(|(spec, version)| spec.ok_or_else(|| missing(*version))).collect()
 }
 
-/// Ledger lines of a superseded version that still has some.
+/// Reads the number of ledger entries that use a superseded version. A missing row is corruption.
 pub(crate) fn required_version_refs(read: &dyn Read, id: TaskId, version: u32) -> StoreResult<u32> {
     let row: Option<VersionRow> = get(read, keys::VERSIONS, &keys::version_key(id, version))?;
     row.map(|row| row.entries)
         .ok_or_else(|| StoreError::Corrupt(format!("version {version} of task {id} has lines and no count of them")))
 }
 
-/// How many ledger lines a row of `versions` counts.
+/// Decodes the number of ledger entries in a row of `versions`.
 #[cfg(any(test, madsim))]
 pub(crate) fn decode_version_refs(value: &[u8]) -> StoreResult<u32> {
     decode::<VersionRow>(value).map(|row| row.entries)
@@ -122,18 +122,18 @@ pub(crate) fn live_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run>> {
     get(read, keys::LIVE, &keys::run_key(id))
 }
 
-/// The live runs among these, in their order.
+/// Reads several live runs, and returns them in the order of `ids`. A run that is not live is `None`.
 pub(crate) fn live_runs(read: &dyn Read, ids: &[RunId]) -> StoreResult<Vec<Option<Run>>> {
     let keys: Vec<_> = ids.iter().map(|id| keys::run_key(*id)).collect();
     get_many(read, keys::LIVE, &keys)
 }
 
-/// The live run, where `below` is what the engine has of it.
+/// Returns the live run with the pending batch's change applied. `stored` is the engine's prefetched row.
 pub(crate) fn overlaid_live_run(overlay: &Overlay, stored: Option<Run>, id: RunId) -> StoreResult<Option<Run>> {
     overlaid(overlay, stored, keys::LIVE, &keys::run_key(id))
 }
 
-/// A run that its task lists as live.
+/// Reads a run that another row lists as live. A missing run is corruption.
 pub(crate) fn required_live_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
     live_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is listed as live and has no row")))
 }
@@ -146,7 +146,7 @@ pub(crate) fn finished_run(read: &dyn Read, id: RunId) -> StoreResult<Option<Run
     get(read, keys::RUNS, &keys::run_key(id))
 }
 
-/// A run that is not live and that its task's ledger names.
+/// Reads a run that is in its task's ledger and is not live. A missing run is corruption.
 pub(crate) fn required_finished_run(read: &dyn Read, id: RunId) -> StoreResult<Run> {
     finished_run(read, id)?.ok_or_else(|| StoreError::Corrupt(format!("run {id} is in the ledger and has no row")))
 }
@@ -160,7 +160,7 @@ pub(crate) fn decode_ledger_row((key, value): KeyValue) -> StoreResult<(LedgerKe
     Ok((entry, decode(&value)?))
 }
 
-/// The oldest ledger rows of a task, at most `max`.
+/// Reads at most `max` of a task's oldest ledger rows.
 pub(crate) fn oldest_ledger_rows(
     read: &dyn Read,
     task: TaskId,
@@ -169,7 +169,7 @@ pub(crate) fn oldest_ledger_rows(
     ledger_rows(read, task, false).take(max).collect()
 }
 
-/// The ledger rows of a task, newest first.
+/// Iterates over a task's ledger rows, newest first.
 pub(crate) fn newest_ledger_rows(
     read: &dyn Read,
     task: TaskId,
@@ -197,7 +197,8 @@ pub(crate) fn nodes(read: &dyn Read) -> StoreResult<Vec<NodeState>> {
     read.scan(keys::NODES, Bound::Unbounded, Bound::Unbounded, false).map(|row| decode(&row?.1)).collect()
 }
 
-/// All namespaces by name. Before they are rows there is the default one, and all that is counted is its own.
+/// Reads all namespaces by name. Below [`Level::NAMESPACES`] they have no rows: only the default namespace exists, and
+/// the global counts are its counts.
 pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTreeMap<String, Namespace>> {
     let mut namespaces = BTreeMap::new();
     for row in read.scan(keys::NAMESPACES, Bound::Unbounded, Bound::Unbounded, false) {
@@ -211,7 +212,7 @@ pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTre
     Ok(namespaces)
 }
 
-/// The default namespace while it is no row.
+/// Builds the default namespace for feature levels at which it has no row.
 pub(crate) fn default_namespace(globals: &Globals) -> Namespace {
     Namespace::new(Timestamp::MIN, globals.counts)
 }
@@ -237,20 +238,20 @@ pub(crate) fn decode_timer_row((key, value): KeyValue) -> StoreResult<TimerRow> 
     })
 }
 
-/// The runs whose leases a row of the time index speaks of; none if it is gone.
+/// Reads the runs listed in a lease timer. Returns no runs if the timer has been removed.
 pub(crate) fn lease_timer_runs(read: &dyn Read, key: TimerKey) -> StoreResult<Vec<RunId>> {
     let row: Option<LeaseTimer> = get(read, keys::TIME, &keys::timer_key(key))?;
     Ok(row.map_or_else(Vec::new, |row| row.runs))
 }
 
-/// Rows of `names` whose keys begin with this.
+/// Scans the rows of `names` whose keys start with `prefix`.
 pub(crate) fn scan_names<'a>(read: &'a dyn Read, prefix: &[u8]) -> Rows<'a> {
     let end = keys::prefix_end(prefix);
     let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     read.scan(keys::NAMES, Bound::Included(prefix), upper, false)
 }
 
-/// All queues whose keys begin with this, by their keys.
+/// Reads all queues whose keys start with `prefix`, by key.
 pub(crate) fn queues(read: &dyn Read, prefix: &[u8]) -> StoreResult<BTreeMap<Vec<u8>, Queue>> {
     let rows = scan_names(read, prefix);
     rows.map(|row| row.map_err(StoreError::from).and_then(|(key, row)| Ok((key, decode(&row)?)))).collect()
@@ -260,18 +261,18 @@ pub(crate) fn queue(read: &dyn Read, key: &[u8]) -> StoreResult<Option<Queue>> {
     get(read, keys::NAMES, key)
 }
 
-/// A run that waits in a queue: the queue's key, its place, and since when.
+/// Decodes a queue entry into the queue's key, the run's position, and the time since which it has waited.
 pub(crate) fn decode_queue_entry((key, value): KeyValue) -> StoreResult<(Vec<u8>, QueuePosition, Timestamp)> {
     let (queue, position) = keys::parse_queue_entry_key(&key).ok_or_else(|| bad_key(keys::NAMES, &key))?;
     Ok((queue, position, decode::<QueueEntryRow>(&value)?.since))
 }
 
-/// The line of a key; an empty one has no row.
+/// Reads the wait queue of a limit key. An empty wait queue has no row.
 pub(crate) fn wait_queue(read: &dyn Read, key: &[u8]) -> StoreResult<WaitQueue> {
     Ok(get(read, keys::NAMES, key)?.unwrap_or_default())
 }
 
-/// A claim that a worker's row names.
+/// Reads one of a worker's stored claims.
 pub(crate) fn claim(read: &dyn Read, worker_key: &[u8], number: u8) -> StoreResult<Option<ClaimRow>> {
     get(read, keys::NAMES, &keys::claim_key(worker_key, number))
 }
@@ -280,12 +281,12 @@ pub(crate) fn worker(read: &dyn Read, key: &[u8]) -> StoreResult<Option<WorkerSt
     get(read, keys::NAMES, key)
 }
 
-/// The workers under these keys, in their order.
+/// Reads several workers, and returns them in the order of `keys`.
 pub(crate) fn workers(read: &dyn Read, keys: &[Vec<u8>]) -> StoreResult<Vec<Option<WorkerState>>> {
     get_many(read, keys::NAMES, keys)
 }
 
-/// The worker, where `below` is what the engine has of it.
+/// Returns the worker with the pending batch's change applied. `stored` is the engine's prefetched row.
 pub(crate) fn overlaid_worker(
     overlay: &Overlay,
     stored: Option<WorkerState>,
@@ -314,7 +315,7 @@ pub(crate) fn access_counts(read: &dyn Read, partition: Partition) -> StoreResul
     Ok(get(read, keys::META, &keys::meta_key(partition, keys::ACCESS))?.unwrap_or_default())
 }
 
-/// How many rows of the audit are whose.
+/// Reads the number of audit rows in each bucket.
 pub(crate) fn audit_counts(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<u64, u64>> {
     let rows = scan_names(read, &keys::subspace_prefix(partition, Subspace::AuditCount));
     rows.map(|row| {

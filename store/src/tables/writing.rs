@@ -1,4 +1,4 @@
-//! Rows, written into the batch that is being built.
+//! Typed writes of rows to the pending batch.
 
 use campanile_model::{
     AccessToken, AuditRow, ClaimRow, IdempotencyRow, Json, LedgerRow, Namespace, NodeState, Partition, Queue, Role,
@@ -28,7 +28,7 @@ pub(crate) fn put_shards(overlay: &mut Overlay, partition: Partition, table: &Sh
     put(overlay, keys::META, keys::meta_key(partition, keys::SHARDS), table);
 }
 
-/// A task's row in the list of names; one without a name has a row there too, so that lists find it.
+/// Returns a task's key in `names`. Unnamed tasks have a row there too, so that listings find them.
 pub(crate) fn task_name_key(task: &TaskState) -> Vec<u8> {
     match task.name.as_str() {
         "" => keys::unnamed_task_key(&task.namespace, task.id),
@@ -67,7 +67,7 @@ pub(crate) fn put_version_refs(overlay: &mut Overlay, id: TaskId, version: u32, 
     put(overlay, keys::VERSIONS, keys::version_key(id, version), &VersionRow { entries });
 }
 
-/// A superseded version that nothing refers to any more.
+/// Deletes a superseded version, with its definition, once nothing refers to it.
 pub(crate) fn delete_version(overlay: &mut Overlay, id: TaskId, version: u32) {
     overlay.delete(keys::VERSIONS, keys::version_key(id, version));
     delete_spec(overlay, id, version);
@@ -85,7 +85,7 @@ pub(crate) fn move_finished_run(overlay: &mut Overlay, run: &Run) {
     put(overlay, keys::RUNS, keys::run_key(run.id).to_vec(), run);
 }
 
-/// A run that has moved before.
+/// Updates a run that is already in `runs`.
 pub(crate) fn put_finished_run(overlay: &mut Overlay, run: &Run) {
     probe_row!(Detail, Detail::Ended(Box::new(run.clone())));
     put(overlay, keys::RUNS, keys::run_key(run.id).to_vec(), run);
@@ -128,7 +128,7 @@ pub(crate) fn put_retry_timer(overlay: &mut Overlay, wake_at: Timestamp, run: Ru
     put(overlay, keys::TIME, keys::timer_key(TimerKey { wake_at, timer: Timer::Retry(run) }), &RetryTimer { token });
 }
 
-/// The key says it all; the row is empty.
+/// Arms a task's expiry timer. The key holds all the data, so the value is empty.
 pub(crate) fn put_expiry_timer(overlay: &mut Overlay, wake_at: Timestamp, task: TaskId) {
     overlay.put(keys::TIME, keys::timer_key(TimerKey { wake_at, timer: Timer::Expire(task) }), Vec::new());
 }

@@ -1,4 +1,5 @@
-//! What has become of a task, a page at a time: its runs, their parts, its ledger. Pages are those of [`super::lists`].
+//! Paginated reads of a task's history: its runs, their fan-out parts, and its ledger. Pagination works as in
+//! [`super::lists`].
 
 use std::ops::Bound;
 
@@ -13,7 +14,7 @@ use crate::error::StoreResult;
 use crate::keys::{self, LedgerKey, is_empty_range};
 use crate::tables;
 
-/// Which runs of a task.
+/// Selects runs of a task.
 #[derive(Clone, Debug)]
 pub struct RunQuery {
     pub state: Option<RunState>,
@@ -27,12 +28,12 @@ impl Default for RunQuery {
     }
 }
 
-/// Which ledger lines of a task.
+/// Selects ledger entries of a task.
 #[derive(Clone, Debug)]
 pub struct LedgerQuery {
-    /// Lines that reach to this instant or beyond.
+    /// Only entries that end at or after this instant.
     pub from: Option<Timestamp>,
-    /// Lines that start before this instant.
+    /// Only entries that start before this instant.
     pub until: Option<Timestamp>,
     pub after: Option<Vec<u8>>,
     pub max: usize,
@@ -44,18 +45,18 @@ impl Default for LedgerQuery {
     }
 }
 
-/// What became of `count` neighbouring occurrences.
+/// The outcome of `count` consecutive occurrences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerRecord {
     pub scheduled_at: Timestamp,
-    /// `scheduled_at` of the last of them.
+    /// The `scheduled_at` of the last occurrence.
     pub last: Timestamp,
     pub origin: Origin,
     pub count: u64,
     pub kind: Kind,
-    /// Why they did not fire.
+    /// Why the occurrences did not fire.
     pub reason: Option<Reason>,
-    /// The version under which they did not fire; a run names its own.
+    /// The task version under which they did not fire. For a fired occurrence, the run has the version.
     pub version: Option<u32>,
     pub run: Option<RunId>,
 }
@@ -89,7 +90,7 @@ impl LedgerRecord {
 }
 
 impl View {
-    /// The task's runs that retention has kept, newest first, live ones included.
+    /// Lists a task's retained runs, live and finished, newest first.
     pub fn runs_of(&self, id: TaskId, query: &RunQuery) -> StoreResult<Page<Run>> {
         let mut paging = PageBuilder::new(query.max);
         let (start, end) = (keys::task_key(id), keys::prefix_end(&keys::task_key(id)));
@@ -110,8 +111,8 @@ impl View {
         Ok(paging.page)
     }
 
-    /// The dead letters of a queue that are the task's, oldest first: found by its ledger, because those of others may
-    /// be very many.
+    /// Lists a task's dead letters in a queue, oldest first. Scans the task's ledger, because the queue may hold very
+    /// many dead letters of other tasks.
     pub(super) fn dead_letters_of(
         &self,
         id: TaskId,
@@ -142,10 +143,10 @@ impl View {
         Ok(paging.page)
     }
 
-    /// The runs that the parts of a run have got, in the order of the parts, without those that somebody has started again later.
+    /// Lists the runs of a fan-out's parts, in part order. Later retries of a part are not included.
     ///
-    /// A part is a task, and goes by its own retention. All were made after their run had begun, most of them at once: they lie
-    /// close together among the tasks.
+    /// Each part is a task with its own retention. Parts are created after the parent run starts, most of them at once,
+    /// so their ids are close together and a short scan of `tasks` finds them.
     pub fn parts_of(&self, parent: &Run, after: Option<&[u8]>, max: usize) -> StoreResult<Page<Run>> {
         let mut paging = PageBuilder::new(max);
         if parent.shards().is_none() || parent.attempt == 0 {
@@ -175,7 +176,7 @@ impl View {
         Ok(paging.page)
     }
 
-    /// The task's ledger lines that retention has kept, oldest first.
+    /// Lists a task's retained ledger entries, oldest first.
     pub fn ledger(&self, id: TaskId, query: &LedgerQuery) -> StoreResult<Page<LedgerRecord>> {
         let mut paging = PageBuilder::new(query.max);
         let first = match query.from {
@@ -199,14 +200,16 @@ impl View {
         Ok(paging.page)
     }
 
-    /// The oldest ledger rows, of which retention may fold some. A one-shot's own line is not among them.
+    /// Returns at most `max` of the oldest ledger rows, which retention may compact. Excludes a one-shot's entry, which
+    /// is stored in the task's row.
     pub fn oldest_ledger_rows(&self, task: TaskId, max: usize) -> StoreResult<Vec<LedgerRecord>> {
         let rows = tables::oldest_ledger_rows(self.read(), task, max)?;
         Ok(rows.into_iter().map(|(entry, row)| LedgerRecord::new(entry, row)).collect())
     }
 
-    /// Where lines begin that may reach to `from`: at the latest range that starts before it, else at `from`. Ranges
-    /// do not overlap, so no earlier one can; manual triggers between them are points.
+    /// Returns the key at which to start a scan for entries that end at or after `from`: the key of the last scheduled
+    /// entry before `from` if that is a range, otherwise `from` itself. Ranges do not overlap, so no earlier one can
+    /// reach `from`, and manual triggers are single points.
     fn ledger_scan_start(&self, id: TaskId, from: Timestamp) -> StoreResult<Vec<u8>> {
         let (start, end) = (keys::task_key(id), keys::ledger_prefix(id, from));
         let rows = self.read().scan(keys::LEDGER, Bound::Included(&start), Bound::Excluded(&end), true);
@@ -222,7 +225,8 @@ impl View {
         Ok(end)
     }
 
-    /// Shows `each` the ledger lines between two keys until it has enough, a one-shot's own line in its place.
+    /// Calls `visit` for each ledger entry between two keys until it returns `false`. A one-shot's entry, which is
+    /// stored in the task's row, is merged in at its position.
     fn walk_ledger(
         &self,
         id: TaskId,

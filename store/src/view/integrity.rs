@@ -1,8 +1,8 @@
-//! What holds between the rows of every state: counters equal what they count, names lead to their tasks, whatever is due
-//! has a timer, every run has a ledger line. `apply` keeps much of this twice, so that a fire reads one row; here it is
-//! computed from scratch and compared.
+//! Checks the invariants between the rows of a state: counters match what they count, names resolve to their tasks,
+//! everything that is due has a timer, and every run has a ledger entry. `apply` stores much of this redundantly, so
+//! that a fire reads only one row; this module recomputes it and compares.
 //!
-//! Reads every row. For tests and for the simulator; in no real build.
+//! Reads every row. Compiled only for tests and the simulator.
 
 mod work;
 
@@ -24,11 +24,11 @@ use crate::error::StoreResult;
 use crate::keys::{self, LedgerKey, Subspace};
 use crate::tables::{self, AccessCounts, Globals, TimerRow};
 
-/// Every row that is held against others.
+/// The rows that are checked against each other.
 struct Rows {
     tasks: BTreeMap<TaskId, TaskState>,
     specs: BTreeMap<Vec<u8>, TaskSpec>,
-    /// Superseded versions, with the number of ledger lines that keep them.
+    /// Superseded versions, with the number of ledger entries that use each.
     versions: BTreeMap<Vec<u8>, u32>,
     live: BTreeMap<RunId, Run>,
     finished: BTreeMap<RunId, Run>,
@@ -36,7 +36,7 @@ struct Rows {
     timers: BTreeMap<Timer, Vec<TimerRow>>,
 }
 
-/// Contradictions found so far.
+/// The violations found so far.
 #[derive(Default)]
 struct Violations(Vec<String>);
 
@@ -49,7 +49,7 @@ impl Violations {
 }
 
 impl View {
-    /// What contradicts itself in this state: nothing, ever.
+    /// Returns a description of every broken invariant. The result must always be empty.
     pub fn check_integrity(&self) -> StoreResult<Vec<String>> {
         let rows = self.all_rows()?;
         let mut violations = Violations::default();
@@ -106,7 +106,7 @@ impl View {
 
     fn all_rows(&self) -> StoreResult<Rows> {
         let runs = |family| -> StoreResult<BTreeMap<RunId, Run>> {
-            // What a run left lies behind it.
+            // Longer keys are run blobs.
             let rows = self.scan_all(family).filter(|row| row.as_ref().map_or(true, |(key, _)| key.len() == 8));
             rows.map(|row| tables::decode::<Run>(&row?.1).map(|run| (run.id, run))).collect()
         };
@@ -166,7 +166,7 @@ impl View {
         self.check_live(task, rows, violations);
     }
 
-    /// The list of live runs: see [`TaskState::live`].
+    /// Checks the task's list of live runs: see [`TaskState::live`].
     fn check_live(&self, task: &TaskState, rows: &Rows, violations: &mut Violations) {
         let id = task.id;
         let live: Vec<&Run> = rows.live.values().filter(|run| run.task == id).collect();
@@ -181,14 +181,14 @@ impl View {
         let listed = if max_tracked == limits::TRACKED_RUNS {
             task.live == ids
         } else {
-            // Where few are listed, some of those that are live now never were.
+            // With a lowered limit, some live runs may never have been listed.
             let buffers_runs = !matches!(task.overlap, Overlap::Allow | Overlap::Skip);
             (buffers_runs || task.live.len() <= max_tracked)
                 && task.live.is_sorted_by(|a, b| a < b)
                 && task.live.iter().all(|run| ids.contains(run))
         };
         violations.require(listed, || format!("task {id} lists {:?} as live, and {ids:?} are", task.live));
-        // Those that gave way to others are cancelled without a word to their task.
+        // Runs that are cancelled in favour of a newer run do not update their task.
         let ended = rows.finished.values().filter(|run| run.task == id && run.state != RunState::Cancelled);
         let last = ended.filter(|run| run.version == task.version).filter_map(|run| run.finished_at).max();
         violations.require(last.is_none_or(|last| task.last_ended >= last) && task.last_ended <= self.time(), || {
@@ -224,7 +224,7 @@ impl View {
             let armed = timers.iter().any(|row| row.token == Some(run.token) && row.key.wake_at == retry_at);
             violations.require(armed, || format!("run {id}: nothing wakes it at {retry_at}"));
         }
-        // The records are those of the latest attempts that have ended.
+        // The records must be those of the most recent finished attempts.
         let ended = run.attempt - u32::from(run.state == RunState::Running && run.attempt > 0);
         let recorded = (ended as usize).min(knob!(AttemptHistory, limits::ATTEMPT_HISTORY)) as u32;
         let numbers = run.attempts.iter().map(|attempt| attempt.number);
@@ -243,7 +243,7 @@ impl View {
         violations.require(in_ledger != in_task_row, || format!("run {id} has no ledger line of its own, or two"));
     }
 
-    /// Every visible task has its name, and no other name is there.
+    /// Checks that `names` has a row for every task that is not deleted, and for no other.
     fn check_names(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let names =
             self.scan_all(keys::NAMES).filter(|row| row.as_ref().map_or(true, |(key, _)| Subspace::of(key).is_none()));
@@ -275,7 +275,7 @@ impl View {
         Ok(())
     }
 
-    /// Each namespace counts its own, and counters are written as the level has them.
+    /// Checks each namespace's counts, and that the globals use the encoding of the current feature level.
     fn check_namespaces(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let mut counted: BTreeMap<String, Counts> = BTreeMap::new();
         for task in rows.tasks.values() {
@@ -295,7 +295,7 @@ impl View {
                 format!("namespace {name} counts {:?}, there are {actual:?}", namespace.counts)
             });
         }
-        // What is left of deleted tasks may outlive their namespace.
+        // Rows of deleted tasks may outlive their namespace, but they count as zero.
         violations.require(counted.values().all(|counts| *counts == Counts::default()), || {
             format!("{counted:?} belong to no namespace")
         });
@@ -308,7 +308,7 @@ impl View {
         Ok(())
     }
 
-    /// The audit knows how many rows it has, and whose they are. Tokens are counted with them.
+    /// Checks the audit's index, its total and per-bucket counts, and the token count.
     fn check_audit(&self, violations: &mut Violations) -> StoreResult<()> {
         let scan = |kind| tables::scan_names(self.read(), &keys::subspace_prefix(self.partition(), kind));
         let index: BTreeSet<Vec<u8>> = scan(Subspace::AuditIndex).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
@@ -317,7 +317,7 @@ impl View {
             let (key, row) = row?;
             rows += 1;
             let bucket = tables::decode::<AuditRow>(&row)?.by.audit_bucket();
-            // Of what was written before anybody counted, nobody knows.
+            // Rows written before the index existed are not in it.
             if index.contains(&keys::audit_index_key(bucket, &key)) {
                 indexed += 1;
                 *expected.entry(bucket).or_default() += 1;
@@ -337,7 +337,7 @@ impl View {
         Ok(())
     }
 
-    /// Shards belong to nodes that are up; to nobody only while none is.
+    /// Checks that every shard belongs to a node that is up. Shards may be unowned only while no node is up.
     fn check_nodes(&self, violations: &mut Violations) -> StoreResult<()> {
         let nodes = self.nodes()?;
         let next = Token::at(LogPosition::new(self.partition(), self.index() + 1, 0));
@@ -358,7 +358,7 @@ impl View {
 }
 
 impl Rows {
-    /// How many ledger lines are of each version of a task, a one-shot's own among them.
+    /// Counts a task's ledger entries by version, including a one-shot's entry.
     fn entries_by_version(&self, task: &TaskState) -> BTreeMap<u32, u32> {
         let run = |id: &RunId| self.live.get(id).or_else(|| self.finished.get(id)).map(|run| run.version);
         let one_shot = task.one_shot_run.as_ref().and_then(|(_, id)| run(id));
@@ -366,14 +366,14 @@ impl Rows {
             LedgerRow::Fired { run: id } => run(id),
             LedgerRow::Range { version, .. } => Some(*version),
         });
-        // The current version is counted in the task's row, none included.
+        // The task's row counts the current version even if it has no entries.
         let mut counted = BTreeMap::from([(task.version, 0)]);
         one_shot.into_iter().chain(entries).for_each(|version| *counted.entry(version).or_default() += 1);
         counted
     }
 }
 
-/// The task's counters, held against its lines.
+/// Checks a task's counters against its ledger entries.
 fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     let id = task.id;
     let entries = rows.ledger.get(&id).map_or(&[][..], Vec::as_slice);
@@ -398,7 +398,7 @@ fn check_ledger(task: &TaskState, rows: &Rows, violations: &mut Violations) {
     violations.require(u64::from(task.triggers) == task.tally.triggered, || {
         format!("task {id} was triggered {} times, its ledger has {}", task.triggers, task.tally.triggered)
     });
-    // In the order of their instants, and apart.
+    // Scheduled entries must be in time order and must not overlap.
     let scheduled = entries.iter().filter(|(entry, _)| entry.origin == Origin::Schedule);
     let spans: Vec<_> = scheduled
         .map(|(entry, row)| match row {

@@ -1,7 +1,8 @@
-//! Lists, a page at a time: tasks, workers, dead letters, the audit; and the short ones, whole: tokens, roles, secrets.
+//! Listings. Tasks, workers, dead letters and audit rows are paginated; tokens, roles and secrets are few, and are
+//! returned whole.
 //!
-//! A page ends when it is full, or when [`limits::SCAN_ROWS`] rows have been looked at; `next` says where to go on. A
-//! continuation is a key of this store, opaque to everyone else; one that was made up yields an empty page.
+//! A page ends when it is full, or after [`limits::SCAN_ROWS`] rows have been scanned. Its `next` cursor is a storage
+//! key, opaque outside this crate. A forged cursor is harmless: it never selects rows outside the query.
 
 use std::ops::Bound;
 
@@ -17,31 +18,31 @@ use crate::error::StoreResult;
 use crate::keys::{self, RunBlob, Subspace, is_empty_range};
 use crate::{dead_letters, tables};
 
-/// Definitions that are looked into together: they may be large.
+/// Definitions read in one batch. Kept small, because they may be large.
 const SPEC_BATCH_SIZE: usize = 64;
 
-/// Some of the items of a list.
+/// One page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T> {
     pub items: Vec<T>,
-    /// The query's `after` for the rest; `None` at the end of the list.
+    /// The cursor to pass as `after` for the next page. `None` at the end of the listing.
     pub next: Option<Vec<u8>>,
 }
 
-/// Which tasks. Every condition given must hold.
+/// Selects tasks. All given conditions must hold.
 #[derive(Clone, Debug)]
 pub struct TaskQuery {
     pub namespace: String,
-    /// Of the name clients use; empty for all.
+    /// A prefix of the task's display name. Empty matches all tasks.
     pub name_prefix: String,
     pub status: Option<TaskStatus>,
     /// The next occurrence is due at or after this instant.
     pub due_from: Option<Timestamp>,
     /// The next occurrence is due before this instant.
     pub due_until: Option<Timestamp>,
-    /// The current version bears this label, key and value.
+    /// The current version has this label key and value.
     pub label: Option<(String, String)>,
-    /// Leaves out those that are parts of a run: there may be a thousand for each.
+    /// Excludes the parts of fan-outs. A single run may have a thousand.
     pub exclude_parts: bool,
     pub after: Option<Vec<u8>>,
     pub max: usize,
@@ -63,7 +64,7 @@ impl Default for TaskQuery {
     }
 }
 
-/// Which workers of a namespace.
+/// Selects the workers of a namespace.
 #[derive(Clone, Debug)]
 pub struct WorkerQuery {
     pub namespace: String,
@@ -71,13 +72,13 @@ pub struct WorkerQuery {
     pub max: usize,
 }
 
-/// Which rows of the audit. Each thing that is said must be so.
+/// Selects audit rows. All given conditions must hold.
 #[derive(Clone, Debug, Default)]
 pub struct AuditQuery {
     pub actor: Option<String>,
     pub namespace: Option<String>,
     pub resource: Option<String>,
-    /// Written at or after the first instant, and before the second.
+    /// Only rows written at or after `from`, and before `until`.
     pub from: Option<Timestamp>,
     pub until: Option<Timestamp>,
     pub denied_only: bool,
@@ -95,8 +96,8 @@ impl AuditQuery {
     }
 }
 
-/// Whether something was done to what is called so: by its name, or as people read it, with the namespace before it. A task that was
-/// called by its id has that behind its name, in brackets.
+/// Returns whether the row's resource matches `filter`, which is a name with or without a `namespace/` prefix. A task
+/// that was addressed by id is recorded as `name (id)`, and matches either.
 fn matches_resource(row: &AuditRow, filter: &str) -> bool {
     let name_and_id = row.to.strip_suffix(')').and_then(|to| to.split_once(" ("));
     let is_name =
@@ -109,7 +110,7 @@ fn matches_resource(row: &AuditRow, filter: &str) -> bool {
     is_name(filter) || after_namespace.is_some_and(matches_rest)
 }
 
-/// Which dead letters of a queue.
+/// Selects the dead letters of a queue.
 #[derive(Clone, Debug)]
 pub struct DeadLetterQuery {
     pub namespace: String,
@@ -119,7 +120,7 @@ pub struct DeadLetterQuery {
     pub max: usize,
 }
 
-/// Collects a page and counts what is looked at.
+/// Builds a page, and counts the rows scanned for it.
 pub(super) struct PageBuilder<T> {
     pub page: Page<T>,
     max: usize,
@@ -131,12 +132,13 @@ impl<T> PageBuilder<T> {
         Self { page: Page { items: Vec::new(), next: None }, max, scanned: 0 }
     }
 
-    /// How many rows may be looked at before the page can be full.
+    /// Returns how many more rows can be scanned before the page may be full. At least 1.
     fn remaining(&self) -> usize {
         (self.max - self.page.items.len()).min(knob!(ScanRows, limits::SCAN_ROWS) - self.scanned).max(1)
     }
 
-    /// Takes one row of the list, at `place`. Whether there is room for another.
+    /// Records one scanned row, and adds `item` if the row matched. `cursor` returns the row's key. Returns whether the
+    /// scan should continue.
     pub fn push(&mut self, item: Option<T>, cursor: impl FnOnce() -> Vec<u8>) -> bool {
         self.scanned += 1;
         self.page.items.extend(item);
@@ -149,7 +151,7 @@ impl<T> PageBuilder<T> {
     }
 }
 
-/// Which part of a run the task is, if it is one.
+/// Returns which part of a fan-out the task is, if it is one.
 pub(super) fn part_of(task: &TaskState) -> Option<Part> {
     match task.flow.as_ref()?.fan? {
         FanOut::Part(part) => Some(part),
@@ -157,7 +159,7 @@ pub(super) fn part_of(task: &TaskState) -> Option<Part> {
     }
 }
 
-/// Whether the task itself, without its definition, is what the query wants.
+/// Returns whether the task matches the conditions that do not need its definition.
 fn matches_task_row(query: &TaskQuery, task: &TaskState) -> bool {
     let due = task.next.map(|next| next.due_at);
     task.namespace == query.namespace
@@ -170,11 +172,11 @@ fn matches_task_row(query: &TaskQuery, task: &TaskState) -> bool {
 }
 
 impl View {
-    /// Tasks with a name in the order of their names, then those without in the order of their ids.
+    /// Lists named tasks by name, then unnamed tasks by id.
     pub fn list_tasks(&self, query: &TaskQuery) -> StoreResult<Page<TaskState>> {
         let mut builder = PageBuilder::new(query.max);
         let mut prefixes = vec![keys::namespaced_key(self.partition(), &query.namespace, &query.name_prefix)];
-        // Without a name of its own, a task is called by its id.
+        // An unnamed task is displayed as its id, which starts with `t`.
         if query.name_prefix.is_empty() || query.name_prefix.starts_with('t') {
             prefixes.push(keys::unnamed_task_prefix(self.partition(), &query.namespace));
         }
@@ -207,7 +209,7 @@ impl View {
         Ok(builder.page)
     }
 
-    /// Those of the tasks that the query wants, each in its place.
+    /// Filters `tasks` by the query. A task that does not match becomes `None`, so that positions are preserved.
     fn matching(&self, query: &TaskQuery, tasks: Vec<TaskState>) -> StoreResult<Vec<Option<TaskState>>> {
         let mut matched: Vec<Option<TaskState>> =
             tasks.into_iter().map(|task| matches_task_row(query, &task).then_some(task)).collect();
@@ -225,7 +227,7 @@ impl View {
         Ok(matched)
     }
 
-    /// Workers by name.
+    /// Lists a namespace's workers by name.
     pub fn list_workers(&self, query: &WorkerQuery) -> StoreResult<Page<(String, WorkerState)>> {
         let mut builder = PageBuilder::new(query.max);
         let prefix = keys::subspace_key(self.partition(), Subspace::Worker, &query.namespace, "");
@@ -248,7 +250,7 @@ impl View {
         Ok(builder.page)
     }
 
-    /// The audit, the newest first.
+    /// Lists audit rows, newest first.
     pub fn list_audit(&self, query: &AuditQuery) -> StoreResult<Page<(Timestamp, AuditRow)>> {
         let mut builder = PageBuilder::new(query.max);
         let from = keys::audit_prefix(self.partition(), query.from.unwrap_or(Timestamp::MIN));
@@ -269,7 +271,7 @@ impl View {
         Ok(builder.page)
     }
 
-    /// Whether there are rows from before this instant, or more than so many.
+    /// Returns whether the audit has rows older than `before`, or more than `max_rows` rows.
     pub fn has_old_audit(&self, before: Timestamp, max_rows: u64) -> StoreResult<bool> {
         if tables::access_counts(self.read(), self.partition())?.rows > max_rows {
             return Ok(true);
@@ -280,17 +282,17 @@ impl View {
         Ok(first.and_then(|(key, _)| keys::parse_audit_time(&key)).is_some_and(|at| at < before))
     }
 
-    /// All tokens, by name: see [`limits::TOKENS`].
+    /// Lists all tokens by name. [`limits::TOKENS`] bounds their number.
     pub fn tokens(&self) -> StoreResult<Vec<(String, AccessToken)>> {
         self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Token))
     }
 
-    /// The roles that somebody has made, by name: see [`limits::ROLES`].
+    /// Lists the user-defined roles by name. [`limits::ROLES`] bounds their number.
     pub fn roles(&self) -> StoreResult<Vec<(String, Role)>> {
         self.named_rows(&keys::subspace_prefix(self.partition(), Subspace::Role))
     }
 
-    /// The secrets of a namespace, by name: see [`limits::SECRETS`].
+    /// Lists a namespace's secrets by name. [`limits::SECRETS`] bounds their number.
     pub fn secrets(&self, namespace: &str) -> StoreResult<Vec<(String, Secret)>> {
         self.named_rows(&keys::subspace_key(self.partition(), Subspace::Secret, namespace, ""))
     }
@@ -305,7 +307,8 @@ impl View {
         .collect()
     }
 
-    /// Runs of a queue that failed for good and can be started again, the oldest first; of one task, if that is asked for.
+    /// Lists a queue's dead letters, oldest first: runs that failed permanently and can be replayed. The query may
+    /// limit them to one task.
     pub fn dead_letters(&self, query: &DeadLetterQuery) -> StoreResult<Page<Run>> {
         let queue = keys::subspace_key(self.partition(), Subspace::Queue, &query.namespace, &query.queue);
         if let Some(task) = query.task {
@@ -332,12 +335,12 @@ impl View {
         Ok(builder.page)
     }
 
-    /// Whether there is a task, and not only what is left of one that was deleted.
+    /// Returns whether the task exists and is not deleted.
     pub(super) fn task_exists(&self, task: TaskId) -> StoreResult<bool> {
         Ok(self.task(task)?.is_some_and(|task| task.status != TaskStatus::Deleted))
     }
 
-    /// Runs of a queue that have not ended, the oldest first: those that wait there, and those that workers have.
+    /// Lists a queue's unfinished runs, both waiting and leased, oldest first.
     pub fn runs_in_queue(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
         let (mut builder, first) = (PageBuilder::new(max), keys::run_key(self.inner.live_floor));
         let lower = match after.as_deref() {
@@ -358,20 +361,21 @@ impl View {
         Ok(builder.page)
     }
 
-    /// Whether a run is among a queue's dead letters.
+    /// Returns whether a run is one of a queue's dead letters.
     pub fn is_dead_letter(&self, namespace: &str, queue: &str, run: RunId) -> StoreResult<bool> {
         let queue = keys::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
         let has_row = self.read().get(keys::NAMES, &keys::dead_letter_key(&queue, run))?.is_some();
         Ok(has_row && self.task_exists(self.required_run(run)?.task)?)
     }
 
-    /// The run that took the place of one that had failed for good.
+    /// Returns the run that last replayed a dead letter.
     pub fn replay_of(&self, run: RunId) -> StoreResult<Option<RunId>> {
         let name = self.run_blob(run, RunBlob::Replay)?;
         Ok(name.and_then(|name| name.as_str().trim_matches('"').parse().ok()))
     }
 
-    /// Whether a run of a task is a dead letter that its queue keeps at this time, although the task may not.
+    /// Returns whether a run is a dead letter that its queue still retains at `now`, even if the task's retention would
+    /// remove it.
     pub fn is_retained_dead_letter(&self, task: &TaskState, run: RunId, now: Timestamp) -> StoreResult<bool> {
         let Some(run) = tables::finished_run(self.read(), run)? else { return Ok(false) };
         let Some(queue) = dead_letters::queue_of(&run, self.level()) else { return Ok(false) };

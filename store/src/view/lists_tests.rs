@@ -1,4 +1,4 @@
-//! Lists, runs and ledgers, in pages of any size.
+//! Tests of paginated task, run and ledger listings.
 
 use campanile_model::*;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::apply::testing::*;
 use crate::view::{LedgerQuery, RunQuery};
 
-/// All pages of `max` items, one after the other.
+/// Fetches all pages of size `max` and concatenates their items.
 fn pages<T>(max: usize, page: impl Fn(Option<Vec<u8>>, usize) -> Page<T>) -> Vec<T> {
     let (mut items, mut after) = (Vec::new(), None);
     loop {

@@ -1,4 +1,4 @@
-//! How many rows there are of what: the simulator asks, to see that nothing grows that ought to go. In no real build.
+//! Row counts, which the simulator uses to check that garbage collection keeps up. Not compiled into production builds.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,29 +11,29 @@ use crate::error::StoreResult;
 use crate::keys;
 use crate::tables;
 
-/// Rows of a state.
+/// A summary of the rows in a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowCounts {
     /// Every task that has a row, deleted ones included.
     pub tasks: BTreeMap<TaskId, TaskRows>,
-    /// Runs that have finished.
+    /// Number of finished runs.
     pub runs: u64,
-    /// When the first idempotency key runs out.
+    /// The earliest expiry time in `idem_expiry`.
     pub first_key: Option<Timestamp>,
-    /// The first row of the time index.
+    /// The time of the earliest timer.
     pub first_timer: Option<Timestamp>,
-    /// Whether leases end at that instant.
+    /// Whether a lease timer is due at `first_timer`.
     pub is_lease_first: bool,
 }
 
-/// Rows of one task.
+/// The row counts of one task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TaskRows {
-    /// Ledger lines of runs.
+    /// Ledger entries for occurrences that fired.
     pub fired: u64,
-    /// Other ledger lines.
+    /// Ledger entries for ranges of occurrences that did not fire.
     pub ranges: u64,
-    /// Definitions.
+    /// Stored definitions.
     pub versions: u64,
 }
 
@@ -60,7 +60,7 @@ impl View {
             }
         }
         for row in all(keys::RUNS) {
-            // What a run left lies behind it.
+            // Longer keys are run blobs.
             counts.runs += u64::from(row?.0.len() == 8);
         }
         if let Some(row) = all(keys::IDEM_EXPIRY).next() {

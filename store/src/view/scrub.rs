@@ -1,4 +1,4 @@
-//! All of a state, read a little at a time for the sake of reading: whatever has rotted on the disk is met before somebody needs it.
+//! Scrubbing: reads the whole state in small steps, so that disk corruption is detected before the data is needed.
 
 use std::ops::Bound;
 
@@ -6,16 +6,17 @@ use super::View;
 use crate::error::StoreResult;
 use crate::keys;
 
-/// Where to read on: behind this row, or at the beginning. That of one state will do for a later one.
+/// Where a scrub continues. The default is the beginning. A cursor from one view is also valid in later views.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCursor {
-    /// Its place in [`keys::FAMILIES`].
+    /// An index into [`keys::FAMILIES`].
     family: usize,
     after: Option<Vec<u8>>,
 }
 
 impl View {
-    /// Reads so many bytes of rows and the row behind them, and says where to read on. `None`: that was the last row.
+    /// Reads `bytes` bytes of rows plus one more row, and returns where to continue. Returns `None` once all rows have
+    /// been read.
     pub fn scrub(&self, from: ScrubCursor, bytes: usize) -> StoreResult<Option<ScrubCursor>> {
         let (mut after, mut budget) = (from.after, bytes);
         for (index, family) in keys::FAMILIES.into_iter().enumerate().skip(from.family) {

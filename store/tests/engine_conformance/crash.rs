@@ -1,7 +1,7 @@
-//! What a crash leaves: everything synced, and never a part of a batch.
+//! Tests that a crash keeps all synced data, and never keeps part of a batch.
 //!
-//! The simulated disk loses its power. For RocksDB a child process works and dies, which loses its memtables; what a
-//! power cut does to the file system below it cannot be tested here.
+//! The simulated disk loses power. For RocksDB, a child process writes and aborts, which loses its memtables. The
+//! effect of a real power failure on the file system cannot be tested here.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use futures::executor::block_on;
 
 use crate::{A, B, get, open, put, rows};
 
-/// Writes the same number to both families.
+/// Returns a batch that writes the same key to both families.
 fn pair(number: usize) -> Batch {
     let mut batch = Batch::default();
     batch.put(A, format!("{number:04}").into(), "v".into());
@@ -18,7 +18,7 @@ fn pair(number: usize) -> Batch {
     batch
 }
 
-/// What happens before the crash; the databases stay open for it.
+/// Makes synced and unsynced writes. Returns the databases, so that they stay open until the crash.
 fn write_synced_and_unsynced(disk: &Arc<dyn Disk>) -> [Arc<dyn Engine>; 2] {
     let log = open(disk, "log", Purpose::Log);
     let state = open(disk, "state", Purpose::State);
@@ -181,10 +181,10 @@ mod rocks {
 
     use super::*;
 
-    /// Set in a child process: the directory it is to work in until it dies.
+    /// Set in the child process to the directory that it writes to before it aborts.
     const CHILD_DIRECTORY: &str = "CAMPANILE_TEST_CRASH_DIRECTORY";
 
-    /// Runs the named test of this program in a process of its own, which must die by a signal, and opens what it left.
+    /// Runs the named test in a child process, which must die by a signal, and opens the directory that it wrote to.
     fn crash_in_child(test: &str, directory: &Path) -> Arc<dyn Disk> {
         use std::os::unix::process::ExitStatusExt;
         let program = std::env::current_exe().unwrap();
@@ -196,7 +196,7 @@ mod rocks {
         Arc::new(FsDisk::open(directory).unwrap())
     }
 
-    /// The disk to work on, if this process is the child.
+    /// Returns the disk to write to, if this process is the child.
     fn child_disk() -> Option<Arc<dyn Disk>> {
         let directory = std::env::var_os(CHILD_DIRECTORY)?;
         Some(Arc::new(FsDisk::open(directory).unwrap()))
@@ -213,14 +213,14 @@ mod rocks {
         assert_only_unsynced_writes_are_lost(&disk);
     }
 
-    /// The first file with this ending.
+    /// Returns the first file with this extension.
     fn first_file(directory: &Path, suffix: &str) -> PathBuf {
         let mut names: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         names.sort();
         names.into_iter().find(|path| path.extension().is_some_and(|found| found == suffix)).unwrap()
     }
 
-    /// Flips one byte in the first half of a file.
+    /// Flips one bit in the first half of a file.
     fn damage(path: &Path) {
         let mut bytes = fs::read(path).unwrap();
         let middle = bytes.len() / 4;
@@ -228,11 +228,11 @@ mod rocks {
         fs::write(path, bytes).unwrap();
     }
 
-    /// A log whose rows are in its write-ahead log only, which is the file that comes back.
+    /// Writes a log database whose rows are only in its write-ahead log, and returns the path of that file.
     fn write_log(directory: &Path) -> PathBuf {
         let disk = FsDisk::open(directory).unwrap();
         let engine = disk.open("log", Purpose::Log, &crate::FAMILIES).unwrap();
-        // Several of the blocks of 32 KiB that the file is made of: RocksDB is lenient in the last one.
+        // Fill several of the file's 32 KiB blocks, because RocksDB tolerates corruption in the last one.
         for number in 0..RECORDS {
             block_on(engine.write_synced(put(A, &format!("{number:04}"), &"v".repeat(1000)))).unwrap();
         }
@@ -244,7 +244,7 @@ mod rocks {
 
     const RECORDS: usize = 200;
 
-    /// What follows the damage was acknowledged as durable: a log without it must not be served.
+    /// The records after the damage were acknowledged as durable, so the log must not be served without them.
     #[test]
     fn a_log_damaged_before_its_end_does_not_open() {
         let directory = tempfile::tempdir().unwrap();
@@ -255,7 +255,7 @@ mod rocks {
         assert!(error.to_string().contains("database log"), "{error}");
     }
 
-    /// A record that was being written when the power went was acknowledged to nobody.
+    /// A record that was being written when the power failed was never acknowledged.
     #[test]
     fn a_log_with_a_torn_end_opens_without_its_last_record() {
         for cut in [1, 500, 1000] {
@@ -294,7 +294,7 @@ mod rocks {
     #[test]
     fn families_are_flushed_together_when_memory_runs_out() {
         if let Some(disk) = child_disk() {
-            // Open until the end: closing it would flush everything.
+            // Keep the database open, because closing it would flush everything.
             let state = open(&disk, "state", Purpose::State);
             write_more_than_memtables_hold(&*state);
             std::process::abort();
@@ -310,7 +310,7 @@ mod rocks {
 
     const WRITES: u32 = 250;
 
-    /// Nearly all of it in one family.
+    /// Overflows the memtables, with nearly all of the data in one family.
     fn write_more_than_memtables_hold(state: &dyn Engine) {
         let large = vec![7u8; 1 << 20];
         for number in 0..WRITES {

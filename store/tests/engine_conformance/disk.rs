@@ -1,4 +1,4 @@
-//! Plain files and directories of a disk.
+//! Tests of plain files and directories on a disk.
 
 use std::io::ErrorKind;
 

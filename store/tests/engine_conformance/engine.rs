@@ -1,4 +1,4 @@
-//! Reads, writes, snapshots and checkpoints of an open database.
+//! Tests of reads, writes, snapshots and checkpoints of an open database.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -51,7 +51,7 @@ fn a_row_is_read_back_and_deleted(fixture: Fixture) {
     assert!(engine.scan(Family("unknown"), Unbounded, Unbounded, false).next().unwrap().is_err());
 }
 
-/// A row that is there and not found would be a fire that is dropped: so from many files and blocks, and from memory.
+/// A missed row would be a dropped fire, so read from several files and blocks as well as from the memtable.
 fn many_rows_are_read_in_any_order(fixture: Fixture) {
     const ROWS: usize = 3000;
     let engine = open(&fixture.disk, "db", Purpose::State);
@@ -234,7 +234,7 @@ fn a_checkpoint_holds_unsynced_writes(fixture: Fixture) {
     }
 }
 
-/// The state's position is written together with the rows, and read in the copy.
+/// Snapshots rely on this: the applied position is written together with the rows, and is read from the checkpoint.
 fn a_checkpoint_taken_during_writes_is_consistent(fixture: Fixture) {
     let engine = open(&fixture.disk, "db", Purpose::State);
     let write = |number: u64| {
@@ -247,7 +247,7 @@ fn a_checkpoint_taken_during_writes_is_consistent(fixture: Fixture) {
     let stop = AtomicBool::new(false);
     let copies = std::thread::scope(|scope| {
         scope.spawn(|| (1..).take_while(|_| !stop.load(Ordering::Relaxed)).for_each(write));
-        // Nothing here panics: the writer would go on for ever.
+        // Do not panic here, or the writer thread would never stop.
         let copy = |name: &'static str| (name, engine.get(A, b"k"), engine.checkpoint(name));
         let copies = ["copies/1", "copies/2", "copies/3", "copies/4"].map(copy);
         stop.store(true, Ordering::Relaxed);

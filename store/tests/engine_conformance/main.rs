@@ -1,5 +1,5 @@
-//! One suite for every implementation of the seam to the disk: what holds on RocksDB must hold on the simulated disk,
-//! or the simulator proves nothing about the real node.
+//! One conformance suite for both storage engines. The simulated disk must behave like RocksDB, or simulation proves
+//! nothing about a real node.
 
 mod crash;
 mod disk;
@@ -15,7 +15,7 @@ pub const A: Family = Family("a");
 pub const B: Family = Family("b");
 pub const FAMILIES: [Family; 2] = [A, B];
 
-/// A disk, and what has to stay alive with it.
+/// A disk, and the temporary directory that must live as long as it does.
 pub struct Fixture {
     pub disk: Arc<dyn Disk>,
     _directory: Option<tempfile::TempDir>,
@@ -32,7 +32,7 @@ pub fn on_file_system() -> Fixture {
     Fixture { disk: Arc::new(disk), _directory: Some(directory) }
 }
 
-/// Makes a test of each named function for each implementation.
+/// Generates a test from each named function, for each engine.
 macro_rules! on_both {
     ($($name:ident),* $(,)?) => {
         mod memory {
@@ -60,7 +60,7 @@ pub fn get(reader: &(impl Read + ?Sized), family: Family, key: &str) -> Option<S
     reader.get(family, key.as_bytes()).expect("a read").map(|value| String::from_utf8(value).expect("text"))
 }
 
-/// All rows of a family as `key=value`, in order.
+/// Returns all rows of a family as `key=value`, in key order.
 pub fn rows(reader: &(impl Read + ?Sized), family: Family) -> Vec<String> {
     let rows = reader.scan(family, Bound::Unbounded, Bound::Unbounded, false);
     rows.map(|row| text(row.expect("a row"))).collect()

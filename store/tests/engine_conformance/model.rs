@@ -1,4 +1,4 @@
-//! Random operations on a database and on a plain map must read the same.
+//! Model-based test: after random operations, a database must read the same as a plain map.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,7 +20,7 @@ enum Step {
     Scan { lower: Bound<Vec<u8>>, upper: Bound<Vec<u8>>, reverse: bool },
 }
 
-/// Few and short keys, so that they meet.
+/// Generates keys from a small set, so that operations often hit the same key.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff)], 0..3)
 }
@@ -91,7 +91,7 @@ fn assert_same(reader: &dyn Read, model: &Model) {
         let family = if *family == A.0 { A } else { B };
         assert_eq!(reader.get(family, key).unwrap().as_ref(), Some(value));
     }
-    // Many at once, in an order of their own, with some that are not there and one twice.
+    // A batched read with unsorted keys, missing keys and a duplicate.
     let mut keys: Vec<&[u8]> = model.keys().rev().map(|(_, key)| key.as_slice()).collect();
     keys.extend(keys.first().copied());
     keys.push(b"never there");

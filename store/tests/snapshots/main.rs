@@ -1,4 +1,4 @@
-//! Snapshots on both kinds of disk: taken, read, received, installed; and what a crash at each step leaves.
+//! Tests of taking, reading, receiving and installing snapshots on both kinds of disk, and of a crash at each step.
 
 mod power_cut;
 
@@ -33,7 +33,7 @@ fn take(snapshots: &Snapshots, engine: &Arc<dyn Engine>, index: u64) -> StoreRes
     snapshots.take(&**engine, Partition::FIRST, |_| Ok((index, format!("mark {index}").into_bytes())))
 }
 
-/// Sends a snapshot in small pieces.
+/// Transfers a snapshot in small chunks.
 fn transfer(from: &Snapshot, to: &Snapshots) -> StoreResult<ReceivedSnapshot> {
     let mut receiving = to.receive(from.manifest().clone())?;
     for file in 0..from.manifest().files.len() {
@@ -49,7 +49,7 @@ fn transfer(from: &Snapshot, to: &Snapshots) -> StoreResult<ReceivedSnapshot> {
     receiving.finish()
 }
 
-/// A snapshot at index 100 of the values "a", "b", on a disk of its own.
+/// Takes a snapshot at index 100 with the values "a" and "b", on the sender's disk.
 fn sample_snapshot(disk: &Arc<dyn Disk>) -> Arc<Snapshot> {
     let (snapshots, generation) = open(disk);
     write(generation.engine(), 1, "a");
@@ -185,7 +185,7 @@ fn a_transferred_state_is_installed_and_can_be_sent_back(from: Arc<dyn Disk>, to
     let (snapshots, generation) = open(&to);
     assert_eq!(values(&**generation.engine()), ["a", "b", "c"]);
 
-    // And back to where it came from.
+    // Send the state back to the first disk.
     let returned = take(&snapshots, generation.engine(), 200).unwrap();
     let (origin, _generation) = open(&from);
     let installed = origin.install(transfer(&returned, &origin).unwrap()).unwrap();

@@ -1,5 +1,4 @@
-//! The power is cut before every single operation on the disk, one after the other: each time the next start must find
-//! a state that was whole.
+//! Cuts the power before each disk operation in turn. After every cut, the next start must find a complete state.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use campanile_store::engine::{Disk, Engine, Family, MemDisk, Purpose, Space};
 
 use crate::{open, sample_snapshot, take, transfer, values, write};
 
-/// A disk whose power fails before the operation after `left` more of them.
+/// A disk that loses power after `remaining` more operations.
 struct CountdownDisk {
     hardware: MemDisk,
     disk: Arc<dyn Disk>,
@@ -62,8 +61,9 @@ impl Disk for CountdownDisk {
     }
 }
 
-/// Runs `work` on a disk with an old state, with the power failing after 0, 1, 2... operations, until it
-/// gets through; shows `check` what each failure left: whether the work had got through, and the state.
+/// Runs `work` on a disk with an old state, cutting the power after 0, 1, 2, ... operations until `work` succeeds.
+/// After each cut, calls `check` with whether `work` succeeded and with the recovered values. Returns the number of
+/// operations that `work` needed.
 fn cut_power_at_each_step(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(bool, Vec<String>)) -> usize {
     for operations in 0.. {
         let hardware = MemDisk::new();
@@ -80,10 +80,10 @@ fn cut_power_at_each_step(work: impl Fn(&Arc<dyn Disk>) -> bool, check: impl Fn(
         let disk = hardware.attach();
         let (snapshots, generation) = open(&disk);
         check(succeeded, values(&**generation.engine()));
-        // Nothing of the attempt is left over.
+        // The interrupted attempt leaves no directories behind.
         assert_eq!(disk.list_dirs("state").unwrap().len(), 1);
         assert!(disk.list_dirs("snapshots").unwrap().is_empty());
-        // And it can be done now.
+        // A new install succeeds.
         let sent = sample_snapshot(&MemDisk::new().attach());
         let again = snapshots.install(transfer(&sent, &snapshots).unwrap()).unwrap();
         assert_eq!(values(&**again.engine()), ["a", "b"]);

@@ -1,10 +1,13 @@
-//! From local times to instants: what becomes of a cron time that a change of the clock skips or repeats.
+//! Converts matching local times to instants, and decides what happens to a cron time that a clock change skips or
+//! repeats.
 //!
-//! A *gap* is local time that never is (the clock goes forward), a *fold* local time that is twice (it goes back). They
-//! come in all sizes: an hour in Berlin, half an hour on Lord Howe Island, a whole day in Samoa in 2011.
+//! A *gap* is a range of local time that is skipped (the clock goes forward). A *fold* is one that occurs twice (the
+//! clock goes back). Their sizes vary: an hour in Berlin, half an hour on Lord Howe Island, a whole day in Samoa in
+//! 2011.
 //!
-//! Everything is read from offsets at instants and the changes between them. jiff's way from a local time to its
-//! instants is not used: it names a fold in America/Nuuk in October 2023 that its own offsets do not have.
+//! The search uses only the offsets at given instants and the transitions between them. It avoids jiff's conversion
+//! from local time to instants, which reports a fold in America/Nuuk in October 2023 that jiff's own offsets do not
+//! have.
 
 use campanile_model::Dst;
 use campanile_seam::planted;
@@ -14,19 +17,19 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::pattern::Pattern;
 
-/// No change of a clock is larger, and no two changes of one clock are as close.
+/// No clock change is larger than this, and no two changes in one zone are closer together.
 const WIDEST_CHANGE: SignedDuration = SignedDuration::from_hours(26);
-/// A local time this far ahead is looked up from shortly before it, and not change by change.
+/// For a match further ahead than this, the search jumps to shortly before it instead of visiting every change.
 const JUMP_THRESHOLD: SignedDuration = SignedDuration::from_hours(5 * 24);
-/// "Shortly before": further than any change and any offset reach.
+/// How far before the match such a jump lands: more than any clock change plus any offset.
 const JUMP_MARGIN: SignedDuration = SignedDuration::from_hours(4 * 24);
 
-/// What a policy does with an expression.
+/// How a DST policy treats gaps and folds for one expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Rules {
-    /// A time in a gap runs at the gap's end, instead of not at all.
+    /// A time in a gap fires at the end of the gap, instead of being skipped.
     after_gap: bool,
-    /// A time in a fold runs in both passes, instead of only in the first.
+    /// A time in a fold fires in both passes, instead of only the first.
     both_passes: bool,
 }
 
@@ -42,14 +45,14 @@ impl Rules {
     }
 }
 
-/// A change of the clock, with its local times before and after.
+/// A clock change, with the local times before and after it.
 #[derive(Clone, Copy, Debug)]
 struct Change {
     at: Timestamp,
     offset: Offset,
-    /// What the clock would have shown.
+    /// The local time of the change, at the old offset.
     local_before: DateTime,
-    /// What it shows instead.
+    /// The local time of the change, at the new offset.
     local_after: DateTime,
 }
 
@@ -59,7 +62,7 @@ impl Change {
     }
 }
 
-/// The first occurrence after `after`, which is a whole second.
+/// Returns the first occurrence after `after`, which must be a whole second.
 pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Timestamp) -> Option<Timestamp> {
     let rules = Rules::new(dst, pattern.follows_clock);
     let second = SignedDuration::from_secs(1);
@@ -69,15 +72,16 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
     if !rules.both_passes
         && let Some(change) = last_change(zone, after, offset)
     {
-        // Inside a second pass nothing runs before its end.
+        // If `after` is in the second pass of a fold, skip to the end of the fold.
         from = from.max(change.local_before);
     }
 
-    // `offset` holds from `since` to the next change, and all that lies ahead of `from` is still to be decided.
+    // Invariant: `offset` applies from `since` to the next change, and local times from `from` on are still to be
+    // searched.
     let mut since = after;
     loop {
         let Some(found) = pattern.next(from, last_year) else {
-            // Nothing is left but, perhaps, the second pass of the fold that `from` lies in.
+            // No later local time matches, but the second pass of a fold that contains `from` still may.
             let change =
                 next_change(zone, since, offset).filter(|fold| rules.both_passes && fold.local_after < from)?;
             (from, since, offset) = (change.local_after, change.at, change.offset);
@@ -91,7 +95,7 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
             return Some(instant);
         };
         if rules.both_passes && change.local_after < from {
-            // A fold that `from` lies in: its second pass comes first.
+            // `from` is in a fold, whose second pass comes before `found`.
             from = change.local_after;
         } else if found.duration_since(change.local_before) > JUMP_THRESHOLD {
             since = instant.checked_sub(JUMP_MARGIN).ok()?;
@@ -109,13 +113,14 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
     }
 }
 
-/// The next change from `offset`, which holds at `after`. Those that only change the zone's abbreviation are none.
+/// Returns the next change away from `offset`, the offset at `after`. Ignores transitions that only change the zone's
+/// abbreviation.
 fn next_change(zone: &TimeZone, after: Timestamp, offset: Offset) -> Option<Change> {
     let change = zone.following(after).find(|change| change.offset() != offset)?;
     Some(Change::new(change.timestamp(), offset, change.offset()))
 }
 
-/// The change to `offset`, which holds at `at`, if it was so recent that a fold may not be over.
+/// Returns the change to `offset`, the offset at `at`, if it is recent enough that its fold may not be over.
 fn last_change(zone: &TimeZone, at: Timestamp, offset: Offset) -> Option<Change> {
     let earlier = at.checked_sub(WIDEST_CHANGE).ok()?;
     let before = zone.to_offset(earlier);

@@ -1,11 +1,12 @@
-//! Cron expressions: a text and a time zone, compiled to "when next?".
+//! Compiles a cron expression and a time zone, and finds the next occurrence.
 //!
-//! Five fields, six (seconds first) or seven (years last); names, ranges, steps, lists, `L`, `W`, `#`, `?`, `~`;
-//! `@daily` and its kin; `CRON_TZ=Zone` in front. Day-of-month and day-of-week both restricted mean either; a field that
-//! begins with `*` is not restricted, as in Debian's cron, so that `0 0 */2 * 1` means both.
+//! An expression has five fields, six (seconds first) or seven (years last). It may use names, ranges, steps, lists,
+//! `L`, `W`, `#`, `?`, `~`, nicknames such as `@daily`, and a `CRON_TZ=Zone` prefix. If day-of-month and day-of-week
+//! are both restricted, either may match. As in Debian's cron, a field that begins with `*` counts as unrestricted, so
+//! in `0 0 */2 * 1` both must match.
 //!
-//! In the order of the work: [`syntax`] readies the text for croner, [`pattern`] keeps what croner makes of it and
-//! searches local times, [`dst`] turns those into instants.
+//! [`syntax`] rewrites the text for croner, [`pattern`] stores croner's result and searches local times, and [`dst`]
+//! converts those to instants.
 
 mod dst;
 mod pattern;
@@ -27,7 +28,7 @@ pub(crate) struct Cron {
 }
 
 impl Cron {
-    /// `spread` chooses the values of `~`. The field of a refusal is `cron` or `time_zone`.
+    /// Compiles an expression. `spread` chooses the values of `~`. A rejection names the field `cron` or `time_zone`.
     pub fn compile(expression: &str, time_zone: &str, dst: Dst, spread: u64) -> Result<Self, Rejection> {
         let in_cron = |rejection: Rejection| rejection.with_field("cron");
         let (zone, expression) = split_zone(expression, time_zone)?;
@@ -40,7 +41,7 @@ impl Cron {
         Ok(cron)
     }
 
-    /// The first occurrence strictly after an instant.
+    /// Returns the first occurrence strictly after an instant.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let second = after.max(YEAR_ONE).as_millis().div_euclid(1000);
         let after = jiff::Timestamp::from_second(second).ok()?;
@@ -48,7 +49,8 @@ impl Cron {
     }
 }
 
-/// What is wrong with six fields of which the first five are an expression: their author did not think of seconds.
+/// Returns a clearer error for six fields whose first five are a valid expression: the author probably did not know
+/// that the first of six is the seconds field.
 fn extra_field_error(expression: &str, spread: u64) -> Option<Rejection> {
     let (five, last) = expression.trim_end().rsplit_once(|c: char| c.is_ascii_whitespace())?;
     let is_valid = five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok();
@@ -58,7 +60,7 @@ fn extra_field_error(expression: &str, spread: u64) -> Option<Rejection> {
     })
 }
 
-/// What an expression that is accepted means, and somebody may not have meant.
+/// Returns warnings for a valid expression that may not mean what its author intended.
 pub fn cron_warnings(expression: &str) -> Vec<String> {
     let (_, expression) = syntax::split_zone(expression);
     let Ok(fields) = syntax::fields(expression, 0) else { return Vec::new() };
@@ -75,23 +77,24 @@ pub fn cron_warnings(expression: &str) -> Vec<String> {
     warnings
 }
 
-/// The ranges of an expression that run over the end of their field, such as `22-2`.
+/// Returns the ranges of an expression that wrap around the end of their field, such as `22-2`.
 pub(crate) fn wrapping_ranges(expression: &str) -> Vec<String> {
     syntax::fields(expression, 0).map(|fields| fields.wrapping).unwrap_or_default()
 }
 
-/// A warning if the zone that an expression begins with takes the place of another zone that was given beside it.
+/// Returns a warning if the expression's zone prefix overrides a different `time_zone`.
 pub fn overridden_zone(expression: &str, time_zone: &str) -> Option<String> {
     let prefix = zone_in(expression).filter(|prefix| !zone::is_same(prefix, time_zone))?;
     Some(format!("the expression says {prefix:?} and the time zone is {time_zone:?}: {prefix:?} applies"))
 }
 
-/// The zone that an expression begins with, if it does.
+/// Returns the expression's zone prefix, if it has one.
 pub fn zone_in(expression: &str) -> Option<&str> {
     syntax::split_zone(expression).0
 }
 
-/// Moves the zone that an expression begins with to where that of any other stands. What a schedule is refused for stays.
+/// Moves a cron expression's zone prefix into the schedule's `time_zone`. Leaves an unknown or conflicting zone as it
+/// is, so that the schedule is still rejected.
 pub fn unify_zone(schedule: &mut Schedule) {
     if let Schedule::Cron { expression, time_zone, .. } = schedule
         && split_zone(expression, time_zone).is_ok()
@@ -101,8 +104,8 @@ pub fn unify_zone(schedule: &mut Schedule) {
     }
 }
 
-/// The zone a schedule is in: that of its prefix, else `time_zone`; and the expression without the prefix. The two may
-/// not contradict each other, but `time_zone` is `UTC` when it was not given.
+/// Returns a schedule's zone (its prefix, or else `time_zone`) and the expression without the prefix. The two zones
+/// must agree, unless `time_zone` is the default, `UTC`.
 pub(crate) fn split_zone<'e>(expression: &'e str, time_zone: &str) -> Result<(TimeZone, &'e str), Rejection> {
     let explicit = zone::find(time_zone).map_err(|rejection| rejection.with_field("time_zone"))?;
     let (prefix, expression) = syntax::split_zone(expression);
@@ -115,5 +118,5 @@ pub(crate) fn split_zone<'e>(expression: &'e str, time_zone: &str) -> Result<(Ti
     Ok((prefixed, expression))
 }
 
-/// Years in cron begin with 1; this instant is in year 1 in every zone.
+/// Cron years start at 1. This instant is in year 1 in every zone.
 const YEAR_ONE: Timestamp = Timestamp::from_millis(-62_135_000_000_000);

@@ -1,6 +1,7 @@
-//! Which local times an expression matches, and the search for the next one.
+//! The local times that a cron expression matches, and the search for the next one.
 //!
-//! Duties: hand the fields to croner, keep its verdict as bit sets, search them. Nothing here knows of time zones.
+//! croner parses the fields, and this module stores the result as bit sets and searches them. It knows nothing about
+//! time zones.
 
 use campanile_model::Rejection;
 use croner::errors::CronError;
@@ -10,12 +11,12 @@ use jiff::civil::{Date, DateTime, Time};
 
 use super::syntax::{self, DAY, Fields, HOUR, MINUTE, WEEKDAY, YEAR};
 
-/// The calendar, weekdays included, repeats after 400 years: what does not match within them never does.
+/// The calendar, including weekdays, repeats every 400 years: an expression with no match in that time never matches.
 const CYCLE_YEARS: i16 = 400;
-/// Stands in for "every year" when croner parses: setting its 5000 bits would be most of the work.
+/// Replaces `*` in the year field for croner, which would otherwise spend most of its time setting 5000 bits.
 const ANY_YEAR: &str = "2000";
 
-/// A compiled expression. A field is a set of bits, lowest value lowest.
+/// A compiled expression. Each field is a bit set in which bit `n` stands for the value `n`.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     seconds: u64,
@@ -25,8 +26,8 @@ pub(super) struct Pattern {
     days: DayTable,
     /// In ascending order; `None` is every year.
     years: Option<Vec<i16>>,
-    /// Debian cron's rule: the minute or the hour field starts with `*`, so the schedule follows the clock through a
-    /// change of it, and is not a fixed time of day.
+    /// Whether the minute or hour field starts with `*`. Debian's cron then treats the schedule as following the clock
+    /// through a change, not as a fixed time of day.
     pub follows_clock: bool,
 }
 
@@ -39,7 +40,7 @@ impl Pattern {
         if any_year {
             texts[YEAR] = ANY_YEAR;
         }
-        // The two day fields are joined by us, so croner sees one of them at a time.
+        // `DayTable` combines the two day fields, so croner parses them separately.
         let weekday = std::mem::replace(&mut texts[WEEKDAY], "*");
         if texts[DAY].is_empty() {
             texts[DAY] = "*";
@@ -58,7 +59,7 @@ impl Pattern {
         })
     }
 
-    /// The first matching local time at or after `from` (whole seconds), up to the end of `last_year`.
+    /// Returns the first matching local time at or after `from` (whole seconds), up to the end of `last_year`.
     pub fn next(&self, from: DateTime, last_year: i16) -> Option<DateTime> {
         if self.matches_day(from.date())
             && let Some(time) = self.next_time(from.time())
@@ -69,7 +70,7 @@ impl Pattern {
         Some(date.to_datetime(self.next_time(Time::midnight())?))
     }
 
-    /// A search that begins in `year` has found all there is by the end of this one.
+    /// Returns the last year that a search starting in `year` needs to cover.
     pub fn last_year(&self, year: i16) -> i16 {
         match &self.years {
             None => year.saturating_add(CYCLE_YEARS),
@@ -105,7 +106,7 @@ impl Pattern {
         let mut from = Some(from);
         loop {
             year = self.next_year(year).filter(|&year| year <= last_year)?;
-            // Only in the first year and month looked at is there a day to start from.
+            // The start day applies only to the first year and month searched.
             let start = from.take().filter(|from| from.year() == year);
             let mut month = start.map_or(1, |start| start.month() as u32);
             while let Some(found) = next_bit(self.months, month) {
@@ -132,7 +133,7 @@ fn time(hour: u32, minute: u32, second: u32) -> Option<Time> {
     Time::new(hour as i8, minute as i8, second as i8, 0).ok()
 }
 
-/// The lowest bit set at or above `from`.
+/// Returns the lowest set bit at or above `from`.
 fn next_bit(set: u64, from: u32) -> Option<u32> {
     let remaining = set.checked_shr(from)?;
     (remaining != 0).then(|| from + remaining.trailing_zeros())
@@ -145,7 +146,7 @@ fn bits(component: &CronComponent) -> u64 {
 fn parse_fields(expression: &str, fields: [&str; 7]) -> Result<Cron, Rejection> {
     let parse = |fields: [&str; 7]| CronParser::new().parse(&fields.join(" "));
     parse(fields).map_err(|error| {
-        // croner does not say which field it means: find the one that is wrong by itself.
+        // croner's error does not name the field, so parse each field alone to find it.
         let mut alone = ["*"; 7];
         alone[YEAR] = ANY_YEAR;
         for (index, text) in fields.iter().enumerate() {
@@ -159,7 +160,7 @@ fn parse_fields(expression: &str, fields: [&str; 7]) -> Result<Cron, Rejection> 
     })
 }
 
-/// croner's message as the fragment of a sentence.
+/// Rewrites croner's error as a sentence fragment.
 fn reason(error: &CronError) -> String {
     let text = match error {
         CronError::IllegalCharacters(_) => return "a character in it is not for this field".into(),
@@ -173,19 +174,19 @@ fn reason(error: &CronError) -> String {
 /// The days that match, for each of the 28 shapes a month can have: its length and the weekday it begins with.
 #[derive(Clone, Debug)]
 struct DayTable {
-    /// By length less 28, then by the weekday of the first, Sunday being 0. Bit `n` is day `n`.
+    /// Indexed by the month's length minus 28, then by the weekday of its first day (Sunday is 0). Bit `n` is day `n`.
     days: [[u32; 7]; 4],
 }
 
 impl DayTable {
-    /// Asks croner about every day of a month of each shape. All of its rules (`L`, `W`, `#`) see no further than the
-    /// month.
+    /// Evaluates every day of every month shape with croner. This is enough because none of its rules (`L`, `W`, `#`)
+    /// depends on other months.
     ///
-    /// Two restricted fields mean either. As in Debian's cron, one that begins with `*` is not restricted, whatever step
-    /// follows: then both must match.
+    /// If both day fields are restricted, either may match. As in Debian's cron, a field that begins with `*` counts as
+    /// unrestricted even with a step, and then both must match.
     fn new(day_cron: &Cron, weekday_cron: &Cron, fields: &Fields) -> Self {
         let both = fields.starred[DAY] || fields.starred[WEEKDAY];
-        // Whatever the year and month, they only tell croner how long the month is.
+        // croner uses the year and month only to get the month's length.
         const MONTH_OF_LENGTH: [(i32, u32); 4] = [(2023, 2), (2024, 2), (2023, 4), (2023, 1)];
         const WEEKDAYS: [Weekday; 7] = [
             Weekday::Sunday,
@@ -201,7 +202,7 @@ impl DayTable {
             for (first, days) in days[extra_days].iter_mut().enumerate() {
                 for day in 1..=28 + extra_days {
                     let weekday = WEEKDAYS[(first + day - 1) % 7];
-                    // croner only refuses days that the month does not have.
+                    // croner fails only for days that the month does not have.
                     let day_matches =
                         |cron: &Cron| cron.pattern.day_match(year, month, day as u32, weekday).unwrap_or(false);
                     let before_last = fields.before_last.contains(&((28 + extra_days - day) as u32));

@@ -1,26 +1,27 @@
-//! Cron's text, made ready for croner: the parts where croner is laxer than we want, or knows nothing of.
+//! Rewrites a cron expression for croner, handling the syntax that croner lacks or checks too loosely.
 //!
-//! Duties: take the zone prefix off; replace `@daily` and its kin; count fields; turn names into numbers, each in its
-//! own field only; choose the values of `~`; write out ranges that wrap and steps beyond their field; keep `L-n` apart;
-//! refuse what croner would misread. The rest (ranges, steps, bounds, `L`, `W`, `#`) is croner's to judge.
+//! This module strips the zone prefix, expands nicknames such as `@daily`, counts the fields, converts names to numbers
+//! (each only in its own field), chooses the values of `~`, expands wrapping ranges and oversized steps, extracts
+//! `L-n`, and rejects text that croner would misread. croner validates the rest: ranges, steps, bounds, `L`, `W` and
+//! `#`.
 
 use campanile_model::{Code, Rejection};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What a field may hold.
+/// The values that a field allows.
 struct FieldRule {
     name: &'static str,
     min: u16,
     max: u16,
-    /// Where an open `~` ends: a day that every month has, and a weekday that is not Sunday's second number.
+    /// The upper bound of an open `~`: a day that every month has, or a weekday other than 7 (Sunday's second number).
     spread_max: u16,
     /// Three-letter names, the first standing for `min`.
     names: &'static [&'static str],
-    /// Special letters, as runs that may stand in the field.
+    /// The special letter sequences that the field allows.
     letters: &'static [&'static str],
 }
 
-// Places in [`FIELDS`].
+// Indexes into [`FIELDS`].
 const SECOND: usize = 0;
 pub(super) const MINUTE: usize = 1;
 pub(super) const HOUR: usize = 2;
@@ -68,19 +69,19 @@ pub(super) fn split_zone(text: &str) -> (Option<&str>, &str) {
 
 /// The seven fields of an expression, second first, year last.
 pub(super) struct Fields {
-    /// In croner's syntax. That of the day of the month is empty if there is nothing but `L-n`.
+    /// The fields in croner's syntax. Day-of-month is empty if it has only `L-n` elements.
     pub texts: [String; 7],
-    /// Begins with `*`, or is `?`: cron's mark of a field that restricts nothing by itself, though a step may follow.
+    /// Whether each field begins with `*` or is `?`. Cron counts such a field as unrestricted, even with a step.
     pub starred: [bool; 7],
-    /// `L-3`: so many days before the last of the month.
+    /// The `n` of each `L-n`: days before the last day of the month.
     pub before_last: Vec<u32>,
-    /// Steps that are wider than their field, as they were given. Only the first value is left of such an element.
+    /// Elements whose step is wider than their field, as written. Only their first value matches.
     pub wide_steps: Vec<String>,
-    /// Ranges that end before they begin, as they were given.
+    /// Ranges that end before they begin, as written.
     pub wrapping: Vec<String>,
 }
 
-/// Many take the last of six for the year.
+/// A hint for error messages, because many users expect the last of six fields to be the year.
 pub(super) const SIX_FIELDS_HINT: &str = "; there are 6 fields, so the first is for seconds";
 
 pub(super) fn fields(expression: &str, spread: u64) -> Result<Fields, Rejection> {
@@ -134,7 +135,7 @@ fn nickname(text: &str) -> Result<&'static str, Rejection> {
     })
 }
 
-/// One field in croner's syntax. What croner does not know is kept beside it.
+/// Converts one field to croner's syntax. Records in `fields` what croner does not support.
 fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<String, Rejection> {
     let rule = &FIELDS[index];
     if text == "?" && (index == DAY || index == WEEKDAY) {
@@ -168,7 +169,7 @@ fn field(index: usize, text: &str, spread: u64, fields: &mut Fields) -> Result<S
         items.push(match numbered.split_once('~') {
             Some((low, high)) => spread_value(index, text, low, high, hash(spread, index, position))?,
             None if is_wide => first_value(index, &numbered),
-            // croner takes it only alone.
+            // croner accepts `*` only as a whole field, not in a list.
             None if numbered == "*" && text != "*" => full_range(index),
             None => expand_wrapping_range(index, text, expand_step(index, numbered))?,
         });
@@ -205,7 +206,7 @@ fn replace_names(index: usize, text: &str, item: &str) -> Result<String, Rejecti
             if numbered.ends_with(|c: char| c.is_ascii_digit()) {
                 return Err(field_error(index, text, format!("a name follows a number in {item:?}")));
             }
-            // Sunday ends a range as 7, but not the one that begins with it: `sun-sun` is one day.
+            // Sunday at the end of a range is 7, unless the range also begins with Sunday: `sun-sun` is one day.
             let ends_range = index == WEEKDAY && position == 0 && numbered.ends_with(['-', '~']);
             let starts_on_sunday = matches!(numbered.as_str(), "0-" | "0~");
             let number = if ends_range && !starts_on_sunday { 7 } else { rule.min as usize + position };
@@ -227,8 +228,8 @@ fn replace_names(index: usize, text: &str, item: &str) -> Result<String, Rejecti
     Ok(numbered)
 }
 
-/// `5/15` means `5-59/15`, as in Quartz and in Go's cron. (Sunday's second number is no place to end.) Steps of years are
-/// counted from 1970, as in Quartz: `*/2` is the even ones.
+/// Expands `5/15` to `5-59/15`, as in Quartz and Go's cron. Weekday ranges end at 6, so that Sunday does not count
+/// twice. Year steps count from 1970, as in Quartz, so `*/2` means even years.
 fn expand_step(index: usize, item: String) -> String {
     match item.split_once('/') {
         Some(("*", step)) if index == YEAR => format!("1970-{}/{step}", FIELDS[YEAR].max),
@@ -240,13 +241,13 @@ fn expand_step(index: usize, item: String) -> String {
     }
 }
 
-/// All values of a field, written out.
+/// Returns the range of all values of a field.
 fn full_range(index: usize) -> String {
     let rule = &FIELDS[index];
     format!("{}-{}", rule.min, if index == WEEKDAY { 6 } else { rule.max })
 }
 
-/// Whether a step is wider than its field: cron then takes the first value alone, so that `*/90` minutes is every hour.
+/// Returns whether a step is wider than its field. Cron then matches only the first value, so `*/90` minutes is hourly.
 fn is_wide_step(index: usize, text: &str, step: &str) -> Result<bool, Rejection> {
     let rule = &FIELDS[index];
     let widest = rule.max - rule.min + u16::from(index != WEEKDAY);
@@ -256,21 +257,21 @@ fn is_wide_step(index: usize, text: &str, step: &str) -> Result<bool, Rejection>
     }
 }
 
-/// The value with which `first/step`, `first-last/step` or `*/step` begins.
+/// Returns the first value of `first/step`, `first-last/step` or `*/step`.
 fn first_value(index: usize, item: &str) -> String {
     let first = item.split(['/', '-']).next().unwrap_or_default();
     if first == "*" { FIELDS[index].min.to_string() } else { first.to_owned() }
 }
 
-/// `22-2` goes on at the beginning of the field: 22, 23, 0, 1 and 2. Years do not come again. `fri-mon#2` is the second of
-/// each.
+/// Expands a range that wraps around its field: `22-2` is 22, 23, 0, 1 and 2, and `fri-mon#2` is the second of each of
+/// those weekdays. Years cannot wrap.
 fn expand_wrapping_range(index: usize, text: &str, item: String) -> Result<String, Rejection> {
     let (values, nth) = item.split_at(item.find('#').unwrap_or(item.len()));
     let (range, step) = values.split_once('/').unwrap_or((values, "1"));
     let ends = range.split_once('-').and_then(|(low, high)| Some((low.parse().ok()?, high.parse().ok()?)));
     let (Some((low, high)), Ok(step @ 1..)) = (ends, step.parse::<usize>()) else { return Ok(item) };
     let rule = &FIELDS[index];
-    // Sunday has two numbers, and begins a range as 0.
+    // Sunday is both 0 and 7. At the start of a range, use 0.
     let (low, last): (u16, u16) = match index {
         WEEKDAY if low == 7 && high < 7 => (0, 6),
         WEEKDAY => (low, 6),
@@ -289,7 +290,7 @@ fn expand_wrapping_range(index: usize, text: &str, item: String) -> Result<Strin
     Ok(values.collect::<Vec<_>>().join(","))
 }
 
-/// The days in `L-3`: so many before the last of the month.
+/// Parses `L-n`, and returns `n`: days before the last day of the month.
 fn before_last(text: &str, item: &str) -> Result<Option<u32>, Rejection> {
     let Some(days) = item.strip_prefix("L-").or_else(|| item.strip_prefix("l-")) else { return Ok(None) };
     match days.parse() {
@@ -298,7 +299,8 @@ fn before_last(text: &str, item: &str) -> Result<Option<u32>, Rejection> {
     }
 }
 
-/// `~`, `low~high`, `low~`, `~high`: a value chosen by hash. With `/step`, every step from one chosen in the first.
+/// Resolves `~`, `low~high`, `low~` or `~high` to a value chosen by hash. With `/step`, the hash chooses the start
+/// within the first step.
 fn spread_value(index: usize, text: &str, low: &str, high: &str, hash: u64) -> Result<String, Rejection> {
     let rule = &FIELDS[index];
     let bound = |bound: &str, open: u16| {
@@ -339,7 +341,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Rejection {
     Rejection::new(Code::InvalidSchedule, message)
 }
 
-/// What croner could not read, as it was given, and the values that the field takes.
+/// Builds the error for a field that croner rejected, with the field's original text and its allowed values.
 pub(super) fn parse_error(expression: &str, index: usize, reason: String) -> Rejection {
     let given: Vec<&str> = expression.split_ascii_whitespace().collect();
     let position = index.checked_sub(usize::from(given.len() == 5));

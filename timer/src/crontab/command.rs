@@ -1,4 +1,4 @@
-//! Lines that are commands, as crontab(5) has them: percent signs, and the variables above.
+//! Converts crontab command lines to `exec` targets, following crontab(5) for percent signs and environment variables.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,32 @@ use campanile_model::ExecTarget;
 use super::pitfalls::{WELL_KNOWN_USERS, is_user_name};
 
 const SHELL: &str = "/bin/sh";
-/// For a crontab that names another shell. A node that runs lines of shell runs this, whatever programs it allows.
+/// Runs a line with the crontab's own `SHELL`. It is itself a shell command, so a node that allows shell commands runs
+/// it whatever programs it allows.
 const CUSTOM_SHELL_COMMAND: &str = r#"exec "$SHELL" -c "$1""#;
 
-/// What the variables so far mean for the commands below them.
+/// The variables and user that apply to the following command lines.
 #[derive(Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
-    /// Whose crontab it is, if that is known.
+    /// The crontab's owner, if known.
     user: Option<String>,
-    /// Each line names the user before its command.
+    /// Whether each line has a user column before its command.
     has_user_column: bool,
 }
 
 impl Environment {
-    /// Those of this user's crontab.
+    /// Creates the environment for this user's crontab.
     pub fn for_user(user: &str) -> Self {
         Self { user: Some(user.to_owned()), ..Self::default() }
     }
 
-    /// Those of a system's crontab.
+    /// Creates the environment for a system crontab.
     pub fn for_system() -> Self {
         Self { has_user_column: true, ..Self::default() }
     }
 
-    /// Takes a variable, or says why not: with a warning, if the commands run as well without it.
+    /// Sets a variable. Returns a warning if it is ignored and the commands still work, or an error if it is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<Option<String>, String> {
         match name {
             "MAILTO" | "MAILFROM" if value.is_empty() => {}
@@ -39,9 +40,9 @@ impl Environment {
                 let hint = "`campanile run logs` shows what a command has printed, and `callback` tells how it ended";
                 return Ok(Some(format!("nobody gets mail; {hint}")));
             }
-            // cron does not let it be changed either.
+            // cron does not allow changing these either.
             "LOGNAME" | "USER" => {}
-            // It is there without being said.
+            // This is the default.
             "SHELL" if value == SHELL => drop(self.variables.remove(name)),
             "SHELL" if !value.starts_with('/') => {
                 return Err(format!("SHELL: {value:?} is not a program's whole path"));
@@ -57,8 +58,8 @@ impl Environment {
         Ok(None)
     }
 
-    /// Takes the user off the front of a command. Where there should be none, a well-known user is refused: no program
-    /// has such a name.
+    /// Splits the user column off a command. In a crontab without that column, rejects a command that starts with a
+    /// well-known user name, since no program has such a name.
     pub fn split_user<'c>(&self, command: &'c str) -> Result<(Option<&'c str>, &'c str), String> {
         match command.split_once(|c: char| c.is_ascii_whitespace()) {
             Some((user, _)) if self.has_user_column && !is_user_name(user) => {
@@ -73,7 +74,7 @@ impl Environment {
         }
     }
 
-    /// What a command becomes: the shell runs it, in the home directory.
+    /// Converts a command to a job that the shell runs in the home directory.
     pub fn job(&self, command: &str, user: Option<&str>) -> super::Job {
         let (line, input) = split_input(command);
         let argv =
@@ -84,7 +85,7 @@ impl Environment {
     }
 }
 
-/// A percent sign without a backslash ends the command; the others after it are ends of lines of what it reads.
+/// Splits a command from its standard input at the first unescaped `%`. Each later `%` becomes a newline in the input.
 fn split_input(command: &str) -> (String, Option<String>) {
     let (mut parts, mut escaped) = (vec![String::new()], false);
     for c in command.chars() {
@@ -101,14 +102,14 @@ fn split_input(command: &str) -> (String, Option<String>) {
     }
     let line = parts.remove(0).trim_end().to_owned();
     let mut input = (!parts.is_empty()).then(|| parts.join("\n"));
-    // Each line that it reads has an end, the last one too.
+    // The input's last line also ends with a newline.
     if let Some(text) = input.as_mut().filter(|text| !text.is_empty() && !text.ends_with('\n')) {
         text.push('\n');
     }
     (line, input)
 }
 
-/// What its name is made of: the program's own name, and a hash of all the rest.
+/// Builds the pseudo-URL from which a task name is derived. The host is the program's name; the query is only hashed.
 pub fn pseudo_url(exec: &ExecTarget, input: Option<&str>) -> String {
     let program = program_name(exec.argv.last().map_or("", String::as_str));
     let ExecTarget { argv, env, cwd, user, .. } = exec;
@@ -116,8 +117,8 @@ pub fn pseudo_url(exec: &ExecTarget, input: Option<&str>) -> String {
     format!("exec://{program}?{argv:?}{env:?}{cwd:?}{input:?}{user}")
 }
 
-/// The program's own name. The variables before it (`PGPASSWORD=… pg_dump`) may be secrets: if one is quoted, only a shell
-/// knows where it ends, and there is no name.
+/// Returns the program's file name, skipping leading assignments (`PGPASSWORD=… pg_dump`), which may hold secrets.
+/// Returns an empty name if an assignment is quoted, because only a shell can tell where it ends.
 fn program_name(line: &str) -> &str {
     let is_variable = |word: &str| word.contains('=') && !word.contains(['"', '\'', '\\', '`', '(', '{']);
     let program = line.split_ascii_whitespace().find(|word| !is_variable(word)).filter(|word| !word.contains('='));

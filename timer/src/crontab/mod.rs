@@ -1,4 +1,4 @@
-//! A crontab file as named webhooks on schedules.
+//! Parses a crontab into named schedules with webhooks or commands.
 //!
 //! ```text
 //! CRON_TZ=Europe/Berlin
@@ -7,10 +7,12 @@
 //! @hourly     https://example.com/ping
 //! ```
 //!
-//! Five fields or a nickname, then a URL, perhaps with a method before it (`POST` otherwise). A percent sign is written
-//! `\%`, as in every crontab. `CRON_TZ=` lines set the zone of the lines after them, as in cronie; other environment lines,
-//! `TZ=` among them, mean nothing to a webhook and are passed over. Where commands are wanted too, everything else is one, as
-//! crontab(5) has it. This module reads text, not files, and makes no tasks: it says what they would be.
+//! A webhook line has five fields or a nickname, an optional method (`POST` by default) and a URL. A percent sign is
+//! written `\%`, as in every crontab. `CRON_TZ=` sets the zone of the lines after it, as in cronie. Other variables,
+//! including `TZ=`, do not affect webhooks. If commands are enabled, every other task line is a command, as in
+//! crontab(5).
+//!
+//! This module only parses text: it reads no files and creates no tasks.
 
 mod command;
 mod pitfalls;
@@ -23,18 +25,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::command::Environment;
 use crate::{cron, zone};
 
-/// One line that makes a task.
+/// A line that defines a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What a `# name: …` comment above it says, with only blank lines between; else made from the line: the same text, the same name.
+    /// The name from a `# name: …` comment above the line, with only blank lines in between. Otherwise it is derived
+    /// from the line, so the same text always gives the same name.
     pub name: String,
     pub schedule: Schedule,
     pub job: Job,
-    /// Whether a `CRON_TZ=` line gives its time zone.
+    /// Whether a `CRON_TZ=` line set the time zone.
     pub has_own_zone: bool,
-    /// What it means, and somebody may not have meant.
+    /// Ways in which the line may not do what its author intended.
     pub warnings: Vec<String>,
 }
 
@@ -45,34 +48,35 @@ pub enum Job {
         method: HttpMethod,
         url: String,
     },
-    /// With what it reads, if the line says so.
+    /// A shell command, with its standard input if the line has one.
     Command {
         exec: Box<ExecTarget>,
         input: Option<String>,
     },
 }
 
-/// A line that cannot be read.
+/// A line that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct LineError {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
     pub message: String,
 }
 
-/// Every line of a crontab that makes a task or is at fault, in order. `time_zone` is that of the lines before the first
-/// `CRON_TZ=`. With `commands`, what is no webhook is a command; otherwise it is a fault.
+/// Parses a crontab, and returns an entry for each task line and an error for each invalid line, in order. `time_zone`
+/// applies until the first `CRON_TZ=`. A task line that is not a webhook is a command if `commands` is set, and an
+/// error otherwise.
 pub fn parse(text: &str, time_zone: &str, dst: Dst, commands: bool) -> Vec<Result<Entry, LineError>> {
     parse_lines(text, time_zone, dst, commands.then(Environment::default))
 }
 
-/// The same with commands, of the crontab of this user: as whom they run.
+/// Like [`parse`] with commands, for the crontab of `user`. The commands run as that user.
 pub fn parse_for_user(user: &str, text: &str, time_zone: &str, dst: Dst) -> Vec<Result<Entry, LineError>> {
     parse_lines(text, time_zone, dst, Some(Environment::for_user(user)))
 }
 
-/// The same with commands, of a system's crontab such as `/etc/crontab`: each line names the user before its command.
+/// Like [`parse`] with commands, for a system crontab such as `/etc/crontab`, which has a user column.
 pub fn parse_system(text: &str, time_zone: &str, dst: Dst) -> Vec<Result<Entry, LineError>> {
     parse_lines(text, time_zone, dst, Some(Environment::for_system()))
 }
@@ -84,9 +88,9 @@ fn parse_lines(
     mut environment: Option<Environment>,
 ) -> Vec<Result<Entry, LineError>> {
     let (mut zone, mut has_own_zone) = (time_zone.to_string(), false);
-    // What lines have said of a task that has not come yet, and a name that none has come for.
+    // The `# name:` and `TZ=` values that await the next task, and a `# name:` that no task followed.
     let (mut name, mut tz, mut unused_name) = (None, None, None);
-    // Warnings of variables, for the next task.
+    // Warnings about variables, to attach to the next task.
     let mut pending_warnings = Vec::new();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
     let mut results = Vec::new();
@@ -179,7 +183,7 @@ impl<'t> Line<'t> {
         let Some((variable, value)) = text.split_once('=') else {
             return Self::Task;
         };
-        // An `=` further on belongs to a task's URL, or to its command. Only a name in quotes may have blanks in it.
+        // An `=` after a space belongs to a task's URL or command: only a quoted variable name may contain spaces.
         let variable = variable.trim_end();
         let name = unquoted(variable);
         let is_bare = |name: &str| name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b));
@@ -196,11 +200,11 @@ fn unquoted(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-/// What a line is, and what may surprise in it.
+/// A parsed task line: its schedule, its job and its warnings.
 type Task = (Schedule, Job, Vec<String>);
 
 fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment>) -> Result<Task, String> {
-    // A line that begins with it is not to be logged by cron (cronie), and is a line like any other.
+    // In cronie, a leading `-` only turns off logging.
     let text = text.strip_prefix('-').unwrap_or(text);
     let count = if text.starts_with('@') { 1 } else { 5 };
     let (mut fields, mut command) = (Vec::new(), text);
@@ -235,7 +239,7 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
     Ok((Schedule::Cron { expression, time_zone: zone.into(), dst }, job, warnings))
 }
 
-/// A scheme is the same in any case.
+/// Returns whether a word starts with `http://` or `https://`, in any case.
 fn is_url(word: &str) -> bool {
     let scheme = word.split_once("://").map_or("", |(scheme, _)| scheme);
     ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
@@ -249,7 +253,7 @@ fn method_of(word: &str) -> Option<HttpMethod> {
     METHODS.into_iter().find(|method| method.as_str() == word)
 }
 
-/// Whether a command is `[METHOD] URL`. A program that is given a URL, such as `curl`, is one like any other.
+/// Returns whether a command is `[METHOD] URL`. A program with a URL argument, such as `curl`, is an ordinary command.
 fn is_webhook(command: &[&str]) -> bool {
     match command {
         [url, ..] if is_url(url) => true,
@@ -280,7 +284,7 @@ fn parse_webhook(command: &[&str]) -> Result<(HttpMethod, String), String> {
     Ok((method, url))
 }
 
-/// `\%` is a percent sign; one alone would end the command, and begin its standard input (crontab(5)).
+/// Replaces `\%` with `%`. Rejects a bare `%`, which would end the command and start its standard input (crontab(5)).
 fn unescape_percent(url: &str) -> Result<String, String> {
     if url.replace(r"\%", "").contains('%') {
         return Err(r"in a crontab % ends the command: write \% for a percent sign".into());
@@ -288,8 +292,8 @@ fn unescape_percent(url: &str) -> Result<String, String> {
     Ok(url.replace(r"\%", "%"))
 }
 
-/// The host and the words of the path, and a hash of the whole line so that two schedules of one URL differ. What may be a
-/// secret, a query or a long part of the path, is not in it: names are in lists and logs.
+/// Derives a task name from the host, the short path segments and a hash of the whole line, so that two schedules for
+/// one URL differ. Omits the query and long segments, which may be secrets, because names appear in lists and logs.
 fn derived_name(schedule: &Schedule, job: &Job) -> String {
     const SLUG_BYTES: usize = 60;
     let (method, url) = match job {
@@ -310,7 +314,7 @@ fn derived_name(schedule: &Schedule, job: &Job) -> String {
     format!("{slug}-{:08x}", xxh3_64(line.as_bytes()) as u32)
 }
 
-/// A part of a path that is as long may be a token.
+/// A path segment of this length or more may be a token.
 const SECRET_SEGMENT_BYTES: usize = 16;
 
 fn is_slug_char(c: char) -> bool {

@@ -1,12 +1,14 @@
-//! Lines that would not do here what they do under cron, or what their author meant. Each is refused or gets a warning.
+//! Detects crontab lines that would behave differently here than under cron, or than their author intended. Each is
+//! rejected or gets a warning.
 
 use campanile_model::limits;
 
 use crate::cron;
 
-/// Users that most systems have, and no program is named after.
+/// User names that most systems have, and that no program shares.
 pub const WELL_KNOWN_USERS: [&str; 6] = ["root", "nobody", "www-data", "daemon", "ubuntu", "ec2-user"];
-/// Programs whose first argument is commonly a path or another command. Any other bare word in that place may be a user.
+/// Programs whose first argument is commonly a path or another command. Any other bare word before a path may be a user
+/// name.
 const TAKE_PATHS: &str = "bash sh dash zsh ksh python perl php ruby node java nice ionice nohup env exec time timeout flock \
     chronic cronic sudo doas cd test source find rm mv cp ls cat touch mkdir rmdir chmod du df sync rsync scp gzip xz \
     tail head echo logger logrotate run-parts tmpwatch fstrim";
@@ -19,7 +21,7 @@ pub fn is_user_name(word: &str) -> bool {
         && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-@$".contains(c))
 }
 
-/// Refuses a command that begins with another time field: the line has a field for seconds, which crontabs lack.
+/// Rejects a command that begins with another time field: the line has a seconds field, which crontabs lack.
 pub fn check_no_sixth_field(command: &str) -> Result<(), String> {
     let word = command.split_ascii_whitespace().next().unwrap_or_default();
     let is_value = |value: &str| {
@@ -34,14 +36,14 @@ pub fn check_no_sixth_field(command: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A warning for each range that runs over the end of its field.
+/// Returns a warning for each range that wraps around the end of its field.
 pub fn wrapping_ranges(expression: &str) -> impl Iterator<Item = String> {
     cron::wrapping_ranges(expression).into_iter().map(|range| {
         format!("the range {range:?} wraps around here; most crons refuse it, or never run the line for it")
     })
 }
 
-/// Takes the flags of cronie and the BSDs off the front of a command.
+/// Strips the flags of cronie and the BSDs from the front of a command.
 pub fn strip_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Result<&'c str, String> {
     while let Some(rest) = command.strip_prefix('-') {
         let (flags, rest) = rest.split_once(|c: char| c.is_ascii_whitespace()).unwrap_or((rest, ""));
@@ -59,7 +61,7 @@ pub fn strip_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Resu
     Ok(command)
 }
 
-/// Warnings about a shell command. `has_user` says that the line's user column has been read.
+/// Returns warnings about a shell command. `has_user` is true if the line had a user column.
 pub fn command_warnings(command: &str, has_user: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut words = command.split_ascii_whitespace();

@@ -1,14 +1,14 @@
-//! One level of the wheel: a ring of slots and a bitmap of those that hold something.
+//! One level of the timing wheel: a ring of slots, and a bitmap of the occupied ones.
 //!
-//! Duties: say which level and slot a deadline belongs to, and which occupied slot comes next. It moves no timers.
+//! This module maps a deadline to its level and slot, and finds the next occupied slot. It never moves timers.
 
 use super::slab::List;
 
-/// Bits of a deadline that one level tells apart.
+/// The number of deadline bits that one level resolves.
 const SLOT_BITS: u32 = 6;
-/// Levels; a deadline that differs from the wheel's time above their bits overflows.
+/// The number of levels. A deadline that differs from the wheel's time in a higher bit goes to the overflow map.
 pub(super) const LEVELS: usize = 6;
-/// Slots of a ring: the window of 64 the wheel is in, and the one after it, which is filled ahead of time.
+/// Slots per ring: the current window of 64, and the next window, which is filled ahead of time.
 const RING: usize = 2 << SLOT_BITS;
 
 pub(super) struct Level {
@@ -35,8 +35,8 @@ impl Level {
         }
     }
 
-    /// The start of the first occupied slot at or after `now`, in ticks. All slots behind `now` are empty, so the ring
-    /// read from there is in order.
+    /// Returns the start of the first occupied slot at or after `now`, in ticks. All slots before `now` are empty, so
+    /// the ring is in deadline order when read from there.
     pub fn next_start(&self, level: usize, now: u64) -> Option<u64> {
         if self.occupied == 0 {
             return None;
@@ -47,8 +47,7 @@ impl Level {
     }
 }
 
-/// The level at which `deadline` and `now` first differ, read from the top; [`LEVELS`] when it overflows. All levels
-/// above agree, so the timer has nothing to wait for there.
+/// Returns the highest level at which `deadline` and `now` differ, or [`LEVELS`] for the overflow map.
 pub(super) fn level_for(now: u64, deadline: u64) -> usize {
     let lowest_level = (1 << SLOT_BITS) - 1;
     let highest_bit = (now ^ deadline | lowest_level).ilog2();

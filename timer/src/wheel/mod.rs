@@ -1,6 +1,6 @@
-//! A hierarchical timing wheel: timers sorted just enough, just in time.
+//! A hierarchical timing wheel.
 //!
-//! Six levels of 64 slots, each slot of a level as wide as the whole level below:
+//! It has six levels of 64 slots. Each slot is as wide as the whole level below:
 //!
 //! | level | slot | level spans |
 //! |---|---|---|
@@ -11,19 +11,20 @@
 //! | 4 | 4.7 h | 12.4 days |
 //! | 5 | 12.4 days | 2.2 years |
 //!
-//! A timer waits at the highest level at which its deadline differs from the wheel's time. When the wheel's time enters
-//! its slot it *cascades* to a lower level; on level 0 a slot is one millisecond, so timers are exact at any distance.
-//! What lies beyond the top level waits in a sorted map from spans of 2.2 years to lists, and cascades the same way.
-//! Insert and cancel are O(1); `advance` skips empty slots by bitmap, so its cost follows the timers, not the ticks.
+//! A timer is stored at the highest level at which its deadline differs from the wheel's time. When the wheel's time
+//! enters its slot, it *cascades* to a lower level. A slot on level 0 is one millisecond, so timers are exact at any
+//! distance. Timers beyond the top level are stored in a sorted overflow map, with one list for each span of 2.2 years,
+//! and cascade the same way. Insert and cancel are O(1). `advance` skips empty slots with a bitmap, so its cost depends
+//! on the number of timers, not of ticks.
 //!
-//! A slot can hold millions of timers, and moving them all at once would stall the caller. So each ring has 64 slots
-//! more, for the window after the one the wheel is in, and `advance` moves timers there ahead of time, a few for each
-//! tick that passes (`AHEAD_PER_TICK`). What is left when the slot begins is moved then. With 5M timers spread over ten
-//! hours and a call every 5 ms, no call took 0.8 ms; without the moves ahead of time the worst took 96 ms.
+//! A slot can hold millions of timers, and moving them all at once would stall the caller. So each ring has 64 extra
+//! slots for the next window, and `advance` moves timers there ahead of time, a few for each elapsed tick
+//! (`AHEAD_PER_TICK`). The rest move when the slot begins. With 5M timers spread over ten hours and a call every 5 ms,
+//! every call took under 0.8 ms; without the early moves the worst took 96 ms.
 //!
-//! The wheel never reads a clock: it is told the time. It does not know what its values mean.
+//! The wheel never reads a clock (the caller passes the time) and never interprets its values.
 //!
-//! After G. Varghese and T. Lauck, "Hashed and Hierarchical Timing Wheels: Data Structures for the Efficient
+//! Based on G. Varghese and T. Lauck, "Hashed and Hierarchical Timing Wheels: Data Structures for the Efficient
 //! Implementation of a Timer Facility" (1987), and tokio's `runtime/time/wheel`.
 
 mod level;
@@ -37,30 +38,30 @@ use level::{LEVELS, Level, level_for, shift, slot_of};
 pub use slab::Key;
 use slab::{List, Slab};
 
-/// Timers that one level hands down ahead of time for each tick that passes: enough to empty a slot of 260,000 timers
-/// on level 2, or of 17 million on level 3, before it begins.
+/// How many timers each level cascades early for each elapsed tick: enough to empty a slot of 260,000 timers on level
+/// 2, or of 17 million on level 3, before it begins.
 const AHEAD_PER_TICK: u64 = 64;
-/// And at most in one call, so that a call after a long sleep stays short.
+/// The most timers that each level cascades early in one call, so that a call after a long sleep stays short.
 const AHEAD_PER_CALL: u64 = 8192;
-/// The lowest level that hands down ahead of time. A slot of level 1 is spent within 64 ms of its cascade anyway.
+/// The lowest level that cascades early. A level 1 slot's timers all expire within 64 ms of its cascade anyway.
 const AHEAD_FROM_LEVEL: usize = 2;
 
-/// [`Slab`]'s place code of a timer in the overflow; any other is `level << 7 | slot`.
+/// The [`Slab`] location code of a timer in the overflow map. Every other code is `level << 7 | slot`.
 const OVERFLOW: u16 = u16::MAX;
 
-/// Values to be handed out at their time. See the module's page.
+/// A timing wheel that returns each value at its deadline. See the module documentation.
 pub struct Wheel<T> {
     now: u64,
     levels: [Level; LEVELS],
-    /// Lists of timers beyond the top level, by the span of 2.2 years (`deadline >> 36`) they lie in.
+    /// Lists of timers beyond the top level, keyed by their span of 2.2 years (`deadline >> 36`).
     overflow: BTreeMap<u64, List>,
     slab: Slab<T>,
-    /// Of the timers inserted with a deadline already past, the earliest since they were last handed out. They wait in
-    /// the slot of `now`.
+    /// The earliest deadline among the timers that were inserted overdue since the last advance. Such timers are stored
+    /// in the slot of `now`.
     earliest_overdue: Option<u64>,
 }
 
-/// A list of timers and the tick at which its slot begins.
+/// Identifies a slot by its first tick and its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     start: u64,
@@ -92,7 +93,7 @@ impl<T> Wheel<T> {
         self.len() == 0
     }
 
-    /// Forgets every timer and starts again at `now`, which may be earlier. No older key names a timer any more.
+    /// Removes every timer and restarts at `now`, which may be earlier. All existing keys become invalid.
     pub fn clear(&mut self, now: Timestamp) {
         self.slab.clear();
         self.overflow.clear();
@@ -101,7 +102,7 @@ impl<T> Wheel<T> {
         self.now = to_tick(now);
     }
 
-    /// Hands `value` out at `at`, or at the next [`Wheel::advance`] when that is past.
+    /// Adds a timer that expires at `at`, or at the next [`Wheel::advance`] if `at` is in the past.
     pub fn insert(&mut self, at: Timestamp, value: T) -> Key {
         let deadline = to_tick(at);
         let key = self.slab.insert(deadline, value);
@@ -114,15 +115,15 @@ impl<T> Wheel<T> {
         key
     }
 
-    /// Takes a timer back; `None` when it has fired or was cancelled.
+    /// Removes a timer and returns its value, or `None` if it has already expired or been cancelled.
     pub fn cancel(&mut self, key: Key) -> Option<T> {
         let index = self.slab.find(key)?;
         self.unlink(index);
         Some(self.slab.remove(index).1)
     }
 
-    /// Moves to `now` and appends everything due by then to `out`: in order of deadlines, equal ones in order of
-    /// insertion. A time before the wheel's own changes nothing.
+    /// Advances to `now`, and appends every expired timer to `out` in deadline order, with ties in insertion order.
+    /// Does nothing if `now` is before the wheel's time.
     pub fn advance(&mut self, now: Timestamp, out: &mut Vec<(Timestamp, T)>) {
         let target = to_tick(now);
         if target < self.now {
@@ -138,25 +139,26 @@ impl<T> Wheel<T> {
             }
             self.fire(slot, out);
             if self.earliest_overdue.take().is_some() {
-                // The slot's list is in order of insertion, which is not the order of deadlines already past.
+                // The slot is in insertion order, so overdue timers need sorting by deadline.
                 out[first..].sort_by_key(|(deadline, _)| *deadline);
             }
         }
-        // Those that were cancelled are no reason to wake up again.
+        // Cancelled overdue timers must not cause another wake-up.
         self.earliest_overdue = None;
         self.now = target;
         self.cascade_ahead(elapsed.saturating_mul(AHEAD_PER_TICK).min(AHEAD_PER_CALL));
     }
 
-    /// No timer is due before this instant: exact within the next 64 ms, else the start of the first occupied slot.
-    /// Before the wheel's own time when a timer was inserted with a deadline already past, even if it was cancelled.
+    /// Returns a lower bound for the next deadline: exact within the current 64 ms window, otherwise the start of the
+    /// first occupied slot. It is before the wheel's time if a timer was inserted overdue, even if that timer was
+    /// cancelled.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let start = self.next_slot()?.start;
         Some(from_tick(self.earliest_overdue.unwrap_or(start).min(start)))
     }
 
-    /// The occupied slot that begins first, and of those that begin together the widest, so that its timers join those
-    /// below before they move on.
+    /// Returns the occupied slot that begins first. On a tie the highest level wins, so that its timers cascade before
+    /// the lower slot is processed.
     fn next_slot(&self) -> Option<Slot> {
         let overflow = self.overflow.keys().next().map(|span| Slot { start: span << shift(LEVELS), level: LEVELS });
         let levels = self.levels.iter().enumerate().rev();
@@ -167,7 +169,7 @@ impl<T> Wheel<T> {
         })
     }
 
-    /// Hands out a whole slot of level 0.
+    /// Moves every timer of a level 0 slot to `out`.
     fn fire(&mut self, slot: Slot, out: &mut Vec<(Timestamp, T)>) {
         while let Some(index) = self.list(slot.level, slot.start).first() {
             self.unlink(index);
@@ -176,8 +178,7 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Moves the timers of a slot that has just begun one level down, where the first of them find those that were
-    /// moved ahead of time, and go behind them.
+    /// Moves the timers of a slot that has just begun one level down, behind any that were cascaded early.
     fn cascade(&mut self, slot: Slot) {
         while let Some(index) = self.list(slot.level, slot.start).first() {
             self.unlink(index);
@@ -185,9 +186,8 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Moves up to `budget` timers of each wide level's next slot one level down, into the window after the current
-    /// one. Lists stay in order of insertion: whatever is inserted for that window before it begins goes behind what is
-    /// still above.
+    /// Moves up to `budget` timers from each high level's next slot one level down, into the next window. Lists stay in
+    /// insertion order, because a timer inserted for that window before it begins is appended at the upper level.
     fn cascade_ahead(&mut self, budget: u64) {
         for level in AHEAD_FROM_LEVEL..=LEVELS {
             let Some(next) = (self.now >> shift(level)).checked_add(1) else { continue };
@@ -200,7 +200,7 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// The list of the slot of `level` that `tick` lies in.
+    /// Returns the list of the slot on `level` that contains `tick`.
     fn list(&self, level: usize, tick: u64) -> List {
         match self.levels.get(level) {
             Some(ring) => ring.slot(slot_of(level, tick)),
@@ -209,7 +209,7 @@ impl<T> Wheel<T> {
     }
 
     fn link(&mut self, level: usize, index: u32) {
-        // A deadline already past waits where the wheel looks next.
+        // An overdue timer goes into the current slot.
         let deadline = self.slab.deadline(index).max(self.now);
         let mut list = self.list(level, deadline);
         let location = if level == LEVELS { OVERFLOW } else { (level << 7 | slot_of(level, deadline)) as u16 };
@@ -239,7 +239,7 @@ impl<T> Wheel<T> {
     }
 }
 
-/// Ticks are milliseconds counted from the earliest instant, so that they have no sign and keep their order.
+/// Converts an instant to ticks: milliseconds since the earliest instant, which are unsigned and keep their order.
 fn to_tick(instant: Timestamp) -> u64 {
     instant.as_millis().cast_unsigned() ^ 1 << 63
 }

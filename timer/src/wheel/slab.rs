@@ -1,6 +1,7 @@
-//! Where the wheel's timers live: one vector of entries, threaded by index into lists and a free list.
+//! Storage for the wheel's timers: one vector of entries, linked by index into lists and a free list.
 //!
-//! Duties: hand out entries in O(1), check a key's generation, link and unlink. It knows nothing of levels or time.
+//! The slab allocates entries in O(1), checks a key's generation, and links and unlinks entries. It knows nothing about
+//! levels or time.
 
 /// No entry.
 const NIL: u32 = u32::MAX;
@@ -33,13 +34,13 @@ impl List {
     }
 }
 
-/// 24 bytes beside the value.
+/// A timer. Takes 24 bytes in addition to its value.
 struct Entry<T> {
     deadline: u64,
     next: u32,
     prev: u32,
     generation: u32,
-    /// Which list holds the entry; the wheel's own code.
+    /// Identifies the list that holds the entry. The wheel defines the encoding.
     location: u16,
     /// `None` while the entry is free.
     value: Option<T>,
@@ -63,7 +64,7 @@ impl<T> Slab<T> {
         self.len
     }
 
-    /// Drops every value and gives the memory back.
+    /// Drops every value and frees the memory.
     pub fn clear(&mut self) {
         self.entries = Vec::new();
         self.free = NIL;
@@ -89,13 +90,13 @@ impl<T> Slab<T> {
         Key { index, generation: self.generation }
     }
 
-    /// The entry a key names, if it still lives.
+    /// Returns the index of a key's entry, if the entry is still live.
     pub fn find(&self, key: Key) -> Option<u32> {
         let entry = self.entries.get(key.index as usize)?;
         (entry.value.is_some() && entry.generation == key.generation).then_some(key.index)
     }
 
-    /// Takes a live, unlinked entry out and frees its place.
+    /// Frees a live, unlinked entry, and returns its deadline and value.
     pub fn remove(&mut self, index: u32) -> (u64, T) {
         let free = self.free;
         let entry = self.entry(index);
@@ -115,7 +116,7 @@ impl<T> Slab<T> {
         self.entries[index as usize].location
     }
 
-    /// Appends an unlinked entry to a list that `place` names.
+    /// Appends an unlinked entry to `list`, which `location` identifies.
     pub fn push_back(&mut self, list: &mut List, index: u32, location: u16) {
         let entry = self.entry(index);
         entry.location = location;
@@ -129,7 +130,7 @@ impl<T> Slab<T> {
         list.tail = index;
     }
 
-    /// Takes an entry out of the list that holds it.
+    /// Removes an entry from the list that holds it.
     pub fn unlink(&mut self, list: &mut List, index: u32) {
         let Entry { prev, next, .. } = *self.entry(index);
         match prev {

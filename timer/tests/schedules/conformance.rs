@@ -1,11 +1,11 @@
-//! Next times that the test suites of other cron implementations expect, and that hold here too. Where one of them
-//! differs by its own rules for changes of the clock, the row names the policy of ours that is its.
+//! Cases from the test suites of other cron implementations. Where an implementation has its own rules for clock
+//! changes, the row uses the matching DST policy.
 
 use campanile_model::Dst::{self, Twice, Vixie};
 
 use super::support::{cron, next_times};
 
-/// Expression, zone, policy, the instant after which, and the next local times (with offset unless in UTC).
+/// Expression, zone, DST policy, start instant, and the expected next local times (with an offset unless in UTC).
 type Row = (&'static str, &'static str, Dst, &'static str, &'static [&'static str]);
 
 fn check(rows: &[Row]) {
@@ -32,7 +32,7 @@ fn robfig_next() {
         ("15/35 20-35/15 * 9-20 * *", "UTC", Vixie, "2012-07-09T23:35:51Z", &["2012-07-10T00:20:15Z"]),
         ("15/35 20-35/15 * 9-20 Jul *", "UTC", Vixie, "2012-07-09T23:35:51Z", &["2012-07-10T00:20:15Z"]),
         ("0 0 0 9 Apr-Oct ?", "UTC", Vixie, "2012-07-09T23:35:00Z", &["2012-08-09T00:00:00Z"]),
-        // Either there; both in Debian's cron, and here.
+        // robfig matches either day field here; Debian's cron and Campanile require both.
         ("0 0 0 */5 Apr,Aug,Oct Mon", "UTC", Vixie, "2012-07-09T23:35:00Z", &["2012-08-06T00:00:00Z"]),
         ("0 0 0 */5 Oct Mon", "UTC", Vixie, "2012-07-09T23:35:00Z", &["2012-10-01T00:00:00Z"]),
         ("0 0 0 * Feb Mon", "UTC", Vixie, "2012-07-09T23:35:00Z", &["2013-02-04T00:00:00Z"]),
@@ -117,11 +117,11 @@ fn robfig_activation() {
         ("2012-07-08T01:00:00Z", "@weekly", false),
         ("2012-07-08T00:00:00Z", "@monthly", false),
         ("2012-07-01T00:00:00Z", "@monthly", true),
-        // Either of two restricted fields.
+        // With both day fields restricted, either may match.
         ("2012-07-15T00:00:00Z", "* * 1,15 * Sun", true),
         ("2012-06-15T00:00:00Z", "* * 1,15 * Sun", true),
         ("2012-08-01T00:00:00Z", "* * 1,15 * Sun", true),
-        // A field that begins with `*` is not restricted: the 15th is none of 1, 11, 21 and 31.
+        // A field that begins with `*` is unrestricted, so both must match: the 15th is not 1, 11, 21 or 31.
         ("2012-07-15T00:00:00Z", "* * */10 * Sun", false),
         ("2012-07-01T00:00:00Z", "* * */10 * Sun", true),
         ("2012-07-11T00:00:00Z", "* * */10 * Sun", false),
@@ -129,7 +129,7 @@ fn robfig_activation() {
         ("2012-07-09T00:00:00Z", "* * 1,15 * *", false),
         ("2012-07-15T00:00:00Z", "* * 1,15 * *", true),
         ("2012-07-15T00:00:00Z", "* * */2 * Sun", true),
-        // A `*` among others, as Debian's cron reads it.
+        // A `*` in a list, as Debian's cron reads it.
         ("2012-07-15T07:33:00Z", "5,* */90,* * * *", true),
         ("2012-07-16T00:00:00Z", "0 0 * 1,* 0,*", true),
         ("2012-07-16T00:00:00Z", "0 0 1,* * Sun", true),
@@ -179,7 +179,7 @@ fn croner() {
             "UTC",
             Vixie,
             "2024-01-06T00:00:00Z",
-            // croner means either; in cron this is how to say "the first Monday".
+            // croner matches either day field; in cron this means "the first Monday".
             &["2024-02-05T00:00:00Z", "2024-03-04T00:00:00Z", "2024-04-01T00:00:00Z", "2024-05-06T00:00:00Z"],
         ),
         ("0 0 L * *", "UTC", Vixie, "2023-02-01T00:00:00Z", &["2023-02-28T00:00:00Z", "2023-03-31T00:00:00Z"]),
@@ -271,13 +271,14 @@ fn quartz() {
             &["2010-10-29T09:43:00Z", "2010-10-31T09:43:00Z"],
         ),
         ("19 15 10 4 Apr ? ", "UTC", Vixie, "2010-10-06T00:00:00Z", &["2011-04-04T10:15:19Z"]),
-        // Its years begin with 1970.
+        // Quartz counts years from 1970.
         ("0 0 0 1 1 ? */2", "UTC", Vixie, "2026-06-01T00:00:00Z", &["2028-01-01T00:00:00Z", "2030-01-01T00:00:00Z"]),
     ]);
 }
 
-/// github.com/harrisiirak/cron-parser, `tests/CronExpression.test.ts` and `CronExpressionParser.test.ts`: the rows whose
-/// answer does not hang on its own way of moving a time out of a gap (by the gap's length; ours is to its end).
+/// github.com/harrisiirak/cron-parser, `tests/CronExpression.test.ts` and `CronExpressionParser.test.ts`: the rows that
+/// do not depend on how a time moves out of a gap (cron-parser shifts it by the gap's length, Campanile to the gap's
+/// end).
 #[test]
 fn cron_parser() {
     check(&[
@@ -300,7 +301,7 @@ fn cron_parser() {
             "Australia/Lord_Howe",
             Vixie,
             "2026-10-03T12:00:00Z",
-            // Its second value is documented there as a known error; this is the one it says was asked for.
+            // cron-parser documents its second value as a known error; this is the value that it says is intended.
             &["2026-10-04T01:30:00+10:30", "2026-10-04T02:30:00+11:00", "2026-10-05T01:30:00+11:00"],
         ),
         (
@@ -364,7 +365,7 @@ fn temporal() {
     ]);
 }
 
-/// crontab(5) of Debian's cron: the examples of its page whose answer is a date.
+/// The examples in Debian's crontab(5) that can be checked against dates.
 #[test]
 fn debian_manual() {
     check(&[
@@ -404,7 +405,7 @@ fn debian_manual() {
     ]);
 }
 
-/// Debian cron's manual and entry.c, where they say what others refuse; `L-n` is Quartz's.
+/// Syntax that Debian cron's manual and entry.c define and other implementations reject. `L-n` comes from Quartz.
 #[test]
 fn wrapping_ranges_wide_steps_and_last_day_offsets() {
     let times = |expression: &str, count| next_times(&cron(expression, "UTC", Vixie), "2026-01-01T12:00:00Z", count);

@@ -1,4 +1,4 @@
-//! Days on which a clock changes, under the three policies.
+//! Tests days with a clock change under the three DST policies.
 
 use campanile_model::Dst;
 
@@ -70,7 +70,7 @@ fn berlin_gap_and_fold() {
                 ],
             ],
         },
-        // With seconds: the command of issue 2.
+        // With a seconds field.
         Row {
             expression: "0 30 2 * * *",
             zone: "Europe/Berlin",
@@ -84,7 +84,7 @@ fn berlin_gap_and_fold() {
     ]);
 }
 
-/// The second pass of its last time is ahead when no local time is.
+/// After the first pass of the last occurrence no later local time matches, but its second pass is still to come.
 #[test]
 fn last_occurrence_may_be_in_the_second_pass() {
     let plan = cron("0 30 2 * OCT SUNL 2028", "Europe/Berlin", Dst::Twice);
@@ -135,7 +135,7 @@ fn new_york() {
             after: "2026-03-07T12:00:00Z",
             expected: [&["2026-03-09T02:00:00-04:00"], &["2026-03-09T02:00:00-04:00"], &["2026-03-09T02:00:00-04:00"]],
         },
-        // `*/2` in the hour field starts with `*`, so it is a wildcard in Debian cron's eyes.
+        // `*/2` in the hour field starts with `*`, so Debian's cron treats it as a wildcard.
         Row {
             expression: "15 */2 * * *",
             zone: "America/New_York",
@@ -160,7 +160,7 @@ fn new_york() {
                 &["2026-11-01T01:30:00-04:00", "2026-11-01T01:30:00-05:00", "2026-11-02T01:30:00-05:00"],
             ],
         },
-        // Asked from inside the second pass.
+        // Starting inside the second pass.
         Row {
             expression: "15,45 1 * * *",
             zone: "America/New_York",
@@ -262,7 +262,7 @@ fn samoa_skips_30_december_2011() {
                 &["2011-12-29T18:00:00-10:00", "2011-12-31T00:00:00+14:00", "2011-12-31T06:00:00+14:00"],
             ],
         },
-        // Only ever on the missing day.
+        // In 2011 this matches only the missing day.
         Row {
             expression: "0 0 9 30 12 * 2011,2012",
             zone: "Pacific/Apia",

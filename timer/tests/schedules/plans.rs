@@ -1,4 +1,4 @@
-//! Plans as a whole: anchors, several schedules, bounds, jitter, and the promises about `next_after`.
+//! Tests whole plans: anchors, multiple schedules, bounds, jitter, and the guarantees of `next_after`.
 
 use campanile_model::{Code, Dst, Millis, Next, Schedule, TaskSpec, Timestamp};
 use campanile_timer::{Anchors, Plan, following, parse_expression, render, stamp};
@@ -30,7 +30,7 @@ fn every_is_anchored_at_the_creation_and_updates_do_not_move_it() {
     assert_eq!(times(&created, Timestamp::MIN, 2), ["2026-06-01T10:15:00.000Z", "2026-06-01T10:30:00.000Z"]);
     let updated = plan(vec![every], updated());
     assert_eq!(times(&updated, Timestamp::MIN, 2), ["2026-06-01T12:45:00.000Z", "2026-06-01T13:00:00.000Z"]);
-    // No drift, however far.
+    // There is no drift, even after 400 years.
     let far = instant("2426-06-01T10:00:00Z");
     assert_eq!(updated.next_after(far), Some(instant("2426-06-01T10:15:00Z")));
 }
@@ -53,7 +53,7 @@ fn occurrence_held_back_by_jitter_survives_an_update() {
     let anchors = Anchors { since: held.saturating_sub(Millis(1)), ..updated() };
     let mut spec = spec(vec![Schedule::Every(Millis::from_secs(10))]);
     let first = |spec: &TaskSpec| Plan::compile(spec, anchors).unwrap().first(Timestamp::MIN).unwrap();
-    // With no jitter any more it is due at once, and what follows when it occurs.
+    // With the jitter removed, the held occurrence is due immediately.
     assert_eq!(first(&spec), Next { scheduled_at: held, due_at: instant(UPDATED) });
     spec.jitter = Millis::from_secs(10);
     let plan = Plan::compile(&spec, anchors).unwrap();
@@ -62,7 +62,7 @@ fn occurrence_held_back_by_jitter_survives_an_update() {
     let due_at = held.saturating_add(jitter).max(instant(UPDATED));
     assert_eq!(plan.first(Timestamp::MIN), Some(Next { scheduled_at: held, due_at }));
     assert_eq!(following.scheduled_at, instant("2026-06-01T12:35:00Z"));
-    // One that is due sooner than its jitter says cannot be told from the one before.
+    // An occurrence that is due earlier than its jitter implies cannot be derived from the previous one.
     assert_eq!(plan.period(), None);
 }
 
@@ -70,7 +70,7 @@ fn occurrence_held_back_by_jitter_survives_an_update() {
 fn delay_counts_from_the_version() {
     let delay = plan(vec![Schedule::Delay(Millis::from_secs(60))], updated());
     assert_eq!(times(&delay, Timestamp::MIN, 9), ["2026-06-01T12:35:56.789Z"]);
-    // Even none at all comes after the version.
+    // Even a zero delay falls after the version was written.
     let none = plan(vec![Schedule::Delay(Millis(0))], updated());
     assert_eq!(times(&none, Timestamp::MIN, 9), ["2026-06-01T12:34:56.790Z"]);
 }
@@ -94,7 +94,7 @@ fn only_at_occurs_before_the_version_and_is_due_at_once() {
     let plan = plan(schedules, updated());
     let first = plan.first(Timestamp::MIN).unwrap();
     assert_eq!(first, Next { scheduled_at: past, due_at: instant(UPDATED) });
-    // Once decided, it is no more.
+    // Once decided, it does not occur again.
     let second = plan.first(past).unwrap();
     assert_eq!(second.scheduled_at, instant("2026-06-01T16:00:00Z"));
     assert_eq!(second.due_at, second.scheduled_at);
@@ -138,13 +138,13 @@ fn a_new_task_needs_an_occurrence_and_an_updated_one_does_not() {
         let rejection = Plan::compile(&spec, anchors(CREATED)).unwrap_err();
         assert_eq!((rejection.code, rejection.field.as_deref()), (Code::NeverOccurs, Some("schedules")), "{spec:?}");
         assert_eq!(Plan::compile(&spec, updated()).unwrap().first(Timestamp::MIN), None, "{spec:?}");
-        // It was there before: a task that has finished is written back, or restored.
+        // An existing definition is accepted: a finished task may be written back or restored.
         assert_eq!(Plan::compile_existing(&spec, anchors(CREATED)).unwrap().first(Timestamp::MIN), None, "{spec:?}");
     }
     let past = spec(vec![cron("0 0 0 1 1 * 2020", "UTC", Dst::Vixie)]);
     assert!(Plan::compile(&past, updated()).is_err());
     assert_eq!(Plan::compile_existing(&past, updated()).unwrap().first(Timestamp::MIN), None);
-    // A task without schedules fires only by hand.
+    // A task without schedules fires only when triggered manually.
     assert_eq!(plan(Vec::new(), anchors(CREATED)).first(Timestamp::MIN), None);
 }
 
@@ -195,7 +195,7 @@ fn tildes_are_spread_by_the_task_hash() {
 fn sparse_expressions_are_found() {
     for (expression, next) in [
         ("0 0 29 2 *", "2028-02-29T00:00:00.000Z"),
-        // A leap day on a Monday: `#` keeps weekday and day apart, so by year.
+        // A leap day in a distant year.
         ("0 0 0 29 2 ? 2400", "2400-02-29T00:00:00.000Z"),
         ("0 0 0 1 1 ? 5000", "5000-01-01T00:00:00.000Z"),
         ("59 59 23 31 12 ? 2026/7", "2026-12-31T23:59:59.000Z"),
@@ -229,7 +229,7 @@ fn only_endless_fixed_intervals_have_a_period() {
     let alone = |schedule| period(&spec(vec![schedule]));
     assert_eq!(alone(every.clone()), Some(Millis::from_secs(90)));
     assert_eq!(alone(repeat("R/2026-07-01T00:00:00+02:00[Europe/Berlin]/PT1H30M")), Some(Millis::from_secs(5400)));
-    // A day is as long as the calendar says, and these end.
+    // A day's length depends on the calendar, and the next two schedules end.
     assert_eq!(alone(repeat("R/2026-07-01T00:00:00Z/P1DT1H")), None);
     assert_eq!(alone(repeat("R5/2026-07-01T00:00:00Z/PT1H")), None);
     let ended = TaskSpec { end_at: Some(instant("2026-08-01T00:00:00Z")), ..spec(vec![every.clone()]) };
@@ -280,8 +280,8 @@ fn schedule() -> impl Strategy<Value = Schedule> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// What the rest of the house builds on: strictly increasing, the same wherever it is asked from, inside its
-    /// bounds, and the union of the schedules.
+    /// The guarantees that the scheduler relies on: occurrences strictly increase, do not depend on where the search
+    /// starts, stay within the bounds, and are the union of the schedules.
     #[test]
     fn next_after_enumerates_the_occurrences_in_order(
         schedules in prop::collection::vec(schedule(), 1..4),

@@ -1,4 +1,4 @@
-//! Cron against a walk through local time, minute by minute and second by second, around changes of the clock.
+//! Compares cron with a brute-force walk through local time, by minutes and by seconds, around clock changes.
 
 use campanile_model::{Dst, Millis, Timestamp};
 use campanile_timer::{Plan, parse_expression, zone};
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::support::{anchors, cron, spec};
 
-/// The five zones of the tables, and others whose changes are odd: two hours, at midnight, a day, a quarter hour's
-/// offset, changes that are no daylight saving.
+/// The five zones of the DST tests, and others with unusual changes: by two hours, at midnight, by a day, with a
+/// quarter-hour offset, or unrelated to daylight saving.
 const ZONES: [&str; 14] = [
     "Europe/Berlin",
     "America/New_York",
@@ -26,7 +26,7 @@ const ZONES: [&str; 14] = [
     "UTC",
 ];
 
-/// A field: its text, and what it matches.
+/// A field's text, and the values that it matches.
 #[derive(Clone, Debug)]
 struct Field {
     text: String,
@@ -38,13 +38,13 @@ impl Field {
         self.values.contains(&value)
     }
 
-    /// As cron has it: what begins with `*` is not restricted, though a step may follow.
+    /// As in cron, a field that begins with `*` is unrestricted, even with a step.
     fn is_starred(&self) -> bool {
         self.text.starts_with('*')
     }
 }
 
-/// A field of `min` to `max` whose lists and ranges end at `last`.
+/// Generates a field with values from `min` to `max`, whose lists and ranges end at `last`.
 fn field(min: i8, max: i8, last: i8) -> BoxedStrategy<Field> {
     prop_oneof![
         3 => star(min, max),
@@ -104,7 +104,7 @@ impl Expression {
 }
 
 fn expression(seconds: BoxedStrategy<Field>) -> impl Strategy<Value = Expression> {
-    // Hours are mostly those at which clocks change; days and months are mostly free, or little would ever match.
+    // Favour the hours at which clocks change. Leave days and months mostly unrestricted, or few times would match.
     let hours = prop_oneof![field(0, 23, 23), field(0, 23, 4)];
     let days = prop_oneof![3 => star(1, 31), 1 => field(1, 31, 31)];
     let months = prop_oneof![5 => star(1, 12), 1 => field(1, 12, 12)];
@@ -120,7 +120,7 @@ fn dst() -> impl Strategy<Value = Dst> {
     prop_oneof![Just(Dst::Vixie), Just(Dst::Skip), Just(Dst::Twice)]
 }
 
-/// A zone and one of its changes, or just an instant where it has none.
+/// Generates a zone and the time of one of its changes, or any instant if it has none.
 fn change() -> impl Strategy<Value = (&'static str, i64)> {
     (prop::sample::select(&ZONES[..]), 0i64..2_000_000_000).prop_map(|(name, from)| {
         let zone = zone::find(name).unwrap();
@@ -130,12 +130,12 @@ fn change() -> impl Strategy<Value = (&'static str, i64)> {
     })
 }
 
-/// Every occurrence in `range`, by walking through it in strides of `stride` seconds, which must divide every offset.
+/// Finds every occurrence in `range` by checking every `stride` seconds. The stride must divide every offset.
 fn walk(expression: &Expression, zone: &TimeZone, dst: Dst, range: std::ops::Range<i64>, stride: i64) -> Vec<i64> {
     let both_passes = dst == Dst::Twice || dst == Dst::Vixie && expression.follows_clock();
     let after_gap = dst == Dst::Vixie && !expression.follows_clock();
     let mut found = Vec::new();
-    // A second pass is when the clock does not show more than it has shown; no fold is longer than 30 hours.
+    // In a second pass, the local time is no later than the latest one seen. No fold is longer than 30 hours.
     let mut latest = jiff::civil::DateTime::MIN;
     let mut second = (range.start - 30 * 3600).div_euclid(stride) * stride;
     while second < range.end {
@@ -145,7 +145,7 @@ fn walk(expression: &Expression, zone: &TimeZone, dst: Dst, range: std::ops::Ran
         latest = latest.max(local);
         let mut matches = expression.matches(local) && (both_passes || !is_second_pass);
         if after_gap {
-            // The local times that were skipped to get here.
+            // Check the local times that the clock skipped to get here.
             let before = zone.to_datetime(jiff::Timestamp::from_second(second - stride).unwrap());
             let mut skipped = before.checked_add(jiff::SignedDuration::from_secs(stride)).unwrap();
             while skipped < local {
@@ -173,7 +173,7 @@ fn check_against_walk(
     let range = around - radius..around + radius;
     let walked = walk(&expression, &zone, dst, range.clone(), stride);
     let schedule = cron(&expression.text(), zone_name, dst);
-    // A day that no month has: there is nothing to compare.
+    // The expression names a day that no month has, so there is nothing to compare.
     let Ok(plan) = Plan::compile(&spec(vec![schedule]), anchors("1970-01-01T00:00:00Z")) else {
         prop_assert!(walked.is_empty());
         return Ok(());
@@ -185,7 +185,7 @@ fn check_against_walk(
     {
         prop_assert!(next > at);
         prop_assert_eq!(next.as_millis() % 1000, 0);
-        // Nothing lies between: every instant before it has the same next one.
+        // Every instant between two occurrences has the same next occurrence.
         let middle = Timestamp::from_millis(at.as_millis() + next.millis_from(at) / 2);
         prop_assert_eq!(plan.next_after(middle), Some(next));
         prop_assert_eq!(plan.next_after(next.saturating_sub(Millis(1))), Some(next));
@@ -223,7 +223,7 @@ proptest! {
     ) {
         for text in [text, fields.join(" "), repeat] {
             if let Ok(schedule) = parse_expression(&text, "Europe/Berlin", Dst::Vixie) {
-                // What was accepted can be asked.
+                // Querying an accepted schedule must not panic either.
                 if let Ok(plan) = Plan::compile(&spec(vec![schedule]), anchors("2026-01-01T00:00:00Z")) {
                     let first = plan.next_after(Timestamp::MIN);
                     if let Some(first) = first {

@@ -1,4 +1,4 @@
-//! What is refused, with which code, at which field, and for what reason.
+//! Tests invalid schedules: the error code, the field and the message.
 
 use campanile_model::{Code, Dst, Millis, Rejection, Schedule, Timestamp};
 use campanile_timer::{Plan, parse_expression};
@@ -16,8 +16,8 @@ fn rejection(schedule: Schedule) -> Rejection {
 
 #[test]
 fn invalid_cron_expressions_are_rejected() {
-    // Some of these are those of other suites: robfig's TestErrors, TestRange, TestParseScheduleErrors and
-    // TestSlash0NoHang, croner's test_cron_parse_invalid_expressions, Quartz's testQtz96 and testQuartz574.
+    // Some cases come from other suites: robfig's TestErrors, TestRange, TestParseScheduleErrors and TestSlash0NoHang,
+    // croner's test_cron_parse_invalid_expressions, and Quartz's testQtz96 and testQuartz574.
     for (expression, reason) in [
         ("", "5 fields"),
         ("xyz", "5 fields"),
@@ -41,7 +41,7 @@ fn invalid_cron_expressions_are_rejected() {
         ("* 5 j * * *", "hour field \"j\""),
         ("* * * * Foo ?", "month field \"Foo\""),
         ("* * * * Jan-Foo ?", "month field"),
-        // croner alone would take these for other months, days or times.
+        // croner alone would misread these as other months, days or times.
         ("0 0 * SUN *", "month field"),
         ("0 0 * JANFEB *", "month field"),
         ("0 0 * 1JAN *", "month field"),
@@ -114,11 +114,11 @@ fn cron_that_never_occurs_is_rejected() {
         ("0 0 12 1 1 * 2025", "UTC", Dst::Vixie),
         ("0 0 0 29 2 * 2025,2027", "UTC", Dst::Vixie),
         ("0 0 0 1 6 * 2026", "UTC", Dst::Vixie),
-        // Only ever in the hour that Berlin skips.
+        // These match only in the hour that Berlin skips.
         ("30 2 * 3 7L", "Europe/Berlin", Dst::Skip),
         ("30 2 * 3 7L", "Europe/Berlin", Dst::Twice),
     ] {
-        // In the past, Berlin had years without this change of the clock: so relative to now.
+        // Berlin had past years without this clock change, so "never" is relative to now.
         let rejection = rejection(cron(expression, zone, dst));
         assert_eq!(
             (rejection.code, rejection.field.as_deref()),
@@ -128,7 +128,7 @@ fn cron_that_never_occurs_is_rejected() {
     }
     assert!(compile(cron("0 0 29 2 *", "UTC", Dst::Vixie), NOW).is_ok());
     assert!(compile(cron("30 2 * 3 7L", "Europe/Berlin", Dst::Vixie), NOW).is_ok());
-    // The earliest that can be said without a time.
+    // Without the current time, only expressions that never match at all can be rejected.
     assert_eq!(parse_expression("30 2 31 2 *", "UTC", Dst::Vixie).unwrap_err().code, Code::NeverOccurs);
     assert!(parse_expression("0 0 12 1 1 * 2025", "UTC", Dst::Vixie).is_ok());
 }
@@ -166,7 +166,7 @@ fn invalid_repeats_are_rejected() {
         ("R3/P1D/2026-06-01T00:00:00Z", Code::InvalidSchedule),
         ("R3/2026-06-01T00:00:00Z/2026-06-02T00:00:00Z", Code::InvalidSchedule),
         ("R3/2026-06-31T00:00:00Z/P1D", Code::InvalidSchedule),
-        // Periods that go nowhere, or too fine.
+        // Periods that are not positive, malformed or too short.
         ("R3/2026-06-01T00:00:00Z/P0D", Code::InvalidSchedule),
         ("R3/2026-06-01T00:00:00Z/PT0S", Code::InvalidSchedule),
         ("R3/2026-06-01T00:00:00Z/-P1D", Code::InvalidSchedule),
@@ -210,7 +210,7 @@ fn schedules_beyond_the_limits_are_rejected() {
     let many = spec(vec![Schedule::Every(Millis::from_secs(1)); 17]);
     let rejection = Plan::compile(&many, anchors(NOW)).unwrap_err();
     assert_eq!((rejection.code, rejection.field.as_deref()), (Code::LimitExceeded, Some("schedules")));
-    // The schedule at fault is named by its place.
+    // The error names the invalid schedule by its index.
     let second = spec(vec![Schedule::Every(Millis::from_secs(1)), cron("61 * * * *", "UTC", Dst::Vixie)]);
     let rejection = Plan::compile(&second, anchors(NOW)).unwrap_err();
     assert_eq!(rejection.field.as_deref(), Some("schedules[1].cron"));

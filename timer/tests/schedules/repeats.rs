@@ -19,7 +19,7 @@ fn calendar_months_count_from_the_start() {
         &["2026-01-31T09:00:00+08:00", "2026-02-28T09:00:00+08:00", "2026-03-31T09:00:00+08:00"],
         false,
     );
-    // Not carried on from the clamped day, over a leap year too.
+    // A clamped day does not carry over to later months, including in a leap year.
     check(
         "R/2027-10-31T00:00:00Z/P1M",
         "2027-10-31T00:00:00Z",
@@ -35,7 +35,7 @@ fn calendar_months_count_from_the_start() {
     check(
         "R/2026-01-30T00:00:00Z/P1M1D",
         "2026-01-01T00:00:00Z",
-        // The 30th of February is the 28th, and the day comes on top.
+        // 30 February is clamped to the 28th, and then the day is added.
         &["2026-01-30T00:00:00Z", "2026-03-01T00:00:00Z", "2026-04-01T00:00:00Z"],
         true,
     );
@@ -46,7 +46,7 @@ fn a_zone_keeps_the_time_of_day_and_an_offset_does_not() {
     check(
         "R/2026-03-28T02:30:00+01:00[Europe/Berlin]/P1D",
         "2026-03-01T00:00:00Z",
-        // 02:30 on the 29th is not; it is carried over the gap, as ISO dates in zones are (RFC 5545, Temporal).
+        // 02:30 does not exist on the 29th, so it shifts by the gap's length, as in RFC 5545 and Temporal.
         &["2026-03-28T02:30:00+01:00", "2026-03-29T03:30:00+02:00", "2026-03-30T02:30:00+02:00"],
         true,
     );
@@ -80,7 +80,7 @@ fn count_includes_the_start() {
         &["2026-06-01T00:00:00Z", "2026-06-01T00:15:00Z"],
         false,
     );
-    // Asked in the middle, the firings before are not handed out again.
+    // Starting in the middle skips the earlier occurrences.
     check("R3/2026-06-01T00:00:00Z/P1W", "2026-06-08T00:00:00Z", &["2026-06-15T00:00:00Z"], false);
 }
 

@@ -1,4 +1,4 @@
-//! What the tables share: one schedule, asked for its next times in its own zone.
+//! Helpers for the table-driven tests: compile one schedule, and list its next times in its own zone.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub fn spec(schedules: Vec<Schedule>) -> TaskSpec {
     TaskSpec::new(schedules, Target::Http(target))
 }
 
-/// Anchors of a task created and last written at one instant.
+/// Returns the anchors of a task that was created and last written at one instant.
 pub fn anchors(at: &str) -> Anchors {
     Anchors::new(instant(at), 7)
 }
@@ -34,7 +34,7 @@ pub fn compile(schedule: Schedule, at: &str) -> Result<Plan, Rejection> {
     Plan::of(&[schedule], anchors(at))
 }
 
-/// The first occurrences after an instant, rendered.
+/// Returns the first `count` occurrences after an instant, as text.
 pub fn next_times(schedule: &Schedule, after: &str, count: usize) -> Vec<String> {
     let plan = compile(schedule.clone(), after).unwrap_or_else(|rejection| panic!("{schedule:?}: {rejection}"));
     let mut at = instant(after);

@@ -1,4 +1,4 @@
-//! The wheel against a sorted map, over random sequences of operations.
+//! Compares the wheel with a sorted map, over random sequences of operations.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ enum Op {
         distance: i64,
         count: usize,
     },
-    /// Cancel the n-th key ever given out, modulo their number.
+    /// Cancel the n-th key ever returned, modulo the number of keys.
     Cancel(usize),
     /// Advance by this much; negative is a clock that jumps back.
     Advance(i64),
@@ -25,7 +25,7 @@ enum Op {
     Clear(i64),
 }
 
-/// Distances of every order of magnitude, and those around the levels' widths.
+/// Generates distances of every order of magnitude, and distances near the levels' widths.
 fn distance() -> impl Strategy<Value = i64> {
     prop_oneof![
         4 => (0u32..44).prop_flat_map(|bits| 0..=1i64 << bits),
@@ -45,7 +45,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What the wheel must be: deadlines, then order of insertion.
+/// The reference model: timers ordered by deadline, then by insertion.
 #[derive(Default)]
 struct Model {
     pending: BTreeMap<(Timestamp, u64), Key>,
@@ -60,7 +60,7 @@ fn moved(from: Timestamp, by: i64) -> Timestamp {
 fn check(start: Timestamp, ops: Vec<Op>) -> Result<(), TestCaseError> {
     let mut wheel = Wheel::new(start);
     let mut model = Model::default();
-    // Whether a timer was inserted with its deadline past since the wheel last moved.
+    // Whether an overdue timer was inserted since the wheel last advanced.
     let mut overdue = false;
     for op in ops {
         match op {
@@ -108,8 +108,8 @@ fn check(start: Timestamp, ops: Vec<Op>) -> Result<(), TestCaseError> {
             (None, None) => {}
             (Some(bound), Some(next)) => {
                 prop_assert!(bound <= next, "bound {:?} is after the next deadline {:?}", bound, next);
-                // Exact in the window of level 0, and otherwise never a reason to wake up for nothing; but a bound in the
-                // past may be that of a timer since cancelled, until the wheel moves.
+                // The bound is exact within level 0's window, and otherwise in the future, so it causes no busy loop. A
+                // bound in the past may belong to a cancelled timer, until the wheel advances.
                 if bound < wheel.now() {
                     prop_assert!(overdue);
                 } else if next.millis_from(wheel.now()) < 64 - wheel.now().as_millis().rem_euclid(64) {
@@ -170,7 +170,7 @@ fn minimum_and_maximum_instants_work_as_deadlines() {
 
 #[test]
 fn partial_cascade_keeps_the_order_of_equal_deadlines() {
-    // 5000 timers of one deadline, two levels up: some go down ahead of time, the rest when their slot begins.
+    // 5000 timers with one deadline, two levels up: some cascade early, the rest when their slot begins.
     let start = Timestamp::from_millis(0);
     let deadline = Timestamp::from_millis(2 << 12);
     let mut wheel = Wheel::new(start);

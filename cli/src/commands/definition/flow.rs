@@ -1,4 +1,5 @@
-//! What holds a task's runs back and what follows them, by flags. A key and what is said of it are one argument: `KEY=LIMIT`.
+//! Flags for a task's flow control: limits, deduplication, fan-out and successors. A key and its value are one
+//! argument, such as `KEY=LIMIT`.
 
 use campanile_model::{Concurrency, Dedup, DedupMode, Millis, RateLimit, Ratio, TaskSpec};
 use clap::Args;
@@ -10,40 +11,40 @@ use super::{Target, set, set_optional};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct FlowFlags {
-    /// Have at most so many runs of a key under way at one time, over all tasks: customer-{{ payload.customer }}=3
+    /// Limit the concurrent runs with this key, across all tasks: customer-{{ payload.customer }}=3
     #[arg(long, value_name = "KEY=LIMIT", value_parser = concurrency)]
     concurrency: Option<Concurrency>,
-    /// Begin attempts of a key so fast at most, over all tasks: {{ host }}=10/s
+    /// Limit the rate of attempts with this key, across all tasks: {{ host }}=10/s
     #[arg(long, value_name = "KEY=RATE", value_parser = rate_limit)]
     rate_limit: Option<RateLimit>,
-    /// Drop an occurrence if another one of its key has fired within this time
+    /// Drop an occurrence if another with the same key fired within this time
     #[arg(long, value_name = "KEY=SPAN", value_parser = dedup)]
     dedup: Option<Dedup>,
-    /// What becomes of an occurrence whose key is taken [default: reject]
+    /// What to do with an occurrence whose dedup key is in use [default: reject]
     #[arg(long, value_name = "MODE", value_parser = words::<DedupMode>(words::DEDUP))]
     dedup_mode: Option<DedupMode>,
-    /// Begin no run later than this after it was due
+    /// Give up a run that has not started this long after it was due
     #[arg(long, value_name = "SPAN")]
     start_by: Option<Millis>,
-    /// Do each run in so many parts, each of which is told which one it is
+    /// Split each run into this many parts; each part receives its index
     #[arg(long, value_name = "COUNT")]
     shards: Option<u32>,
-    /// Have each run done once by every worker that takes runs of the queue, or by every node, that has its --worker-label
+    /// Execute each run once on every worker of the queue, or on every node, that matches --worker-label
     #[arg(long, conflicts_with = "shards")]
     broadcast: bool,
-    /// The share of the parts that has to succeed, from 0 to 1 [default: 1]
+    /// Fraction of the parts that must succeed, from 0 to 1 [default: 1]
     #[arg(long, value_name = "RATIO", value_parser = ratio)]
     success_ratio: Option<Ratio>,
-    /// Trigger this task when a run has succeeded
+    /// Trigger this task when a run succeeds
     #[arg(long, value_name = "TASK")]
     on_success: Option<String>,
-    /// Trigger this task when a run has failed for good
+    /// Trigger this task when a run fails and will not be retried
     #[arg(long, value_name = "TASK")]
     on_failure: Option<String>,
-    /// Trigger this task when a run has ended, however it did
+    /// Trigger this task when a run ends, whatever its outcome
     #[arg(long, value_name = "TASK")]
     on_end: Option<String>,
-    /// Tell this URL what became of a run
+    /// Send each run's outcome to this URL
     #[arg(long, value_name = "URL")]
     callback: Option<String>,
 }
@@ -62,7 +63,7 @@ impl FlowFlags {
         set_optional(&mut spec.start_by, self.start_by);
         set_optional(&mut spec.shards, self.shards);
         if self.broadcast {
-            // It keeps its labels.
+            // An existing broadcast keeps its labels.
             spec.broadcast.get_or_insert_default();
         }
         set_optional(&mut spec.success_ratio, self.success_ratio);
@@ -71,7 +72,7 @@ impl FlowFlags {
         set_optional(&mut spec.on_end, self.on_end);
         if let Some(Target::Http(new)) = self.callback.map(http_target) {
             match &mut spec.callback {
-                // It keeps its method, headers and secret.
+                // An existing callback keeps its method, headers and secret.
                 Some(current) => current.url = new.url,
                 none => *none = Some(new),
             }
@@ -80,7 +81,7 @@ impl FlowFlags {
     }
 }
 
-/// Takes a part away. Whether it was there.
+/// Removes a flow control field for `--remove`. Returns whether it was set.
 pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
     match field {
         "concurrency" => spec.concurrency.take().is_some(),
@@ -104,7 +105,7 @@ pub fn remove(field: &str, spec: &mut TaskSpec) -> bool {
     }
 }
 
-/// A key, and what is said of it behind the last `=`.
+/// Parses `KEY=VALUE`. Splits at the last `=`, because the key may contain one.
 fn parse_keyed<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
     let (key, value) = text.rsplit_once('=').ok_or("expected a key, = and a value")?;
     Ok((key.into(), value.parse().map_err(|error| format!("{value:?}: {error}"))?))

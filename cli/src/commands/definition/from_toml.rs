@@ -1,11 +1,11 @@
-//! A definition in TOML as the JSON that it stands for: a date or time is its text, and a number is as it was written.
+//! Converts a TOML definition to JSON. Dates and times become strings, and numbers keep their digits.
 
 use campanile_model::{Code, Rejection};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
-/// The JSON text of a file. A refusal names the field.
+/// Converts TOML text to JSON text. An error about a value names its top-level field.
 pub fn to_json(text: &str) -> Result<String, Rejection> {
     let invalid = |why: String| Rejection::new(Code::InvalidField, why);
     let table = DeTable::parse(text).map_err(|error| invalid(error.to_string()))?;
@@ -26,7 +26,7 @@ fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Nothing for numbers that JSON does not have.
+/// Converts one value. Returns `None` for a number that JSON cannot represent.
 fn json_value(value: &DeValue<'_>) -> Option<String> {
     Some(match value {
         DeValue::String(text) => quoted(text),
@@ -48,7 +48,7 @@ fn json_value(value: &DeValue<'_>) -> Option<String> {
     })
 }
 
-/// In JSON there is no plus in front.
+/// Converts a decimal number, dropping a leading `+`, which JSON does not allow.
 fn decimal(number: &str) -> Option<String> {
     let number = number.strip_prefix('+').unwrap_or(number);
     serde_json::from_str::<IgnoredAny>(number).ok().map(|_| number.to_owned())

@@ -1,5 +1,5 @@
-//! Where a task's runs go, by flags: to a webhook, into a queue for workers, to a program, or to a handler. A flag of one
-//! kind is refused for a target of another, never passed over.
+//! Flags for a task's target: a webhook, a queue, a command or a handler. A flag that belongs to another kind of target
+//! is an error, and is never ignored.
 
 use std::mem::discriminant;
 
@@ -12,58 +12,58 @@ use super::{ensure_unique, set, set_optional};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct TargetFlags {
-    /// Send runs to this URL
+    /// Send runs to this URL as webhooks
     #[arg(long)]
     url: Option<String>,
-    /// With this method [default: POST]
+    /// HTTP method of the webhook [default: POST]
     #[arg(long, value_parser = words::<HttpMethod>(words::METHODS), ignore_case = true)]
     method: Option<HttpMethod>,
-    /// And this header; may be given several times
+    /// HTTP header of the webhook; repeatable
     #[arg(long, value_name = "NAME: VALUE", value_parser = words::header)]
     header: Vec<(String, String)>,
     /// Sign webhooks with this Standard Webhooks secret (whsec_ and base64)
     #[arg(long, value_name = "SECRET")]
     signing_secret: Option<String>,
-    /// Follow receivers that say where they have moved
+    /// Follow HTTP redirects
     #[arg(long)]
     follow_redirects: bool,
-    /// Let them go into denied networks, which takes the right `reach`
+    /// Let the webhook call denied networks; needs the permission `reach`
     #[arg(long)]
     reach_denied: bool,
-    /// Put runs into this queue, where workers claim them
+    /// Put runs into this queue, for workers to claim
     #[arg(long, value_name = "NAME", conflicts_with = "url")]
     queue: Option<String>,
-    /// Let the queue's runs with this key take turns with those of others
+    /// Fairness key: the queue takes turns between runs with different keys
     #[arg(long, value_name = "KEY")]
     fair_key: Option<String>,
-    /// Give them only to workers, or nodes, with this label; may be given several times
+    /// Give runs only to workers or nodes with this label; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     worker_label: Vec<(String, String)>,
-    /// Have a node run this program, by its whole path
+    /// Run this program on a node; give its absolute path
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["url", "queue"])]
     exec: Option<String>,
-    /// With this argument; may be given several times
+    /// Argument of the command; repeatable
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     arg: Vec<String>,
-    /// Have a node run this line of shell
+    /// Run this shell command on a node
     #[arg(long, value_name = "LINE", conflicts_with_all = ["url", "queue", "exec"])]
     shell: Option<String>,
-    /// With this variable; may be given several times
+    /// Environment variable of the command; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = words::pair)]
     env: Vec<(String, String)>,
-    /// In this directory
+    /// Working directory of the command
     #[arg(long, value_name = "DIR")]
     cwd: Option<String>,
-    /// As this user
+    /// User to run the command as
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Call this function of the service in which a node is embedded
+    /// Call this handler of a service that embeds a node
     #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "queue", "exec", "shell"])]
     handler: Option<String>,
 }
 
 impl TargetFlags {
-    /// The target that they name, with everything else at the default.
+    /// Returns the target that `--url`, `--queue`, `--exec`, `--shell` or `--handler` selects, with default options.
     pub fn selected_target(&self) -> Option<Target> {
         let from_url = self.url.clone().map(http_target);
         let from_queue = || self.queue.clone().map(|name| Target::Queue(QueueTarget::new(name)));
@@ -102,7 +102,7 @@ impl TargetFlags {
             Target::Exec(exec) => {
                 let is_shell = self.shell.is_some();
                 if let Some(program) = self.exec.or(self.shell) {
-                    // What a program was given means nothing to a line of shell, nor the other way round.
+                    // Arguments are dropped when a program becomes a shell command, or the reverse.
                     let args: Vec<String> = exec.argv.drain(..).skip(1).filter(|_| exec.shell == is_shell).collect();
                     exec.argv = std::iter::once(program).chain(args).collect();
                     exec.shell = is_shell;
@@ -120,9 +120,9 @@ impl TargetFlags {
         Ok(())
     }
 
-    /// Refuses flags of another kind of target, and those that contradict each other.
+    /// Rejects duplicate names, and flags that belong to another kind of target.
     fn check(&self, target: &Target) -> Result<(), Failure> {
-        // Whatever its case, it is that header.
+        // Header names are case-insensitive.
         ensure_unique("--header", self.header.iter().map(|(name, _)| name.to_ascii_lowercase()))?;
         ensure_unique("--worker-label", self.worker_label.iter().map(|(key, _)| key.clone()))?;
         ensure_unique("--env", self.env.iter().map(|(name, _)| name.clone()))?;
@@ -158,13 +158,13 @@ const WEBHOOK: &str = "a webhook";
 const QUEUE: &str = "a queue";
 const COMMAND: &str = "a command";
 
-/// A webhook with everything but its URL at the default.
+/// Returns a webhook target with default options.
 pub fn http_target(url: String) -> Target {
     Target::Http(HttpTarget::new(url))
 }
 
-/// Puts a target in the place of one of another kind; one of the same kind stays. A timeout that was the old kind's default
-/// becomes that of the new one.
+/// Replaces the target if `target` is of another kind, and otherwise does nothing. A timeout at the old kind's default
+/// becomes the new kind's default.
 pub fn switch_target_kind(spec: &mut TaskSpec, target: Target) {
     if discriminant(&spec.target) == discriminant(&target) {
         return;
@@ -176,7 +176,7 @@ pub fn switch_target_kind(spec: &mut TaskSpec, target: Target) {
     spec.target = target;
 }
 
-/// Takes a part of a target away. Whether it was there.
+/// Removes a field of the target for `--remove`. Returns whether it was set.
 pub fn remove(field: &str, target: &mut Target) -> bool {
     if let (Some(label), Some(labels)) = (field.strip_prefix("worker-label."), target.labels_mut()) {
         return labels.remove(label).is_some();

@@ -1,4 +1,4 @@
-//! Many tasks of one file: sent in batches, and again where the cluster could not take all of one.
+//! Creates many tasks in batches, and resends a batch if the cluster rejected some of it temporarily.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use campanile_client::{Client, NamedTask};
 use campanile_model::api::BatchLine;
 use campanile_model::{Code, limits};
 
-/// Bytes of a batch, unless one of its lines has more.
+/// The most bytes in a batch, unless a single task is larger.
 const MAX_BATCH_BYTES: usize = limits::BATCH_BODY_BYTES / 4;
 
-/// How often a batch is sent again, and after which time.
+/// How many times a batch is resent.
 const MAX_RETRIES: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A list in parts, each of which is no more than a batch may be.
+/// Splits tasks into batches within the limits on bytes and on the number of tasks.
 pub fn split(tasks: &[NamedTask]) -> Vec<&[NamedTask]> {
     let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (index, task) in tasks.iter().enumerate() {
@@ -28,8 +28,8 @@ pub fn split(tasks: &[NamedTask]) -> Vec<&[NamedTask]> {
     batches
 }
 
-/// What became of each task. Under its key a batch is made once, however often it is sent: so it is sent again for tasks that were
-/// refused only for now.
+/// Creates a batch and returns the result for each task. Resends the batch while a task has a retryable error. The
+/// idempotency key ensures that no task is created twice.
 pub async fn create(client: &Client, tasks: &[NamedTask], key: &str) -> campanile_client::Result<Vec<BatchLine>> {
     let is_transient = |result: &BatchLine| match result {
         BatchLine::Refused { error, .. } => error.retryable && error.code != Code::QuotaExceeded.as_str(),
@@ -41,7 +41,7 @@ pub async fn create(client: &Client, tasks: &[NamedTask], key: &str) -> campanil
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
-        // What was made is known already.
+        // If the retry fails, the previous results still tell which tasks were created.
         let Ok(retried) = client.create_batch(tasks, Some(key)).await else { break };
         results = retried;
     }

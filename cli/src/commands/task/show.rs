@@ -1,11 +1,11 @@
-//! Tasks in words.
+//! Formats tasks as text.
 
 use campanile_model::api::{TaskView, TaskWritten};
 use campanile_model::{Broadcast, Ratio, Schedule, Tally, Target, TaskSpec, TaskStatus};
 
 use super::super::output::{json_name, key_values, or_dash, pairs};
 
-/// One line on a write.
+/// Formats the result of a write as one line.
 pub fn written(written: &TaskWritten) -> String {
     let next = match written.next {
         Some(_) if written.state == TaskStatus::Paused => "fires again when it is resumed".to_owned(),
@@ -28,7 +28,7 @@ pub fn written(written: &TaskWritten) -> String {
     )
 }
 
-/// All of a task that is not at its default.
+/// Formats a task, omitting unset fields and most defaults.
 pub fn task(task: &TaskView) -> String {
     let spec = &task.spec;
     let defaults = TaskSpec::new(Vec::new(), spec.target.clone());
@@ -107,7 +107,7 @@ fn parts(spec: &TaskSpec) -> Option<String> {
     Some(count + &spec.success_ratio.map(required).unwrap_or_default())
 }
 
-/// All schedules on one line.
+/// Formats all schedules on one line.
 pub fn schedules(spec: &TaskSpec) -> String {
     if spec.schedules.is_empty() {
         return "manual".into();
@@ -134,7 +134,7 @@ pub fn target(spec: &TaskSpec) -> String {
     }
 }
 
-/// Occurrences by what became of them; nothing is said of what did not happen.
+/// Formats the counts of occurrences by outcome, omitting zeros.
 pub fn tally(tally: &Tally) -> String {
     let parts = [
         (tally.fired, "fired"),

@@ -1,5 +1,5 @@
-//! What the fields of bodies may be, beyond their types: as [`super::parameters`] for what stands in paths and queries. What
-//! depends on another field, or on what there is, the document cannot say.
+//! Adds constraints (ranges, lengths, patterns) to the schemas of request bodies, as [`super::parameters`] does for
+//! parameters. Most rules that depend on other fields, and all that depend on stored state, are left out.
 
 use campanile_model::api::{
     NAMESPACE_READ_ONLY_FIELDS, QUEUE_READ_ONLY_FIELDS, READ_ONLY_FIELDS, ROLE_READ_ONLY_FIELDS,
@@ -11,22 +11,22 @@ use serde_json::{Value, json};
 pub const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._:/-]*$";
 /// Names of tokens, roles and secrets.
 pub const ACCESS_NAME: &str = "^[a-z0-9][a-z0-9.-]*$";
-/// To the millisecond.
+/// An RFC 3339 timestamp with at most millisecond precision.
 pub const INSTANT: &str = r"^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:[0-5]\d(\.\d{1,3}0*)?([Zz]|[+-]([01]\d|2[0-3]):[0-5]\d)$";
 const PRINTABLE: &str = "^[^\\u0000-\\u001f\\u007f-\\u009f]*$";
-/// Weeks to milliseconds, of which the last one may have a fraction; or the same in ISO 8601.
+/// A duration in units from weeks to milliseconds, or in ISO 8601. Only the last number may have a fraction.
 const DURATION: &str = "^(([0-9]{1,4}w)?([0-9]{1,5}d)?(([0-9]{1,6}h)?(([0-9]{1,7}m)?(([0-9]{1,9}s)?([0-9]{1,12}ms)?|\
                     [0-9]{1,9}[.][0-9]{1,3}s)|[0-9]{1,7}[.][0-9]{1,3}m)|[0-9]{1,6}[.][0-9]{1,3}h)|\
                     P([0-9]{1,4}W)?([0-9]{1,5}D)?(T([0-9]{1,6}([.][0-9]{1,3})?H|([0-9]{1,6}H)?\
                     ([0-9]{1,7}([.][0-9]{1,3})?M|([0-9]{1,7}M)?[0-9]{1,9}([.][0-9]{1,3})?S)))?)$";
-/// A span that is not nothing.
+/// Matches a duration that is not zero.
 const NON_ZERO: &str = "[1-9]";
-/// A program's whole path, which does not lead back.
+/// An absolute path without `..` segments.
 const PROGRAM: &str = "^(/([^./\\u0000][^/\\u0000]*|[.][^./\\u0000][^/\\u0000]*|[.][.][^/\\u0000]+|[.])?)+$";
 const NO_ZERO_BYTE: &str = "^[^\\u0000]*$";
 
-/// Units of spans in milliseconds, and what may stand behind so many of each: less than one of it, as one writes it and in ISO 8601.
-/// Only the last number has a fraction.
+/// Returns, for each duration unit: its suffix, its length in milliseconds, and patterns for a remainder of less than
+/// one unit in the short form and in ISO 8601. Only the last number may have a fraction.
 fn units() -> [(&'static str, u64, String, String); 5] {
     let (sixty, hours) = ("[0-5]?[0-9]", "([01]?[0-9]|2[0-3])");
     let below =
@@ -49,8 +49,8 @@ fn units() -> [(&'static str, u64, String, String); 5] {
     ]
 }
 
-/// Spans between these bounds, as one writes them: so many of a unit, and less than one of it in smaller ones. The least is nothing,
-/// or a power of ten up to a second.
+/// Builds a pattern for durations from `min` to `max`, written as a count of one unit plus a remainder in smaller
+/// units. `min` must be zero, or a power of ten milliseconds up to a second.
 pub fn duration_pattern(min: Millis, max: Millis) -> String {
     let mut alternatives = vec![format!("{}ms", integer_pattern(min.0.max(1).to_string().len(), max.0))];
     if min == Millis(0) {
@@ -68,7 +68,7 @@ pub fn duration_pattern(min: Millis, max: Millis) -> String {
             alternatives.push(format!("0?{count}({fraction}{unit}|{unit}{remainder})"));
             alternatives.push(format!("{prefix}0?{count}({fraction}{iso}|{iso}{iso_remainder})"));
         }
-        // Less than one, by the least thousandths that are written so.
+        // Fractions below one unit, where the smallest value of that form is at least `min`.
         for (thousandths, part) in [(1, "00[1-9]"), (10, "0[1-9][0-9]?"), (100, "[1-9][0-9]{0,2}")] {
             if !fraction.is_empty() && max_count > 0 && length * thousandths / 1000 >= min.0 {
                 alternatives.push(format!("0[.]{part}{unit}|PT0[.]{part}{iso}"));
@@ -78,19 +78,19 @@ pub fn duration_pattern(min: Millis, max: Millis) -> String {
     format!("^({})$", alternatives.join("|"))
 }
 
-/// So many in a day at most.
+/// Builds a pattern for a rate whose period is at most one day.
 fn rate_pattern() -> String {
     let [hours, mins, secs, millis] = [24, 1440, 86_400, 86_400_000].map(|max| integer_pattern(1, max));
     let count = integer_pattern(1, u32::MAX.into());
     format!("^0*{count}/(ms|[dhms]|0?(1d|{hours}h|{mins}m|{secs}s|{millis}ms))$")
 }
 
-/// Whole numbers of at least so many digits, from 1 to `most`.
+/// Builds a pattern for the integers from 1 to `max` that have at least `min_digits` digits.
 fn integer_pattern(min_digits: usize, max: u64) -> String {
     let digits = max.to_string();
     let mut alternatives = vec![digits.clone()];
     for (index, digit) in digits.char_indices() {
-        // Those that are the same up to here, and less from here on.
+        // Numbers that share the digits before `index` with `max`, and have a smaller digit there.
         let min = if index == 0 { '1' } else { '0' };
         let smaller: String = (min..digit).collect();
         if !smaller.is_empty() {
@@ -103,7 +103,7 @@ fn integer_pattern(min_digits: usize, max: u64) -> String {
     format!("({})", alternatives.join("|"))
 }
 
-/// `host:port`, and what a webhook's URL begins with.
+/// Builds a pattern for a host followed by the `port` pattern, as in a peer address or a webhook URL.
 fn host_and_port(port: &str) -> String {
     let label = "[A-Za-z0-9_-]*[A-Za-z_-][A-Za-z0-9_-]*";
     let byte = "(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])";
@@ -112,7 +112,8 @@ fn host_and_port(port: &str) -> String {
 
 const PORT: &str = ":0*([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])";
 
-/// Schema, field (or a place in the schema, after a slash), and what is to be said of it. Without a field it is said of the schema.
+/// Lists the constraints as (schema, field, JSON Schema keywords). A field that starts with a slash is a JSON pointer
+/// into the schema. An empty field means the schema itself.
 fn constraints() -> Vec<(&'static str, &'static str, Value)> {
     let at_least = |min: i64| json!({ "minimum": min });
     let between = |min: i64, max: u64| json!({"minimum": min, "maximum": max});
@@ -125,7 +126,7 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         name["type"] = json!("string");
         json!({"minItems": 1, "maxItems": limits::CLAIM_QUEUES, "items": name})
     };
-    // A text, or the name of a secret.
+    // A string, or a reference to a secret.
     let string_or_secret = |types: &[&str]| {
         let name = json!({"type": "string", "minLength": 1});
         json!({"type": types, "properties": {"secret": name}, "required": ["secret"], "additionalProperties": false})
@@ -151,13 +152,13 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
         keywords
     };
     let lease = duration_between(limits::LEASE_MIN, limits::LEASE_MAX);
-    // What is a line of shell is no path.
+    // With `shell`, `argv` is a command line and need not start with a path.
     let program = json!({
         "if": {"properties": {"shell": {"enum": [true]}}, "required": ["shell"]},
         "else": {"properties": {"argv": {"prefixItems": [{"type": "string", "pattern": PROGRAM}]}}},
         "examples": [{"argv": ["/usr/bin/true"]}],
     });
-    // Workers may take longer than receivers of webhooks.
+    // Webhooks have a lower maximum timeout than other targets.
     let task_rules = json!({
         "if": {"properties": {"target": {"required": ["http"]}}, "required": ["target"]},
         "then": {"properties": {"timeout": duration_between(Millis(1), limits::TIMEOUT_MAX)}},
@@ -264,7 +265,7 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
     ]
 }
 
-/// Says it in the document's schemas.
+/// Adds the constraints to the document's schemas.
 pub fn add_constraints(schemas: &mut Value) {
     for (schema, field, extra) in constraints() {
         if let Some(keywords) = schemas.pointer_mut(&schema_pointer(schema, field)).and_then(Value::as_object_mut) {
@@ -273,7 +274,7 @@ pub fn add_constraints(schemas: &mut Value) {
     }
 }
 
-/// Bodies that may be sent back as the same thing is read, and the fields that only a read has.
+/// The request bodies that accept the result of a `GET` unchanged, with the read-only fields that they ignore.
 const ROUND_TRIP_BODIES: [(&str, &[&str]); 4] = [
     ("TaskSpec", &READ_ONLY_FIELDS),
     ("QueueSettings", &QUEUE_READ_ONLY_FIELDS),
@@ -281,7 +282,8 @@ const ROUND_TRIP_BODIES: [(&str, &[&str]); 4] = [
     ("PutRole", &ROLE_READ_ONLY_FIELDS),
 ];
 
-/// Adds schemas of these bodies with those fields, whatever is in them.
+/// Adds a `…SentBack` schema for each of those bodies, which allows any value in the read-only fields. Also adds
+/// `PurgeRequest`.
 pub fn add_request_schemas(schemas: &mut Value) {
     for (name, fields) in ROUND_TRIP_BODIES {
         let mut schema = schemas[name].clone();
@@ -289,13 +291,13 @@ pub fn add_request_schemas(schemas: &mut Value) {
             schema["properties"][*field] = json!({"description": "As it was read: ignored"});
         }
         if name == "TaskSpec" {
-            // A new task is called so, and begins so.
+            // These two are not ignored: they set a new task's name and initial state.
             let (name, state) = (json!({"type": "string", "minLength": 1}), ["active", "paused", "finished"]);
             (schema["properties"]["name"], schema["properties"]["state"]) = (name, json!({ "enum": state }));
         }
         schemas[format!("{name}SentBack")] = schema;
     }
-    // Only what is started again gets a payload.
+    // Only a replay takes a payload.
     let mut purge = schemas["DeadRequest"].clone();
     if let Some(fields) = purge["properties"].as_object_mut() {
         fields.remove("payload");
@@ -303,7 +305,7 @@ pub fn add_request_schemas(schemas: &mut Value) {
     schemas["PurgeRequest"] = purge;
 }
 
-/// The same in an operation's reference to its body.
+/// Points an operation's body reference at the schema that [`add_request_schemas`] added for it, if any.
 pub fn use_request_schema(operation: &str, reference: &mut Value) {
     let name = reference.as_str().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     if operation == "purge_dead" {
@@ -349,7 +351,7 @@ mod tests {
         let mut runner = TestRunner::deterministic();
         for (min, max) in BOUNDS {
             let pattern = duration_pattern(min, max);
-            // Strings are made of what is between the anchors.
+            // The string generator does not support anchors.
             let texts = proptest::string::string_regex(pattern.trim_matches(['^', '$'])).unwrap();
             for _ in 0..500 {
                 let text = texts.new_tree(&mut runner).unwrap().current();

@@ -1,5 +1,5 @@
-//! What the parameters of requests may be. Their types say no more than that they are text or numbers; a program that makes
-//! requests from the document needs to know which words, which range and which form.
+//! Adds allowed values, ranges and patterns to the schemas of request parameters. The derived schemas only say string
+//! or number, which is not enough for a program that generates requests from the document.
 
 use campanile_model::{Millis, ROLES, limits};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::bodies::{ACCESS_NAME, INSTANT, NAME, duration_pattern};
 const RUN_STATES: [&str; 8] =
     ["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"];
 
-/// Says it in a parameter of this operation, where there is something to say.
+/// Replaces the schema of an operation's parameter with a more precise one, if there is one.
 pub fn add_constraints(operation: &str, parameter: &mut Value) {
     let text = |part: &Value| part.as_str().unwrap_or_default().to_owned();
     let (location, name) = (text(&parameter["in"]), text(&parameter["name"]));
@@ -33,7 +33,7 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         ("query", "after" | "before" | "due_after" | "due_before") => {
             json!({"type": "string", "format": "date-time", "pattern": INSTANT})
         }
-        // One that no list has given out is of no page: 404, as with ids.
+        // The pattern only gives the shape. A token that no list issued is still rejected.
         ("query", "page_token") => matching("^[A-Za-z0-9_-]{6,}$"),
         ("query", "wait") => matching(&duration_pattern(Millis(0), limits::CLAIM_WAIT)),
         ("query", "grace") => matching(&duration_pattern(Millis(0), limits::CANCEL_GRACE_MAX)),
@@ -52,7 +52,7 @@ fn schema(operation: &str, location: &str, name: &str) -> Option<Value> {
         ("path", "name") if operation == "put_secret" => {
             json!({"type": "string", "pattern": ACCESS_NAME, "maxLength": limits::ACCESS_NAME_BYTES})
         }
-        // Those that are built in stay as they are.
+        // Built-in roles cannot be changed or deleted.
         ("path", "name") if matches!(operation, "put_role" | "delete_role") => {
             let built_in = ROLES.map(|(name, _)| name);
             let max = limits::ACCESS_NAME_BYTES;

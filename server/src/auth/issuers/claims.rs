@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 /// Claims whose single string is a list separated by spaces (RFC 8693, section 4.2).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
-/// A claim by its literal name, such as `https://corp.example/groups`, or else by a path into objects, such as
+/// Finds a claim by its literal name, such as `https://corp.example/groups`, or else by a path into objects, such as
 /// `realm_access.roles`. Names along a path may contain dots too: `kubernetes.io.namespace`.
 pub fn find<'c>(claims: &'c Map<String, Value>, name: &str) -> Option<&'c Value> {
     claims.get(name).or_else(|| {
@@ -15,7 +15,7 @@ pub fn find<'c>(claims: &'c Map<String, Value>, name: &str) -> Option<&'c Value>
     })
 }
 
-/// The strings of a claim that is a string or a list.
+/// Returns the strings of a claim that is a string or a list.
 pub fn strings<'c>(claims: &'c Map<String, Value>, name: &str) -> Vec<&'c str> {
     match find(claims, name) {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
@@ -49,7 +49,7 @@ impl Allowed {
     }
 }
 
-/// Whether a text fits a pattern in which `*` stands for any text.
+/// Returns whether `text` matches a pattern in which `*` stands for any text.
 fn matches(pattern: &str, text: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));

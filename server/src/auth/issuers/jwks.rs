@@ -1,7 +1,7 @@
-//! Asks issuers for their keys: again and again, and at once when a token comes with one that is not known.
+//! Fetches the issuers' key sets (JWKS): periodically, and on demand when a token names an unknown key.
 //!
-//! Anyone can make up tokens with keys that nobody has. However many come, an issuer is asked once in some seconds, and
-//! no more callers wait here than there is room for. No token is judged here.
+//! Anyone can send tokens with made-up key ids, so fetches are rate-limited and the number of waiting callers is
+//! bounded. This module never accepts or rejects a token.
 
 use std::time::Duration;
 
@@ -16,40 +16,40 @@ use serde_json::Value;
 use super::{Issuers, jwt};
 use crate::delivery::{Connector, Egress, root_cause};
 
-/// Between two looks at the issuers' keys, and after one that has failed.
+/// Time between rounds of fetches: normally, and after a failure.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Between any two looks, whatever keys are missing.
+/// Minimum time between rounds, even when keys are missing.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a caller waits for the key of his token, and how many callers wait at once. It is time enough for a look
-/// that is under way and comes to nothing, and for the next one. Clients give an attempt ten seconds.
+/// How long a caller waits for its token's key, and how many callers may wait at once. The wait covers a fruitless
+/// round in progress and the next round. Clients time out an attempt after ten seconds.
 const MAX_WAIT: Duration = Duration::from_secs(8);
 const MAX_WAITERS: usize = 2000;
-/// Bytes of a set of keys.
+/// Maximum size of a key set.
 const KEYS_BYTES: usize = 256 << 10;
 
-/// Looks at the issuers' keys, counted.
+/// Progress of the rounds in which all issuers' keys are fetched.
 #[derive(Default)]
 pub struct FetchRounds {
     started: u64,
     finished: u64,
-    /// Sets of keys that were others than before.
+    /// How many times a fetched key set has differed from the previous one.
     key_changes: u64,
-    /// The next one is not to wait for its time.
+    /// The next round should start without waiting for its interval.
     pub is_requested: bool,
 }
 
 impl FetchRounds {
-    /// Whether a first look is over.
+    /// Returns whether the first round has finished.
     pub fn has_finished_once(&self) -> bool {
         self.finished > 0
     }
 }
 
 impl Issuers {
-    /// If the key of a token is not known, its issuer is asked at once: it may have a new one. A caller who may wait
-    /// does so until the issuer has answered. The token is still to be judged.
+    /// Requests a fetch if the token's key is unknown, because the issuer may have rotated its keys. With `may_wait`,
+    /// waits for the result. The caller must still verify the token.
     pub(in crate::auth) async fn fetch_missing_key(&self, token: &str, may_wait: bool) {
         if !self.lacks_key(token) {
             return;
@@ -64,8 +64,8 @@ impl Issuers {
                     let rounds = rounds.borrow_and_update();
                     (rounds.finished, rounds.key_changes)
                 };
-                // One that was under way may have come too early for this key. Thousands may wait, with long tokens:
-                // those are read again only when there are other keys.
+                // A round that was already in progress may have missed this key, so wait for a later one. Parse the
+                // token again only when keys have changed: thousands of callers may be waiting with long tokens.
                 if finished > started
                     || (seen_changes.replace(key_changes) != Some(key_changes) && !self.lacks_key(token))
                 {
@@ -81,11 +81,11 @@ impl Issuers {
                 }
             }
         };
-        // Who gives up is told that the key is not known.
+        // After a timeout, verification reports the unknown key.
         let _ = seam::timeout(MAX_WAIT, found).await;
     }
 
-    /// Whether a token may be right, but for a key that nobody has heard of.
+    /// Returns whether the token's issuer has a key URL, and its key is all that is missing to verify the token.
     fn lacks_key(&self, token: &str) -> bool {
         let Ok(unverified) = jwt::unverified_claims(token) else { return false };
         let token_issuer = unverified.get("iss").and_then(Value::as_str);
@@ -96,7 +96,7 @@ impl Issuers {
             && of_issuer.iter().all(|entry| entry.keys.lacks_key_for(token))
     }
 
-    /// Asks for all keys, whenever it is time or one is missing. Never ends.
+    /// Fetches all key sets, periodically and on request. Never returns.
     pub(in crate::auth) async fn run_fetcher(&self, clock: &Clock, egress: Egress) -> ! {
         let client = Client::builder(seam::Executor).build::<_, Body>(Connector::unrestricted(egress));
         let mut rounds = self.0.fetches.subscribe();
@@ -110,7 +110,7 @@ impl Issuers {
                 let sources = entries.iter().filter(|(_, entry)| entry.issuer.is_asked());
                 sources.map(|(name, entry)| (name.clone(), entry.issuer.keys.clone())).collect()
             };
-            // All at once: one that does not answer keeps nobody from another's keys.
+            // Fetch concurrently, so that an unresponsive issuer does not delay the others.
             let succeeded = join_all(sources.iter().map(|(name, url)| self.fetch_keys(&client, name, url))).await;
             self.0.fetches.send_modify(|rounds| rounds.finished = rounds.started);
             clock.sleep(MIN_INTERVAL).await;
@@ -120,7 +120,7 @@ impl Issuers {
         }
     }
 
-    /// Whether one issuer's keys could be read.
+    /// Fetches and stores one issuer's keys. Returns whether that succeeded.
     async fn fetch_keys(&self, client: &Client<Connector, Body>, name: &str, url: &str) -> bool {
         let changed = match seam::timeout(FETCH_TIMEOUT, get(client, url)).await {
             Some(text) => text.and_then(|text| self.learn(name, url, &text)),
@@ -129,7 +129,7 @@ impl Issuers {
         match changed {
             Ok(true) => {
                 tracing::info!(issuer = name, "its keys were read");
-                // Who waits for one of them need not wait for other issuers.
+                // Wake the callers waiting for these keys now, before the other issuers respond.
                 self.0.fetches.send_modify(|rounds| rounds.key_changes += 1);
                 true
             }
@@ -179,7 +179,7 @@ mod tests {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let set = served_set.lock().unwrap().clone();
-                // An issuer that is down answers nothing.
+                // An empty set simulates an issuer that is down.
                 if set.is_empty() {
                     continue;
                 }

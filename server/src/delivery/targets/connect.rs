@@ -1,4 +1,5 @@
-//! Connections to receivers: plain or TLS, straight or through a proxy, and never to where they may not go.
+//! Opens connections to webhook receivers: plain or TLS, direct or through a proxy. Never connects to an address that
+//! the network policy denies.
 
 use std::future::Future;
 use std::io;
@@ -21,25 +22,25 @@ use tower::Service;
 use super::egress::{Egress, Proxies, port, strip_brackets};
 use super::network_policy::{NetworkPolicy, parse_address};
 
-/// A receiver that does not take the connection for so long is unreachable.
+/// A receiver that does not accept the connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens connections for the pooled client.
 #[derive(Clone)]
 pub struct Connector {
-    /// Where it may go; anywhere, if nothing is said.
+    /// The addresses that it may connect to. `None` allows all.
     policy: Option<NetworkPolicy>,
     egress: Egress,
-    /// The proxy is one that a namespace has named: it may not go there either where webhooks may not.
+    /// Whether the policy also applies to the proxy's address, as it does for a proxy that a namespace configured.
     checks_proxy: bool,
     open: OpenCount,
 }
 
-/// How many connections are open. Clones count together.
+/// A count of open connections, shared by its clones.
 #[derive(Clone, Default)]
 struct OpenCount(Arc<AtomicUsize>);
 
-/// One of them, until it is dropped.
+/// Counts one connection until it is dropped.
 struct OpenGuard(OpenCount);
 
 impl OpenCount {
@@ -55,23 +56,24 @@ impl Drop for OpenGuard {
     }
 }
 
-/// A byte stream of either kind.
+/// A plain or TLS byte stream.
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
+/// A connection to a receiver, which watches the response bytes for what hyper does not report.
 pub struct ReceiverStream {
     io: Box<dyn Io>,
-    /// A proxy is at the other end, and wants to be told the whole URL.
+    /// Whether the other end is a proxy, which needs absolute URLs in requests.
     is_proxied: bool,
-    /// Bytes that came since the last that were sent.
+    /// Bytes received since the last write.
     received: usize,
     reuse: ReuseState,
     status: RawStatus,
     _open_guard: OpenGuard,
 }
 
-/// Whether a connection has answered before, and not since it was written to last. If it breaks then, that was no answer: the receiver at
-/// the other end had forgotten it.
+/// Whether a reused connection has received nothing since its last write. If it breaks in that state, the receiver had
+/// probably closed it before the request arrived.
 #[derive(Clone, Default)]
 pub struct ReuseState(Arc<AtomicBool>);
 
@@ -81,19 +83,19 @@ impl ReuseState {
     }
 }
 
-/// The status that the answer began with, for heads that hyper refuses further down; 0, if it began with none.
+/// The status code at the start of the response, or 0 if there was none. Used when hyper rejects the rest of the head.
 #[derive(Clone, Default)]
 pub struct RawStatus(Arc<AtomicU16>);
 
 impl RawStatus {
-    /// That of an interim answer is not the answer's.
+    /// Returns the status, unless it is an interim (1xx) one.
     pub fn status(&self) -> Option<StatusCode> {
         StatusCode::from_u16(self.0.load(Ordering::Relaxed)).ok().filter(|status| !status.is_informational())
     }
 }
 
-/// An answer that is longer does not end: interim answers (`103 Early Hints`) may go on for ever, and a client reads them
-/// all.
+/// A longer response is treated as endless. Interim responses (`103 Early Hints`) can go on forever, and hyper reads
+/// them all.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 impl ReceiverStream {
@@ -104,32 +106,32 @@ impl ReceiverStream {
 }
 
 impl Connector {
-    /// For webhooks: it goes where they may.
+    /// Returns a connector for webhooks, restricted by `policy`.
     pub fn restricted(policy: NetworkPolicy, egress: Egress) -> Self {
         Self { policy: Some(policy), ..Self::unrestricted(egress) }
     }
 
-    /// The same through a proxy that a namespace has named.
+    /// Routes connections through a namespace's proxy, to whose address the policy also applies.
     pub fn with_namespace_proxy(self, proxies: Proxies) -> Self {
         Self { egress: self.egress.through(proxies), checks_proxy: true, ..self }
     }
 
-    /// Goes anywhere.
+    /// Returns a connector without a network policy.
     pub fn unrestricted(egress: Egress) -> Self {
         Self { policy: None, egress, checks_proxy: false, open: OpenCount::default() }
     }
 
-    /// The same, whose connections count as those of another.
+    /// Shares the count of open connections with `other`.
     pub fn sharing_count_with(self, other: &Self) -> Self {
         Self { open: other.open.clone(), ..self }
     }
 
-    /// How many connections are open that it, or one beside it, has made.
+    /// Returns the number of open connections, including those of connectors that share the count.
     pub fn open_connections(&self) -> usize {
         self.open.0.load(Ordering::Relaxed)
     }
 
-    /// What a proxy wants to be told with each request that it sees.
+    /// Returns the `Proxy-Authorization` value for a plain HTTP request that goes through a proxy.
     pub fn proxy_authorization(&self, uri: &Uri) -> Option<HeaderValue> {
         let proxy = self.egress.proxy(uri).filter(|_| uri.scheme_str() == Some("http"))?;
         proxy.basic_auth().cloned()
@@ -147,8 +149,8 @@ impl Connector {
         if self.checks_proxy { self.open(host, &address).await } else { seam::connect(&address, CONNECT_TIMEOUT).await }
     }
 
-    /// Connects by way of a proxy. It finds the receiver by itself, so that only an address that stands in the URL can be refused
-    /// here.
+    /// Connects through a proxy. The proxy resolves the receiver's name, so the policy can only reject an IP address
+    /// that is written in the URL.
     async fn open_through(&self, proxy: &Intercept, uri: &Uri, (host, port): (&str, u16)) -> io::Result<seam::Stream> {
         if let (Some(policy), Some(address)) = (&self.policy, parse_address(strip_brackets(host)))
             && let Some(denied) = policy.denial(SocketAddr::new(address, port)).await
@@ -207,8 +209,8 @@ impl Connector {
     }
 }
 
-/// Connects to the first of a host's addresses that answers, of those where it may go. That others are denied is only said if there is none
-/// of those: one that does not answer now may do it later.
+/// Connects to the first allowed address of a host that accepts. Reports a denial only if every address is denied,
+/// because an allowed address that is down now may work later.
 async fn connect_first(policy: &NetworkPolicy, host: &str, addresses: Vec<SocketAddr>) -> io::Result<seam::Stream> {
     let (mut denied, mut failed) = (None, None);
     for to in addresses {
@@ -225,7 +227,7 @@ async fn connect_first(policy: &NetworkPolicy, host: &str, addresses: Vec<Socket
     Err(failed.or(denied).unwrap_or_else(no_address))
 }
 
-/// The innermost reason of a failure: the outer ones only say that something failed.
+/// Returns the message of an error's root cause. The outer errors only say that something failed.
 pub fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -253,7 +255,7 @@ impl Connection for ReceiverStream {
     }
 }
 
-/// An answer of a later HTTP/1 is read as one of 1.1 (RFC 9110, section 2.5): hyper refuses the number.
+/// Rewrites a higher HTTP/1 minor version to 1.1 (RFC 9110, section 2.5), because hyper rejects it.
 fn normalize_version(response: &mut [u8]) {
     if let [b'H', b'T', b'T', b'P', b'/', b'1', b'.', minor @ b'2'..=b'9', ..] = response {
         *minor = b'1';
@@ -344,7 +346,7 @@ mod tests {
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("http://user:word@127.0.0.1:{}", listener.local_addr().unwrap().port());
         let mut connector = Connector::unrestricted(Egress::default().through(Proxies::all(&proxy).unwrap()));
-        // The name stands for no address: only the proxy has to know it.
+        // The name does not resolve: only the proxy needs to know it.
         let https = connector.call(Uri::from_static("https://receiver.invalid/hook"));
         seam::spawn(async move { drop(https.await) });
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -376,13 +378,13 @@ mod tests {
     async fn stream_tracks_reuse_fixes_the_version_and_caps_responses() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-        // Answers come in pieces of 8 bytes.
+        // Responses arrive in chunks of 8 bytes.
         let (near, mut far) = tokio::io::duplex(8);
         let (mut stream, mut read) = (ReceiverStream::new(near, &OpenCount::default()), [0; 12]);
         for (request, is_reused) in [(b"a", false), (b"b", true)] {
             stream.write_all(request).await.unwrap();
             assert_eq!((far.read_u8().await.unwrap(), stream.reuse.is_unanswered()), (request[0], is_reused));
-            // Only where it begins does an answer say which HTTP it is.
+            // The version is only rewritten at the start of a response.
             for expected in [b"HTTP/1.1 200", b"HTTP/1.7 200"] {
                 let (count, sent) = tokio::join!(stream.read_exact(&mut read), far.write_all(b"HTTP/1.7 200"));
                 assert!(count.is_ok() && sent.is_ok() && !stream.reuse.is_unanswered());

@@ -1,6 +1,6 @@
-//! How connections leave: through which proxy, whom they believe, and what they show to those who ask.
+//! Settings for outbound connections: proxies, trusted CAs and client certificates.
 //!
-//! The simulated build has no TLS; an `https` target fails there with that reason.
+//! The simulated build has no TLS, so an `https` target fails there with an error that says so.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::network_policy::parse_address;
 #[cfg(not(madsim))]
 use with_rustls::TlsConfigs;
 
-/// Proxies, by what they are for. Clones are the same.
+/// The HTTP proxies for outbound requests, by URL scheme. Clones share them.
 #[derive(Clone)]
 pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    /// The proxies of `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case. A proxy that cannot be
-    /// used is an error: webhooks must not bypass it, or send its password in the clear.
+    /// Reads the proxies from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case. An
+    /// unusable proxy is an error, because webhooks must not bypass it or send its password in the clear.
     pub fn try_from_env() -> Result<Self, String> {
         Self::from_variables(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
     }
@@ -46,19 +46,19 @@ impl Proxies {
         )))
     }
 
-    /// One for everything.
+    /// Uses one proxy for all requests.
     pub fn all(proxy: &str) -> Result<Self, String> {
         let has_host = |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && port(uri).is_some();
         let uri = proxy
             .parse::<Uri>()
             .ok()
             .filter(|uri| uri.scheme_str() == Some("http") && has_host(uri) && uri.path() == "/");
-        // The value is not repeated: there may be a password in it.
+        // Do not repeat the value: it may contain a password.
         uri.ok_or("it is not the URL of an HTTP proxy, such as http://proxy.example:3128; https:// and SOCKS proxies are not supported")?;
         Ok(Self(Arc::new(Matcher::builder().all(proxy.to_owned()).build())))
     }
 
-    /// The one that a request goes through. Those to this machine go through none.
+    /// Returns the proxy for a request. Requests to loopback addresses bypass it.
     fn for_uri(&self, uri: &Uri) -> Option<Intercept> {
         let host = strip_brackets(uri.host()?);
         let is_loopback = host == "localhost" || parse_address(host).is_some_and(|address| address.is_loopback());
@@ -66,12 +66,12 @@ impl Proxies {
     }
 }
 
-/// A host without the brackets that an IPv6 address has in a URL.
+/// Strips the brackets that an IPv6 address has in a URL.
 pub(super) fn strip_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// The port that a URL leads to. None, if what stands there is no port.
+/// Returns a URL's port, or its scheme's default. `None` if the port is invalid.
 pub(super) fn port(uri: &Uri) -> Option<u16> {
     let (authority, host) = (uri.authority()?.as_str(), uri.host()?);
     let after = authority.rsplit('@').next()?.strip_prefix(host)?;
@@ -81,16 +81,17 @@ pub(super) fn port(uri: &Uri) -> Option<u16> {
     }
 }
 
-/// What receivers of a name want, as PEM.
+/// The TLS settings for webhook receivers with a given name, as PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReceiverTls {
-    /// Who vouches for them, beside those whom the web trusts.
+    /// CAs to trust in addition to the public ones.
     pub ca: Option<Vec<u8>>,
-    /// The certificate that they are shown, and its key.
+    /// The client certificate to present, and its key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Clones are the same. By default it believes those whom the web trusts, and goes through no proxy.
+/// The proxy and TLS settings for outbound connections. By default it trusts the public CAs and uses no proxy. Clones
+/// share the TLS settings.
 #[derive(Clone, Default)]
 pub struct Egress {
     proxies: Option<Proxies>,
@@ -122,20 +123,20 @@ mod with_rustls {
 
     use super::{Egress, ReceiverTls};
 
-    /// By the names of receivers: what they want, and what that comes to.
+    /// The settings and the rustls configuration for each receiver name.
     type ConfigsByName = BTreeMap<String, (ReceiverTls, Arc<ClientConfig>)>;
 
-    /// What a connection is made with.
+    /// The TLS client configurations.
     #[derive(Clone)]
     pub struct TlsConfigs {
         default: Arc<ClientConfig>,
-        /// For receivers of these names.
+        /// Overrides for particular receiver names.
         by_name: Arc<RwLock<ConfigsByName>>,
     }
 
     impl Default for TlsConfigs {
         fn default() -> Self {
-            // Without a certificate of its own there is nothing that could be wrong with it.
+            // Without custom certificates, building the configuration cannot fail.
             let default = config(Vec::new(), None).expect("ring supports TLS 1.2 and 1.3");
             Self { default, by_name: Arc::default() }
         }
@@ -167,8 +168,8 @@ mod with_rustls {
     }
 
     impl Egress {
-        /// Takes over what receivers want, by their names: a whole one, or `*.` and what it ends with. Whether it was something
-        /// else before.
+        /// Replaces the TLS settings per receiver name. A name is a host, or `*.` and a suffix. Returns whether the
+        /// settings changed.
         pub fn replace(&self, receivers: BTreeMap<String, ReceiverTls>) -> Result<bool, String> {
             let mut configs = self.tls_configs.by_name.write().unwrap_or_else(PoisonError::into_inner);
             if configs.len() == receivers.len()
@@ -193,7 +194,8 @@ mod with_rustls {
             Ok(true)
         }
 
-        /// What a receiver is called with. A whole name goes before an ending, and a longer one before a shorter.
+        /// Returns the TLS configuration for a host. An exact name wins over a wildcard, and a longer wildcard over a
+        /// shorter one.
         pub(in crate::delivery) fn tls(&self, host: &str) -> Arc<ClientConfig> {
             let configs = self.tls_configs.by_name.read().unwrap_or_else(PoisonError::into_inner);
             let is_match = |name: &str| name.strip_prefix('*').map_or(name == host, |suffix| host.ends_with(suffix));

@@ -1,7 +1,7 @@
-//! Webhooks: the request that carries an attempt, and what its answer means.
+//! Webhooks: builds the request for an attempt, and classifies the response.
 //!
-//! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`); the `campanile-` ones carry what a
-//! receiver needs to make the effect exactly-once: run, attempt and fencing token.
+//! Headers follow Standard Webhooks (`webhook-id`, `-timestamp`, `-signature`). The `campanile-` headers carry what a
+//! receiver needs for an exactly-once effect: run, attempt and fencing token.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -35,32 +35,33 @@ use crate::policy::attempt::{ResultKind, SendResult};
 use crate::redact;
 use crate::vault::Secrets;
 
-/// Bytes of an answer that are read, so that its connection can be used again; what is longer costs the connection.
+/// How much of a response body is read so that the connection can be reused. A longer body closes the connection.
 const MAX_BODY_BYTES: usize = 64 << 10;
-/// How long such an answer may take after its head, for the same.
+/// How long to wait for the body after the head, for the same purpose.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Lines of an answer's head, and room for each is made with every answer. Of one with more only the status is known.
+/// Maximum response headers; hyper allocates space for all of them per response. Of a response with more, only the
+/// status is used.
 const MAX_RESPONSE_HEADERS: usize = 1024;
 /// Idle connections kept per host, and for how long.
 const IDLE_PER_HOST: usize = 512;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Different rules of namespaces for which connections are kept.
+/// How many distinct sets of network rules keep their own connection pool.
 const MAX_RULE_POOLS: usize = 64;
-/// Redirections that are followed.
+/// Maximum redirects followed.
 const MAX_REDIRECTS: usize = 3;
-/// The header that shows a receiver who sends this.
+/// The header with which a receiver authenticates the sender.
 pub const SIGNATURE: &str = "webhook-signature";
 
 pub(super) struct Http {
     clients: Clients,
-    /// Of namespaces that say where their webhooks go, and of tasks that may go into denied networks, which is the second half of a key:
-    /// a connection that one may use is not for all.
+    /// Separate clients, keyed by a namespace's network rules and the task's `reach_denied` flag. A connection that one
+    /// task may use must not be reused by a task with stricter rules.
     clients_by_rules: Mutex<LruCache<(NetworkRules, bool), Clients>>,
     policy: NetworkPolicy,
     egress: Egress,
-    /// With so many connections open none is kept for the next attempt. Those to many receivers would take the files that
-    /// databases need.
+    /// Once this many connections are open, new ones are not kept alive. Idle connections to many receivers would use
+    /// up the file descriptors that the databases need.
     max_open: usize,
     clock: Clock,
     default_secret: Option<String>,
@@ -68,14 +69,13 @@ pub(super) struct Http {
     replica: Replica,
 }
 
-/// The connections of those who may go to the same places. Clones are the same.
+/// The HTTP clients for one set of network rules. Clones share their connections.
 #[derive(Clone)]
 struct Clients {
     connector: Connector,
-    /// Keeps connections.
+    /// Reuses connections.
     pooled: Client<Connector, Full<Bytes>>,
-    /// Makes one for each request: whatever was wrong with a connection that was kept is not wrong with the next attempt.
-    /// Nor is it with one that no other follows.
+    /// Opens a connection per request, so that a stale pooled connection cannot fail a retry or a run's only attempt.
     fresh: Client<Connector, Full<Bytes>>,
 }
 
@@ -87,7 +87,7 @@ impl Clients {
                 .timer(seam::Timer)
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 .pool_max_idle_per_host(idle_per_host)
-                // Odd, and perhaps not legal: a receiver that answers so has answered.
+                // Tolerate malformed headers: the receiver has still responded.
                 .http1_allow_obsolete_multiline_headers_in_responses(true)
                 .http1_allow_spaces_after_header_name_in_responses(true)
                 .http1_ignore_invalid_headers_in_responses(true)
@@ -98,8 +98,8 @@ impl Clients {
     }
 }
 
-/// An answer's status and headers, or why there is none.
-type ResponseHead = Result<(StatusCode, HeaderMap), AttemptResult>;
+/// A response's status and headers, or the failure that prevented one.
+type ResponseHead = Result<(StatusCode, HeaderMap), SendResult>;
 
 impl Deliver for Http {
     fn host(&self, target: &Target) -> String {
@@ -127,7 +127,7 @@ impl Http {
         Self { clients, clients_by_rules, policy, egress, max_open, clock, default_secret, secrets, replica }
     }
 
-    /// Those of a namespace that has rules of its own, or of a task that may go into denied networks.
+    /// Returns separate clients if the namespace has network rules or the task may reach denied networks.
     fn clients_for(&self, namespace: &str, may_reach_denied: bool) -> Result<Option<Clients>, String> {
         let found = self.policy.rules_of(namespace)?;
         let Some(mut rules) = found.or_else(|| may_reach_denied.then(NetworkRules::default)) else { return Ok(None) };
@@ -192,7 +192,7 @@ impl Http {
         }
     }
 
-    /// Sends a request and waits for its answer. `None`: none came in time.
+    /// Sends a request and waits for the response. Returns `None` on timeout.
     async fn exchange(
         &self,
         client: &Client<Connector, Full<Bytes>>,
@@ -208,7 +208,7 @@ impl Http {
                     return Some(Ok((status, HeaderMap::new())));
                 }
                 let (how, why) = if is_denied(&error) {
-                    // Nothing that is tried again changes where webhooks may go.
+                    // A retry would be denied as well.
                     (ResultKind::Permanent, "")
                 } else if was_stale(&connection) {
                     (
@@ -222,7 +222,7 @@ impl Http {
             }
         };
         let (head, body) = response.into_parts();
-        // The status is the answer, whatever becomes of the body, and however long that takes.
+        // The status decides the outcome, even if the body fails or is slow.
         let remaining = timeout.saturating_sub(self.clock.instant().saturating_duration_since(started_at));
         let remaining = remaining.min(BODY_TIMEOUT);
         drop(seam::timeout(remaining, Limited::new(body, MAX_BODY_BYTES).collect()).await);
@@ -233,13 +233,13 @@ impl Http {
         &self,
         attempt: &Attempt,
         target: &HttpTarget,
-    ) -> Result<(Option<Clients>, Request<Full<Bytes>>), AttemptResult> {
-        // A secret, or the key that opens it, may be put in its place yet.
-        let retryable = |error| AttemptResult { kind: ResultKind::Failed { wait: None }, status: None, error };
+    ) -> Result<(Option<Clients>, Request<Full<Bytes>>), SendResult> {
+        // Retryable: a missing secret or encryption key may still be added.
+        let retryable = |error| SendResult { kind: ResultKind::Failed { wait: None }, status: None, error };
         let task_headers = self.secrets.fill_in_headers(&attempt.namespace, target).map_err(retryable)?;
         let signing = self.secrets.signing_secrets(&attempt.namespace, target, self.clock.now()).map_err(retryable)?;
         let clients = self.clients_for(&attempt.namespace, target.reach_denied).map_err(retryable)?;
-        let permanent = |error| AttemptResult { kind: ResultKind::Permanent, status: None, error };
+        let permanent = |error| SendResult { kind: ResultKind::Permanent, status: None, error };
         Ok((clients, self.build_request(attempt, target, &task_headers, signing).map_err(permanent)?))
     }
 
@@ -261,7 +261,7 @@ impl Http {
         let expects_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
         let headers = request.headers_mut();
         if expects_body {
-            // hyper leaves it out for an empty body, and many front ends then answer 411.
+            // hyper omits this header for an empty body, and many front ends then respond with 411.
             headers.insert(CONTENT_LENGTH, body.len().into());
         }
         headers.insert(USER_AGENT, HeaderValue::from_static(concat!("campanile/", env!("CARGO_PKG_VERSION"))));
@@ -321,56 +321,56 @@ impl Http {
     }
 }
 
-/// What the connector says of the connection that a request had.
+/// Returns a value that the connector attached to a request's connection.
 fn connection_extra<T: Send + Sync + 'static>(connection: &CaptureConnection) -> Option<T> {
     let mut extensions = Extensions::new();
     connection.connection_metadata().as_ref()?.get_extras(&mut extensions);
     extensions.remove()
 }
 
-/// Whether the receiver may have forgotten the connection before the request came.
+/// Returns whether the receiver may have closed the pooled connection before the request arrived.
 fn was_stale(connection: &CaptureConnection) -> bool {
     connection_extra(connection).is_some_and(|reuse: ReuseState| reuse.is_unanswered())
 }
 
-/// The status of an answer whose head is refused further down: for a length that is none, or for too many lines or bytes. It is the
-/// answer all the same.
+/// Returns the status of a response whose headers hyper rejected, for an invalid length or for too many lines or bytes.
+/// The status still counts as the response.
 fn salvage_status(error: &hyper_util::client::legacy::Error, connection: &CaptureConnection) -> Option<StatusCode> {
     let http: &hyper::Error = error.source()?.downcast_ref()?;
     let has_status = http.is_parse() && !http.is_parse_status();
     connection_extra(connection).filter(|_| has_status).and_then(|raw: RawStatus| raw.status())
 }
 
-/// Whether an attempt may meet a receiver that has forgotten the connection: the first one may, if another can follow it.
+/// Returns whether an attempt can risk a stale pooled connection. Only a first attempt that can be retried does.
 fn may_use_pool(attempt: &Attempt) -> bool {
     let spec = &attempt.spec;
     attempt.run.attempt == 1 && spec.delivery == Delivery::AtLeastOnce && spec.retry.max_attempts > 1
 }
 
-/// How long an attempt that begins now may take.
+/// Returns the timeout of an attempt that starts now, capped by the run's deadline.
 fn attempt_timeout(attempt: &Attempt, now: Instant) -> Duration {
     let timeout = attempt.spec.timeout.to_std();
     attempt.ends_by.map_or(timeout, |ends_by| timeout.min(ends_by.saturating_duration_since(now)))
 }
 
-/// A status in words, as far as there are any.
+/// Describes a status, with its reason phrase if it has one.
 fn describe_status(status: StatusCode) -> String {
     let phrase = status.canonical_reason().map_or_else(String::new, |phrase| format!(" {phrase}"));
     format!("receiver answered {}{phrase}", status.as_str())
 }
 
-/// Whether the same request may succeed later: the server's trouble, a conflict in time, or too many requests. A status of 600 or more
-/// is none, and stands for the server's trouble (RFC 9110, section 15).
+/// Returns whether the same request may succeed later: on 5xx, 408, 425 and 429. A status of 600 or more is invalid and
+/// counts as 5xx (RFC 9110, section 15).
 fn is_retryable(status: StatusCode) -> bool {
     status.as_u16() >= 500
         || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS)
 }
 
-/// Seconds, or an HTTP date in any of its three forms (RFC 9110 §10.2.3).
+/// Parses `Retry-After`: seconds, or an HTTP date in any of its three forms (RFC 9110, section 10.2.3).
 fn retry_after(value: &HeaderValue, now: Timestamp) -> Option<Millis> {
     let text = value.to_str().ok()?.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // However many digits: what is too long is cut where it is honoured.
+        // Saturate on overflow: the retry policy caps the delay.
         let seconds = text.parse::<u32>().unwrap_or(u32::MAX);
         return Some(Millis::from_secs(u64::from(seconds)));
     }
@@ -378,7 +378,7 @@ fn retry_after(value: &HeaderValue, now: Timestamp) -> Option<Millis> {
     Some(Timestamp::from_millis(i64::try_from(date.as_millis()).ok()?).since(now))
 }
 
-/// Standard Webhooks: `v1,` and the base64 HMAC-SHA256 of `id.timestamp.body`.
+/// Signs as Standard Webhooks specifies: `v1,` and the base64 HMAC-SHA256 of `id.timestamp.body`.
 fn sign(secret: &str, id: &str, timestamp: &str, body: &[u8]) -> Result<String, String> {
     let key = redact::signing_key(secret)?;
     let mut mac = Hmac::<Sha256>::new_from_slice(&key).map_err(|error| error.to_string())?;
@@ -391,19 +391,19 @@ fn sign(secret: &str, id: &str, timestamp: &str, body: &[u8]) -> Result<String, 
 }
 
 fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    // Ids, numbers and validated names: always legal header values.
+    // Ids, numbers and validated names are always legal header values.
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(HeaderName::from_static(name), value);
     }
 }
 
-/// Whether it was this node that did not let it go there.
+/// Returns whether this node's network policy caused the error.
 fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     inner.is_some_and(|inner| inner.is::<Denied>()) || error.source().is_some_and(is_denied)
 }
 
-/// Why there is no answer, in words for people who look at the run.
+/// Describes a transport failure, for the attempt's error.
 fn describe(error: &hyper_util::client::legacy::Error) -> String {
     let reason = root_cause(error);
     match error.source().and_then(|source| source.downcast_ref::<hyper::Error>()) {

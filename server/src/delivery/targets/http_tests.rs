@@ -1,4 +1,4 @@
-//! Webhooks to a receiver that answers as it is told: what the request says, and what an answer means.
+//! Tests of webhooks against a scripted receiver: the request's content, and the meaning of each response.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl MockReceiver {
         Self::with_max_open(usize::MAX).await
     }
 
-    /// To which, as to all others, so many connections are kept.
+    /// Starts a receiver. Connections are kept alive only while fewer than `connections` are open.
     async fn with_max_open(connections: usize) -> Self {
         let (node, listener) = (OneNode::start().await, seam::Listener::bind("127.0.0.1:0").await.unwrap());
         let outbound = (NetworkPolicy::new(Networks::default(), node.replica.clone(), None), Egress::default());
@@ -45,8 +45,8 @@ impl MockReceiver {
         Attempt { run, spec: Arc::new(spec), task_name: "a".into(), namespace: "default".into(), ends_by, starts_by }
     }
 
-    /// What comes of an attempt that gets these answers, one after the other, and what was asked for.
-    async fn deliver(&self, attempt: &Attempt, responses: &[&str]) -> (AttemptResult, Vec<String>) {
+    /// Delivers an attempt and serves these responses in order. Returns the result and the requests received.
+    async fn deliver(&self, attempt: &Attempt, responses: &[&str]) -> (SendResult, Vec<String>) {
         tokio::join!(self.targets.deliver(attempt), self.respond(responses))
     }
 
@@ -59,7 +59,7 @@ impl MockReceiver {
         requests
     }
 
-    /// Answers a request with just this text, and closes the connection.
+    /// Responds to one request with exactly this text, and closes the connection.
     async fn respond_raw(&self, response: &str) -> String {
         self.respond_and_keep_open(response).await.0
     }
@@ -197,7 +197,7 @@ async fn namespace_network_rules_and_proxy_are_applied() {
     assert_eq!(receiver.node.write(denies).await, Reply::Done);
     let retry = ResultKind::Failed { wait: None };
     let closed = seam::Listener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    // A connection that one may use is not for all.
+    // A task with `reach_denied` must not share its connections with other tasks.
     for (reach_denied, how) in [(false, ResultKind::Permanent), (true, retry), (false, ResultKind::Permanent)] {
         let target = HttpTarget { reach_denied, ..HttpTarget::new(format!("http://{closed}/")) };
         Arc::make_mut(&mut attempt.spec).target = Target::Http(target);
@@ -248,7 +248,7 @@ async fn stale_connection_is_retried_at_once_on_a_new_one() {
     seam::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             seam::spawn(async move {
-                // It answers once on each connection, and closes it when it is asked again.
+                // The receiver responds once per connection, and closes it on the second request.
                 let mut responses = ["HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"].into_iter();
                 let mut received = Vec::new();
                 while let Ok(byte) = stream.read_u8().await {
@@ -264,7 +264,7 @@ async fn stale_connection_is_retried_at_once_on_a_new_one() {
     });
     let mut ended = targets.deliver(&attempt).await;
     assert_eq!(ended.kind, ResultKind::Succeeded, "{}", ended.error);
-    // A connection is kept a moment after its answer: until then there are new ones.
+    // A connection returns to the pool shortly after its response. Until then, attempts open new ones.
     for _ in 0..99 {
         if ended.kind == ResultKind::Succeeded {
             ended = targets.deliver(&attempt).await;

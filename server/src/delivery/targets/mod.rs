@@ -1,4 +1,5 @@
-//! Where attempts go. Each kind of target makes them in its own way and tells how they ended; what follows is policy.
+//! The kinds of target that the dispatcher delivers to. Each makes an attempt and returns how it ended. The retry
+//! policy decides what happens next.
 
 mod connect;
 mod egress;
@@ -24,21 +25,21 @@ pub use network_policy::{DENIED, NetworkPolicy, Networks, parse_network};
 
 /// A kind of target.
 trait Deliver: Send + Sync {
-    /// Whom an attempt goes to. Attempts wait, and are bounded, by receiver.
+    /// Returns the host that an attempt goes to. Attempts are queued and limited per host.
     fn host(&self, target: &Target) -> String;
 
     /// Makes an attempt. Takes no longer than its task's timeout.
     fn deliver<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, SendResult>;
 }
 
-/// All kinds. Clones are the same.
+/// All kinds of target. Clones share their connections.
 #[derive(Clone)]
 pub(super) struct Targets {
     http: Arc<http::Http>,
 }
 
 impl Targets {
-    /// With `max_open` connections none is kept for the next attempt.
+    /// Creates the targets. Once `max_open` connections are open, new ones are not kept alive.
     pub fn new(
         replica: Replica,
         clock: Clock,

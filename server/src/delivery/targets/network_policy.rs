@@ -1,12 +1,13 @@
-//! Where webhooks may go. The address that is connected to is what counts, and not the name in the URL: a name can mean another
-//! address a moment later, and an IPv4 address can be written as an IPv6 one.
+//! The network policy for webhooks, which protects against server-side request forgery. It checks the address that is
+//! connected to, not the name in the URL: a name can resolve differently a moment later, and an IPv4 address can be
+//! written as IPv6.
 //!
-//! Denied in any case is what nobody means to call from a cluster: addresses of the link (where clouds tell machines their
-//! credentials), and the nodes themselves, whatever they are called. An operator who denies more does not open these by it: only what he
-//! allows goes before what is denied.
+//! Two things are denied by default: link-local addresses, where cloud metadata services hand out credentials, and the
+//! cluster's own nodes, under any name. An operator's deny list adds to these, and only the operator's allow list
+//! overrides them.
 //!
-//! A namespace may have rules of its own. They deny more, and allow what is denied to others, but for these two. So does a task that
-//! somebody with a right of its own has written: all is allowed to it but these two.
+//! A namespace's rules can deny more networks, and can allow networks on the operator's deny list. A task with
+//! `reach_denied`, which needs its own permission, may reach all of those. Neither can reach the two defaults.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +20,8 @@ use campanile_raft::Replica;
 use campanile_seam::{self as seam, sometimes};
 use ipnet::IpNet;
 
-/// Networks that are denied unless an operator allows them: the link's, this host's "any", and where clouds answer beside that.
+/// Networks that are denied unless an operator allows them: link-local and unspecified addresses, and other cloud
+/// metadata addresses.
 pub const DENIED: [&str; 10] = [
     "169.254.0.0/16",
     "fe80::/10",
@@ -33,19 +35,19 @@ pub const DENIED: [&str; 10] = [
     "192.0.0.192/32",
 ];
 
-/// Where most clouds tell machines their credentials.
+/// The address of most clouds' metadata service.
 const METADATA_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
-/// What lifts a denial.
+/// The end of an error for a denial that a task can override.
 const OVERRIDE_HINT: &str = " without reach_denied, which takes the right reach";
-/// How long it may take to find out where a node is.
+/// The timeout for resolving a node's host name.
 const NODE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What an operator says of it.
+/// An operator's deny and allow lists for webhooks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Networks {
-    /// Beside [`DENIED`].
+    /// Networks denied in addition to [`DENIED`].
     pub denied: Vec<IpNet>,
-    /// Exceptions from all of those.
+    /// Networks that are allowed even if `denied` or [`DENIED`] covers them.
     pub allowed: Vec<IpNet>,
 }
 
@@ -57,7 +59,7 @@ impl Default for Networks {
 }
 
 impl Networks {
-    /// Whether webhooks get at what most clouds tell their machines.
+    /// Returns whether webhooks can reach the cloud metadata service.
     pub fn lead_to_credentials(&self) -> bool {
         self.allowed.iter().any(|net| contains(*net, METADATA_ADDRESS))
     }
@@ -76,7 +78,7 @@ impl fmt::Display for Networks {
     }
 }
 
-/// Whether an address is in a network. One of IPv4 may be written as one of IPv6: `::ffff:10.0.0.0/104`.
+/// Returns whether an address is in a network. An IPv4 network may be written as IPv6: `::ffff:10.0.0.0/104`.
 fn contains(net: IpNet, address: IpAddr) -> bool {
     match (net, address) {
         (IpNet::V6(net), IpAddr::V4(ipv4)) => net.prefix_len() >= 96 && net.contains(&ipv4.to_ipv6_mapped()),
@@ -84,28 +86,29 @@ fn contains(net: IpNet, address: IpAddr) -> bool {
     }
 }
 
-/// Where a webhook may not go, and why.
+/// The error for an address that a webhook may not reach.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Denied(String);
 
+/// Decides which addresses a webhook may connect to.
 #[derive(Clone)]
 pub struct NetworkPolicy {
     networks: Arc<Networks>,
-    /// What a namespace says of its own.
+    /// The namespace's rules, if it has any.
     namespace_rules: Option<Arc<Networks>>,
-    /// For a task that may go into denied networks.
+    /// Whether the task may reach denied networks.
     may_reach_denied: bool,
-    /// Whose nodes are denied, too.
+    /// The source of the cluster's node addresses, which are also denied.
     replica: Option<Replica>,
-    /// Where this one listens.
+    /// The addresses that this node listens on.
     listen_addresses: Vec<SocketAddr>,
-    /// Where nodes were that have names, when those were last looked up.
+    /// The last resolved addresses of each node's host name.
     node_addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
 }
 
 impl NetworkPolicy {
-    /// `api` is where this node's API listens.
+    /// Creates a node's policy. `api` is the address that its API listens on.
     pub fn new(networks: Networks, replica: Replica, api: Option<SocketAddr>) -> Self {
         let listen_addresses = api.into_iter().chain([replica.peer_addr()]).collect();
         let (networks, node_addresses) = (Arc::new(networks), Arc::default());
@@ -119,7 +122,7 @@ impl NetworkPolicy {
         }
     }
 
-    /// One that knows of no nodes.
+    /// Creates a policy that knows no cluster nodes.
     #[cfg(test)]
     pub fn standalone(networks: Networks) -> Self {
         let (networks, node_addresses) = (Arc::new(networks), Arc::default());
@@ -133,22 +136,22 @@ impl NetworkPolicy {
         }
     }
 
-    /// What a namespace says of where its webhooks go, if it does.
+    /// Returns a namespace's network rules, if it has any.
     pub fn rules_of(&self, namespace: &str) -> Result<Option<NetworkRules>, String> {
         let view = self.replica.as_ref().map(|replica| replica.store().view());
         let row = view.map(|view| view.namespace(namespace)).transpose().map_err(|error| error.to_string())?.flatten();
         Ok(row.and_then(|row| row.networks.as_deref().cloned()))
     }
 
-    /// The same under rules of a namespace, for a task that may go into denied networks or for one that may not.
+    /// Returns this policy with a namespace's rules and a task's `reach_denied` flag added.
     pub fn with_rules(&self, rules: &NetworkRules, may_reach_denied: bool) -> Self {
-        // They were looked through when they were written.
+        // The rules were validated when they were written.
         let read = |nets: &[String]| nets.iter().filter_map(|net| parse_network(net)).collect();
         let namespace_rules = Networks { denied: read(&rules.deny), allowed: read(&rules.allow) };
         Self { namespace_rules: Some(Arc::new(namespace_rules)), may_reach_denied, ..self.clone() }
     }
 
-    /// Why nothing may be sent there, if it may not.
+    /// Returns the reason why `to` is denied, or `None` if it is allowed. Also checks an IPv4 address embedded in it.
     pub async fn denial(&self, to: SocketAddr) -> Option<Denied> {
         let address = to.ip().to_canonical();
         for address in std::iter::once(address).chain(embedded_ipv4(address)) {
@@ -159,7 +162,7 @@ impl NetworkPolicy {
         None
     }
 
-    /// The same of one of the addresses that it comes to.
+    /// Checks a single address, ignoring any embedded one.
     async fn denial_of_address(&self, to: SocketAddr) -> Option<Denied> {
         let address = to.ip();
         let matching = |nets: &[IpNet]| nets.iter().copied().find(|net| contains(*net, address));
@@ -190,13 +193,14 @@ impl NetworkPolicy {
         is_node.then(|| Denied(format!("{to} is a node of this cluster, which webhooks may not call")))
     }
 
-    /// Whether this node listens there, and not for its own machine alone.
+    /// Returns whether this node listens on `to`. Listeners on loopback addresses do not count.
     async fn is_this_node(&self, to: SocketAddr) -> bool {
         for listener in &self.listen_addresses {
             if listener.port() != to.port() || listener.ip().is_loopback() {
                 continue;
             }
-            // Who listens on all addresses has those on which somebody can listen here.
+            // A listener on the unspecified address covers every local address, and an address is local if it can be
+            // bound.
             let probe = SocketAddr::new(to.ip(), 0).to_string();
             if listener.ip() == to.ip()
                 || (listener.ip().is_unspecified() && seam::Listener::bind(&probe).await.is_ok())
@@ -207,8 +211,8 @@ impl NetworkPolicy {
         false
     }
 
-    /// Whether a node listens there, as they tell each other. What they say of their API may be the address of something in front
-    /// of it: behind that they listen where this one does, because nodes are set up alike.
+    /// Returns whether any node listens on `to`, going by the advertised addresses. An advertised API address may
+    /// belong to a load balancer, so each node is also assumed to listen on this node's ports.
     async fn is_node(&self, to: SocketAddr) -> bool {
         let Some(replica) = self.replica.as_ref().filter(|_| !to.ip().is_loopback()) else { return false };
         let nodes = replica.status().nodes;
@@ -222,8 +226,8 @@ impl NetworkPolicy {
         false
     }
 
-    /// Whether a node with these addresses is at `to`, whose port may be one that nodes usually have. Names are looked up as those of
-    /// receivers are, and only if the port is right.
+    /// Returns whether a node with these addresses listens on `to`. `is_own_port` says that this node listens on the
+    /// same port. Names are resolved like those of receivers, and only if the port matches.
     async fn node_listens_on(&self, api: &str, peer: &str, to: SocketAddr, is_own_port: bool) -> bool {
         let [api, peer] = [api, peer].map(|address| address.rsplit_once(':').unwrap_or_default());
         let is_port = |port: &str| port.parse() == Ok(to.port());
@@ -231,7 +235,7 @@ impl NetworkPolicy {
             if !port_matches {
                 continue;
             }
-            // An API on all addresses is where the other nodes reach its node.
+            // An API on the unspecified address is reached at the node's peer host.
             let host = if ["0.0.0.0", "[::]"].contains(&host) { peer.0 } else { host };
             if self.resolve_node(host).await.iter().any(|found| found.ip().to_canonical() == to.ip()) {
                 return true;
@@ -240,8 +244,8 @@ impl NetworkPolicy {
         false
     }
 
-    /// The addresses of a node: the last that were found, while its name cannot be looked up, so that who keeps name servers busy
-    /// cannot call it. One that was never found holds up no webhooks: it may have a port that many receivers have.
+    /// Resolves a node's host name. If the lookup fails, returns the last result, so that overloading DNS does not
+    /// bypass the policy. A node that has never resolved blocks nothing, because many receivers may use the same port.
     async fn resolve_node(&self, host: &str) -> Vec<SocketAddr> {
         let found = seam::resolve(&format!("{host}:0"), NODE_LOOKUP_TIMEOUT).await;
         let mut cache = self.node_addresses.lock().unwrap_or_else(PoisonError::into_inner);
@@ -255,8 +259,8 @@ impl NetworkPolicy {
     }
 }
 
-/// The IPv4 address that stands in an IPv6 one, in whose place it comes somewhere on the way: by NAT64 (RFC 6052 and 8215), by 6to4 (RFC
-/// 3056), or in the oldest forms (RFC 4291 and 2765).
+/// Returns the IPv4 address embedded in an IPv6 one, to which it may be translated in transit: by NAT64 (RFC 6052 and
+/// 8215), by 6to4 (RFC 3056), or in the legacy forms (RFC 4291 and 2765).
 fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
     let IpAddr::V6(address) = address else { return None };
     let (high, low) = match address.segments() {
@@ -270,8 +274,8 @@ fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
     Some(Ipv4Addr::new(a, b, c, d).into()).filter(|_| !address.is_loopback())
 }
 
-/// The address that stands in a URL, in whatever form machines read it: `169.254.169.254`, and `2852039166` as well as `0xa9.0376.43518`
-/// (`inet_aton`).
+/// Parses a URL's host as an IP address, in any form that `inet_aton` accepts: `169.254.169.254`, `2852039166` or
+/// `0xa9.0376.43518`.
 pub fn parse_address(host: &str) -> Option<IpAddr> {
     if let Ok(address) = host.parse() {
         return Some(address);
@@ -284,7 +288,7 @@ pub fn parse_address(host: &str) -> Option<IpAddr> {
         },
     };
     let parts: Vec<u32> = host.trim_end_matches('.').split('.').map(number).collect::<Option<_>>()?;
-    // The last one has all bytes that are left.
+    // The last number fills all remaining bytes.
     let (last, bytes) = parts.split_last().filter(|(_, bytes)| bytes.len() < 4)?;
     if bytes.iter().any(|byte| *byte > 0xff) || u64::from(*last) >> (32 - 8 * bytes.len()) > 0 {
         return None;
@@ -293,7 +297,7 @@ pub fn parse_address(host: &str) -> Option<IpAddr> {
     Some(Ipv4Addr::from(whole).into())
 }
 
-/// A network such as `10.0.0.0/8`, or a single address.
+/// Parses a network such as `10.0.0.0/8`, or a single address.
 pub fn parse_network(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
@@ -457,12 +461,12 @@ mod tests {
             ("10.0.0.2:7701", "10.0.0.1:7701", false),
         ] {
             if cfg!(madsim) && api.starts_with("LOCALHOST") {
-                continue; // There are no names in the simulator.
+                continue; // The simulator has no DNS.
             }
             let is_at = policy.node_listens_on(api, "10.0.0.1:7801", to.parse().unwrap(), false).await;
             assert_eq!(is_at, expected, "{api}, {to}");
         }
-        // What it says of its API is where a balancer is.
+        // The advertised API address belongs to a load balancer.
         for is_own_port in [true, false] {
             let behind = "10.0.0.1:7701".parse().unwrap();
             assert_eq!(policy.node_listens_on("10.0.9.9:443", "10.0.0.1:7801", behind, is_own_port).await, is_own_port);
@@ -481,7 +485,7 @@ mod tests {
         assert_eq!((is_at("10.0.0.2:7701").await, is_at("10.0.0.3:7701").await), (true, false));
     }
 
-    // The simulator lacks what this asks the machine for: its addresses.
+    // Needs the machine's real addresses, which the simulator lacks.
     #[cfg(not(madsim))]
     #[tokio::test]
     async fn wildcard_listener_covers_every_local_address() {

@@ -1,7 +1,7 @@
-//! Receivers that have moved, for tasks that want to be sent after them.
+//! HTTP redirects, for tasks that set `follow_redirects`.
 //!
-//! The request stays what it is, body and method included, because a webhook that has become a GET tells nothing. To another host it
-//! goes without the headers of the task, in which secrets may be, and without a signature, which would be good for that host.
+//! The method and body are kept, because a webhook turned into a GET would deliver nothing. A request to another origin
+//! loses the task's headers, which may contain secrets, and the signature, which that origin could replay.
 
 use campanile_model::HttpTarget;
 use http::header::{CONTENT_TYPE, LOCATION, PROXY_AUTHORIZATION};
@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 use super::http::SIGNATURE;
 use crate::definition::check_url;
 
-/// Where the receiver has moved, if it says that it has.
+/// Returns the redirect target, or an error if it may not be followed. `None` if the response is not a redirect.
 pub fn next(from: &Uri, status: StatusCode, headers: &HeaderMap) -> Option<Result<Uri, String>> {
     let redirects = [
         StatusCode::MOVED_PERMANENTLY,
@@ -26,15 +26,15 @@ pub fn next(from: &Uri, status: StatusCode, headers: &HeaderMap) -> Option<Resul
     }))
 }
 
-/// As much of a location as is written down. In the rest may stand what the request had in its headers: secrets.
+/// Returns a location's scheme and host, for error messages. The rest could echo secrets from the request's headers.
 fn origin(location: &str) -> Option<String> {
     let to: Uri = location.parse().ok()?;
     let host = to.authority()?.as_str().rsplit('@').next()?;
     Some(format!("{}://{host}", to.scheme_str()?))
 }
 
-/// What the location refers to, seen from the URL that it is an answer of (RFC 3986, section 5.2). Never from https to
-/// http, nor to what no task may have as its URL.
+/// Resolves a location against the request's URL (RFC 3986, section 5.2). Rejects a downgrade from https to http, and
+/// any URL that a task may not have.
 fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next().filter(|location| !location.is_empty())?;
     let (scheme, authority) = (from.scheme_str()?, from.authority()?);
@@ -55,7 +55,7 @@ fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     (scheme == "http" || to.scheme_str() == Some("https")).then_some(to)
 }
 
-/// A path from a directory on, where `..` is the one above.
+/// Resolves a relative path against a directory, handling `.` and `..`.
 fn join_path(directory: &str, path: &str) -> String {
     let (path, query) = path.split_at(path.find('?').unwrap_or(path.len()));
     let mut parts: Vec<&str> = directory.split('/').skip(1).collect();
@@ -71,7 +71,7 @@ fn join_path(directory: &str, path: &str) -> String {
     format!("/{}{query}", parts.join("/"))
 }
 
-/// Turns a request to where the receiver has moved.
+/// Points a request at the redirect target, and removes the headers that must not go there.
 pub fn retarget<B: Default>(request: &mut Request<B>, to: Uri, target: &HttpTarget) {
     let is_cross_origin = (to.scheme(), to.authority()) != (request.uri().scheme(), request.uri().authority());
     let headers = request.headers_mut();

@@ -1,4 +1,4 @@
-//! A client that sends exactly the bytes it is told, so that a test can send what no decent client would.
+//! A raw HTTP client that sends exactly the given bytes, so that tests can send invalid requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ impl Response {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 pub async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
     let mut request = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n");
     for (name, value) in headers {
@@ -34,15 +34,15 @@ pub async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&st
     request += &format!("content-length: {}\r\n\r\n", body.len());
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    // A node may answer, and close, before it has read a body that is too large.
+    // The node may respond and close before it has read an oversized body.
     let _ = stream.write_all(body).await;
     receive(&mut stream).await
 }
 
-/// Reads an answer until the other side closes.
+/// Reads a response until the server closes the connection.
 pub async fn receive(stream: &mut TcpStream) -> Response {
     let mut bytes = Vec::new();
-    // A reset after the answer (its request was not read to the end) does not take the answer back.
+    // Ignore a reset after the response, which happens when the server did not read the whole request.
     let _ = stream.read_to_end(&mut bytes).await;
     parse(&bytes)
 }

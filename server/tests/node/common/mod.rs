@@ -1,4 +1,4 @@
-//! What the tests share: a node in this process, and a plain HTTP client.
+//! Shared test helpers: an in-process node and a raw HTTP client.
 
 pub mod http;
 
@@ -12,10 +12,10 @@ use campanile_seam::Clock;
 use campanile_server::{Node, NodeConfig};
 use campanile_store::engine::mem::MemDisk;
 
-/// What a node has to do gets so long when it is told to stop.
+/// How long a node may drain when it shuts down.
 pub const DRAIN: Duration = Duration::from_secs(5);
 
-/// A cluster of one node on a disk in memory, ready to take writes.
+/// Starts a single-node cluster on an in-memory disk, and waits until it accepts writes.
 pub async fn single_node(change: impl FnOnce(&mut NodeConfig)) -> Node {
     single_node_on(&MemDisk::new(), change).await
 }
@@ -31,7 +31,7 @@ pub async fn single_node_on(disk: &MemDisk, change: impl FnOnce(&mut NodeConfig)
     node
 }
 
-/// An address nobody listens on, below the ports that outgoing connections take.
+/// Returns an unused loopback address, with a port below the ephemeral range.
 pub fn free_address() -> String {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     loop {
@@ -43,7 +43,7 @@ pub fn free_address() -> String {
     }
 }
 
-/// Waits for something that must happen soon.
+/// Awaits `future`, and panics with the description `what` after 30 seconds.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("not in 30 s: {what}"))
 }

@@ -1,7 +1,8 @@
-//! Which checkers are meant to catch each bug. What else fires is welcome and proves nothing: a bug that only breaks
-//! something far away has escaped the checker that was written for it.
+//! The checkers that are expected to catch each planted bug.
+//!
+//! Other checkers may fail too, but that does not count: the bug has still escaped the checker that was written for it.
 
-/// Bugs, and the checkers of which one at least must fail.
+/// Each planted bug, with the checkers of which at least one must fail.
 const EXPECTED: &[(&str, &[&str])] = &[
     ("skip_compare_and_set", &["decided_once", "replica_determinism", "finality", "no_lost_fire", "ledger_balance"]),
     ("early_fire", &["never_early"]),
@@ -51,7 +52,8 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("lease_before_fence", &["fence_after_lease", "no_stale_send"]),
 ];
 
-/// Whether what was broken includes a checker that is meant for the bug. Of a bug that only another build knows, any.
+/// Returns whether `failed` includes a checker expected for `bug`. For a bug that only another build knows, any failure
+/// counts.
 pub fn catches(bug: &str, failed: &[String]) -> bool {
     match EXPECTED.iter().find(|(name, _)| *name == bug) {
         Some((_, expected)) => failed.iter().any(|name| expected.contains(&name.as_str())),
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
     use crate::invariants::{ALL, MINIMUM_WORK, ORACLES};
 
-    /// How a process ends that has not judged anything, for bugs that show in that alone.
+    /// Results without a verdict, for bugs that show only as a crash or a hang.
     const ABNORMAL_EXITS: &[&str] = &["crash", "endless"];
 
     fn checkers() -> BTreeSet<&'static str> {
@@ -78,7 +80,8 @@ mod tests {
     fn every_planted_bug_has_an_existing_checker() {
         let bugs: BTreeSet<&str> = EXPECTED.iter().map(|(bug, _)| *bug).collect();
         assert_eq!(bugs.len(), EXPECTED.len(), "a bug is listed twice");
-        // Only the simulated build compiles the list, and its tests are not run: the names are read from the text.
+        // The bug list compiles only in the simulated build, whose tests are not run, so read the names from its
+        // source.
         let list = include_str!("../../../../seam/src/sim/bugs.rs");
         let planted: BTreeSet<&str> = list.lines().filter_map(|line| line.split('"').nth(1)).collect();
         assert_eq!(bugs, planted);

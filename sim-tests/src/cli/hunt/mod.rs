@@ -1,7 +1,7 @@
-//! `hunt`: does every planted bug get caught, how soon, and by the checkers that are meant to?
+//! The `hunt` command, which checks that each planted bug is caught by its expected checkers, and after how many seeds.
 //!
-//! A bug for which too much has to meet in the default scenario has one of its own ([`returned`]), which brings that
-//! about. A seed counts only if it holds without the bug: else it would be caught by something else.
+//! A bug that the default scenario rarely triggers has its own regression scenario (see [`returned`]). A seed counts
+//! only if it passes without the bug; otherwise the failure could have another cause.
 
 mod expected_checkers;
 
@@ -28,16 +28,16 @@ use crate::regressions::{self, Regression};
 pub struct Hunt {
     #[command(flatten)]
     case: Case,
-    /// Seeds after which a bug counts as not caught
+    /// Give up on a bug after this many seeds
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     max_seeds: u64,
-    /// Try the seeds of this file, and variants of them, before the others in the default scenario
+    /// With the default scenario, also try this corpus file's seeds and their variants, alternating with the others
     #[arg(long, value_name = "FILE")]
     corpus: Option<PathBuf>,
-    /// Processes at a time [default: one for each core]
+    /// Number of parallel processes [default: one per core]
     #[arg(long, value_name = "COUNT")]
     jobs: Option<usize>,
-    /// Write the table, as Markdown
+    /// Write the table to this file, as Markdown
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -46,31 +46,31 @@ pub struct Hunt {
 struct Row {
     bug: String,
     about: String,
-    /// The scenario that was tried, by name.
+    /// The name of the scenario that was run.
     scenario: String,
-    /// The invariants, expectations or the crash; empty when it was not caught.
+    /// The failed checks, or `crash`. Empty if the bug was not caught.
     caught_by: Vec<String>,
-    /// What it broke in other seeds that no checker meant for it saw.
+    /// Failures that did not count: those of unexpected checkers, and those that also occur without the bug.
     beside: Vec<String>,
     seed: Option<u64>,
-    /// Seeds it took, that one included.
+    /// Seeds run, including the one that caught the bug.
     seeds: u64,
     seconds: f64,
 }
 
-/// With what bugs are hunted.
+/// The settings and cache that all bugs of a hunt share.
 struct Hunter<'g> {
     simulator: &'g Simulator,
-    /// For the files of the bugs' own scenarios.
+    /// Where the regression scenarios are written.
     folder: &'g Path,
-    /// A scenario on the command line is what is to be tried, for all of them.
+    /// The scenario from the command line, if any. It is used for every bug.
     scenario: Option<&'g Path>,
-    /// The corpus.
+    /// The corpus seeds and their variants.
     corpus_seeds: Vec<u64>,
     max_seeds: u64,
-    /// Seeds of one bug that are tried at a time.
+    /// How many seeds of one bug run in parallel.
     batch_size: usize,
-    /// What a seed of a scenario breaks without any bug. Half of all bugs ask for the same few.
+    /// Cached results without a planted bug, by scenario and seed. Many bugs need the same few.
     baselines: Mutex<BTreeMap<(Option<PathBuf>, u64), TrialResult>>,
 }
 
@@ -96,7 +96,7 @@ impl Hunt {
             self.corpus.as_deref().map(Corpus::read).transpose()?.map_or_else(Vec::new, |corpus| corpus.seeds());
         let jobs = self.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
         let folder = tempfile::tempdir().context("cannot make a temporary directory")?;
-        // Most bugs are caught by their first seed, so processes are better spent on other bugs than on later seeds.
+        // Most bugs are caught by their first seed, so run bugs in parallel before running seeds in parallel.
         let threads = jobs.min(bugs.len());
         let hunter = Hunter {
             simulator,
@@ -127,8 +127,8 @@ impl Hunt {
     }
 }
 
-/// So many seeds: one of these, then one from 1 on, in turns. What needs something rare is soon caught by the former; what
-/// needs nothing of the kind does not wait for them.
+/// Returns `limit` seeds, alternating between the corpus and 1, 2, 3 and so on. The corpus finds rare bugs early, and
+/// alternating keeps it from delaying the common ones.
 fn interleave_seeds(corpus_seeds: &[u64], limit: u64) -> Vec<u64> {
     let mut others = (1..=limit).filter(|seed| !corpus_seeds.contains(seed));
     let mut seeds = Vec::new();
@@ -141,7 +141,7 @@ fn interleave_seeds(corpus_seeds: &[u64], limit: u64) -> Vec<u64> {
     seeds
 }
 
-/// The bug's own scenario, as a file for the processes that simulate.
+/// Writes a bug's regression scenario to a file that child processes can read.
 fn write_scenario(folder: &Path, regression: &Regression) -> Result<PathBuf> {
     let file = folder.join(format!("{}.toml", regression.bug));
     write_file(&file, regression.text)?;
@@ -149,8 +149,8 @@ fn write_scenario(folder: &Path, regression: &Regression) -> Result<PathBuf> {
 }
 
 impl Hunter<'_> {
-    /// The first seed that catches a bug. Seeds are tried in waves; of a wave the first counts, so that the table is the
-    /// same however many processes there are.
+    /// Finds the first seed that catches `bug`. Seeds run in parallel batches and the earliest of a batch counts, so
+    /// the result does not depend on the number of processes.
     fn hunt(&self, bug: &CatalogEntry, progress: impl Fn(u64)) -> Result<Row> {
         let started = Instant::now();
         let regression = regressions::scenario_of(&bug.name).filter(|_| self.scenario.is_none());
@@ -206,7 +206,7 @@ impl Hunter<'_> {
     }
 }
 
-/// What the work makes of each item, in their order, with so many at a time. After an error no more is begun.
+/// Maps `items` on `threads` threads and returns the results in order. Starts no new item after an error.
 fn parallel_map<T: Sync, R: Send>(
     items: &[T],
     threads: usize,
@@ -240,7 +240,7 @@ fn describe(row: &Row) -> String {
     }
 }
 
-/// How often each name is in the list.
+/// Formats each distinct name with its number of occurrences.
 fn format_counts(names: &[String]) -> String {
     let mut times: BTreeMap<&str, u64> = BTreeMap::new();
     for name in names {

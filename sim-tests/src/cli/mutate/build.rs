@@ -1,5 +1,7 @@
-//! Builds the copy with all mutants in it that are meant. Those that do not compile are found by rustc's errors, left out, and the
-//! rest is built again, until there is no error.
+//! Builds the copied tree with the selected mutants in it.
+//!
+//! Mutants that do not compile are identified from rustc's errors and removed, and the build is repeated until it
+//! succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -15,32 +17,33 @@ use super::generate::Key;
 use super::instrument::{Piece, Source};
 use crate::cli::output::Output;
 
-/// Each crate has its errors after the one below it, and borrows are checked after types.
+/// Many rounds may be needed: rustc reports errors one crate at a time, and borrow errors only after type errors.
 const MAX_ROUNDS: usize = 40;
 
-/// A build of the copy.
+/// How to build the copied tree.
 #[derive(Clone, Copy)]
 pub struct BuildConfig<'b> {
-    /// As people call it.
+    /// The name shown in messages.
     pub name: &'b str,
-    /// Of cargo.
+    /// Arguments for cargo.
     pub arguments: &'b [&'b str],
+    /// The value of `RUSTFLAGS`.
     pub rustflags: Option<&'b str>,
-    /// Where it is built, and what does not compile in it is kept.
+    /// Holds the target directory and the cached list of mutants that do not compile.
     pub folder: &'b Path,
 }
 
 pub struct BuildOutput {
     pub programs: Vec<Program>,
-    /// Of the mutants that are meant, those that do not compile.
+    /// The selected mutants that do not compile.
     pub unviable: BTreeSet<u32>,
 }
 
-/// A program that was built.
+/// An executable that cargo built.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub path: PathBuf,
-    /// Folder of its crate, from the top of the tree.
+    /// Its crate's directory, relative to the project root.
     pub package: String,
     pub target: String,
     pub is_library: bool,
@@ -83,6 +86,7 @@ struct Span {
     is_primary: bool,
 }
 
+/// The positions of the mutants in each instrumented file.
 type Pieces = BTreeMap<String, Vec<Piece>>;
 
 pub fn build(
@@ -128,7 +132,7 @@ fn keys<'s>(sources: &'s [Source], unviable: &BTreeSet<u32>) -> Vec<&'s Key> {
     mutants.filter(|(id, _)| unviable.contains(id)).map(|(_, mutant)| &mutant.key).collect()
 }
 
-/// What did not compile the last time most likely does not now.
+/// Reads the mutants that failed to compile last time, since they will most likely fail again.
 fn read_unviable(file: &Path, sources: &[Source]) -> Result<BTreeSet<u32>> {
     if !file.exists() {
         return Ok(BTreeSet::new());
@@ -140,7 +144,7 @@ fn read_unviable(file: &Path, sources: &[Source]) -> Result<BTreeSet<u32>> {
     Ok(mutants.filter(|(_, mutant)| known.contains(&mutant.key)).map(|(id, _)| id).collect())
 }
 
-/// The programs, unless there are errors.
+/// Runs cargo. Returns the executables (`None` if compilation failed) and the compiler's errors.
 fn cargo(tree: &Tree, config: &BuildConfig<'_>) -> Result<(Option<Vec<Program>>, Vec<Diagnostic>)> {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(&program);
@@ -179,8 +183,9 @@ impl Program {
     }
 }
 
-/// The mutants that an error is about: those whose own text it points at; else the innermost place it lies in; else
-/// all of the function, because what a mutant does to borrows may show elsewhere in it.
+/// Returns the mutants to blame for a compiler error. It tries, in order: mutants whose code the error points at; those
+/// of the innermost enclosing site; all mutants of the function, because a mutant can cause a borrow error elsewhere in
+/// it.
 fn culprits(error: &Diagnostic, pieces: &Pieces) -> BTreeSet<u32> {
     let primary = || error.spans.iter().filter(|span| span.is_primary);
     for spans in [primary().collect::<Vec<_>>(), error.spans.iter().collect()] {
@@ -200,8 +205,8 @@ fn culprits(error: &Diagnostic, pieces: &Pieces) -> BTreeSet<u32> {
     primary().flat_map(|span| mutants_in_function(span, pieces)).collect()
 }
 
-/// The mutant whose own text a span is in, or begins in: the innermost. A span that holds all of that text and more says
-/// nothing of it.
+/// Returns the innermost mutant whose code overlaps `span`. A span that covers a mutant's code and more does not
+/// implicate that mutant.
 fn mutant_at(span: &Span, pieces: &Pieces) -> Option<u32> {
     let range = span.byte_start..span.byte_end;
     let implicates = |own: &Range<usize>| {
@@ -213,7 +218,7 @@ fn mutant_at(span: &Span, pieces: &Pieces) -> Option<u32> {
     file.iter().filter(|piece| implicates(&piece.added)).min_by_key(|piece| piece.added.len()).map(|piece| piece.id)
 }
 
-/// All mutants of the function in which a span is: that of the nearest piece before it.
+/// Returns all mutants of the function that contains `span`, taken to be the function of the nearest preceding mutant.
 fn mutants_in_function(span: &Span, pieces: &Pieces) -> BTreeSet<u32> {
     let Some(file) = pieces.get(&span.file_name) else { return BTreeSet::new() };
     let before = file.iter().filter(|piece| piece.added.start <= span.byte_start).max_by_key(|piece| piece.added.start);

@@ -1,4 +1,4 @@
-//! A copy of the tree, to which mutants are added. What is the same is not written again, so that it is not built again.
+//! Copies the source tree so that mutants can be added to it. Unchanged files are not rewritten, which avoids rebuilds.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,17 @@ use xxhash_rust::xxh3::Xxh3;
 use super::instrument::SWITCH;
 use crate::cli::output::write_file;
 
-/// Where the switch goes.
+/// The file to which the mutant switch is appended.
 const SWITCH_FILE: &str = "model/src/lib.rs";
 
 pub struct Tree {
     pub folder: PathBuf,
-    /// Over every file of the tree that was copied.
+    /// A hash of every file in the original tree.
     pub fingerprint: String,
 }
 
-/// Makes `folder` a copy of `tree`, with the switch in it. `keep` says which files are written later.
+/// Makes `folder` a copy of `tree` and adds the mutant switch. Files for which `skip` is true are left for the caller
+/// to write.
 pub fn copy(tree: &Path, folder: &Path, skip: impl Fn(&str) -> bool) -> Result<Tree> {
     let mut files = BTreeSet::new();
     list(tree, "", &mut files)?;
@@ -56,7 +57,7 @@ pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<()> {
     std::fs::write(path, bytes).with_context(context)
 }
 
-/// All files but what is hidden and what was built.
+/// Collects all files under `relative`, except hidden ones and `target` directories.
 fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()> {
     let folder = root.join(relative);
     let context = || format!("cannot read {}", folder.display());
@@ -78,7 +79,7 @@ fn list(root: &Path, relative: &str, files: &mut BTreeSet<String>) -> Result<()>
     Ok(())
 }
 
-/// Something small to go on from, whole or not at all.
+/// Replaces a file atomically, by writing a temporary file and renaming it.
 pub fn write_atomically(file: &Path, text: &str) -> Result<()> {
     let mut temporary = file.as_os_str().to_owned();
     temporary.push(".new");

@@ -1,4 +1,4 @@
-//! Mutants that change nothing anybody may rely on, each with its reason: `sim-tests/equivalent-mutants.toml`.
+//! Reads the list of equivalent mutants: those that change no promised behaviour, each with a reason.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,8 @@ struct Entry {
     reason: String,
 }
 
-/// The reasons by mutant. An entry that names no mutant is an error: what it spoke of has changed.
+/// Returns the reason for each listed mutant. An entry that matches no mutant is an error, because its code has
+/// changed.
 pub fn read(tree: &Path, sources: &[Source]) -> Result<BTreeMap<Key, String>> {
     let file = tree.join(FILE);
     let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;

@@ -1,8 +1,7 @@
-//! Which mutants a source file has: its text in, places and what may stand there instead out.
+//! Finds the mutants of a source file: the sites that can be changed, and their replacements.
 //!
-//! Left alone is what is not the product's doing under the simulator: tests, code of one build only, constants (they
-//! are computed before a mutant is chosen), patterns, the inside of macros (sabotages, marks, logs), what is done only
-//! under a sabotage, and metrics.
+//! It never mutates tests, `#[cfg]` code, constants (they are evaluated before a mutant is chosen), patterns, macro
+//! arguments (planted bugs, coverage marks, logs), code that runs only under a planted bug, or metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,24 +15,24 @@ use syn::{Attribute, Block, Expr, Lit, Signature, Stmt, UnOp};
 
 use super::operators;
 
-/// What tells a mutant from all others, whatever else changes in its file.
+/// Identifies a mutant in a way that survives unrelated edits to its file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// From the top of the tree.
+    /// The path from the project root.
     pub file: String,
     pub function: String,
-    /// What is done.
+    /// The kind of change, such as `delete the statement`.
     pub change: String,
-    /// To what, blanks made one. Empty where it is the function as a whole.
+    /// The original code, with whitespace collapsed. Empty if the change replaces the whole function.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
-    /// Which one, from 1, of those that are the same in everything else.
+    /// Numbers, from 1, the mutants whose other fields are equal.
     #[serde(default = "first", skip_serializing_if = "is_first")]
     pub nth: u32,
 }
 
 impl Key {
-    /// Without the file.
+    /// Describes the mutant without its file.
     pub fn describe(&self) -> String {
         let Self { function, change, text, nth, .. } = self;
         let text = if text.is_empty() { String::new() } else { format!(": `{text}`") };
@@ -60,32 +59,32 @@ fn is_first(nth: &u32) -> bool {
 pub struct Mutant {
     pub key: Key,
     pub line: usize,
-    /// What takes its place; what that means is for the site to say.
+    /// The replacement code. The site's `Form` determines how it is used.
     pub replacement: String,
 }
 
-/// How mutants are put into a place.
+/// How mutants are inserted at a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// An expression, of whose alternatives one is taken.
+    /// An expression that is replaced by one of its alternatives.
     Value,
-    /// A statement that may be left out.
+    /// A statement that is skipped.
     Statement,
-    /// The beginning of a function, which may answer at once.
+    /// The start of a function, where an early return is inserted.
     Entry,
-    /// The end of a match arm's pattern, which may not match.
+    /// The end of a match arm's pattern, where a guard that disables the arm is added.
     Arm,
-    /// The guard of a match arm that may not match.
+    /// The existing guard of a match arm, which is extended to disable the arm.
     GuardedArm,
 }
 
-/// A place with its mutants.
+/// A location in a file, with its mutants.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// In bytes of the file.
+    /// The byte range in the file.
     pub range: Range<usize>,
     pub form: Form,
-    /// The function around it, in bytes of the file.
+    /// The byte range of the enclosing function's body.
     pub function: Range<usize>,
     pub mutants: Vec<Mutant>,
 }
@@ -93,7 +92,7 @@ pub struct Site {
 /// A file's sites, outer ones before inner ones.
 pub struct FileSites {
     pub sites: Vec<Site>,
-    /// Modules that are declared to be of tests or of one build only: by name, or by file where `#[path]` says it.
+    /// Modules declared under `#[cfg]`, such as tests: their names, or their files if they have a `#[path]`.
     pub cfg_modules: Vec<String>,
 }
 
@@ -110,7 +109,7 @@ pub fn generate(file: &str, text: &str) -> Result<FileSites> {
     };
     finder.visit_file(&parsed);
     let SiteFinder { mut sites, not_product: cfg_modules, .. } = finder;
-    // A place without extent comes before what begins there, as the text it adds does.
+    // An empty site sorts before a site that starts at the same byte, because its text is inserted there first.
     sites.sort_by_key(|site| (site.range.start, !site.range.is_empty(), usize::MAX - site.range.end));
     number_duplicates(&mut sites);
     Ok(FileSites { sites, cfg_modules })
@@ -128,17 +127,17 @@ fn number_duplicates(sites: &mut [Site]) {
 struct SiteFinder<'t> {
     file: &'t str,
     text: &'t str,
-    /// Of the types and functions around.
+    /// The names of the enclosing modules, types and functions.
     names: Vec<String>,
     function: Range<usize>,
-    /// What is reached only while a sabotage is switched on.
+    /// Byte ranges that run only while a planted bug is enabled.
     planted_ranges: Vec<Range<usize>>,
     sites: Vec<Site>,
     not_product: Vec<String>,
 }
 
 impl SiteFinder<'_> {
-    /// Notes what an expression does only under a sabotage, before its parts are visited.
+    /// Records the parts of `expression` that run only under a planted bug. Call it before visiting those parts.
     fn record_planted_ranges(&mut self, expression: &Expr) {
         let needs_planted_bug =
             |text: &str| text.contains("planted!(") && !text.contains("!planted!(") && !text.starts_with('!');
@@ -185,7 +184,7 @@ impl SiteFinder<'_> {
         }
     }
 
-    /// An expression with what may stand in its place, each with its name.
+    /// Adds a site for `expression`. Each alternative is a description of the change and its replacement code.
     fn add_value_site(&mut self, expression: &Expr, alternatives: Vec<(String, String)>) {
         let range = expression.span().byte_range();
         let text = &self.text[range.clone()];
@@ -201,7 +200,7 @@ impl SiteFinder<'_> {
             return;
         }
         let op = self.text(&binary.op);
-        // Brackets, because another operator may bind otherwise.
+        // Parenthesize the operands, because the new operator may have a different precedence.
         let (left, right) = (self.text(&binary.left), self.text(&binary.right));
         let alternatives = operators::replacements(&binary.op)
             .iter()
@@ -261,7 +260,7 @@ impl SiteFinder<'_> {
         }
     }
 
-    /// Fields beside a base (`..base`) are left to the base.
+    /// Deletes each field of a struct expression that has a `..base`, so that the base supplies the value.
     fn fields(&mut self, expression: &Expr, node: &syn::ExprStruct) {
         if node.rest.is_none() {
             return;
@@ -303,7 +302,7 @@ impl SiteFinder<'_> {
         let open = block.brace_token.span.open().byte_range().end;
         let body = self.text[open..block.span().byte_range().end - 1].trim();
         let makes_default = signature.ident == "default" && signature.inputs.is_empty();
-        // What does nothing else anyway.
+        // Skip a value that the body already returns.
         let same = |value: &String| body == value || (body.is_empty() && value == "()");
         if makes_default || body == "true" || body == "false" {
             return;
@@ -314,12 +313,12 @@ impl SiteFinder<'_> {
     }
 }
 
-/// Whether it is of tests, or of either the real or the simulated build.
+/// Returns whether there is a `#[cfg]`: the code belongs to tests, or only to the native or the simulated build.
 fn has_cfg(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg"))
 }
 
-/// What `#[path]` says of a module.
+/// Returns the value of a module's `#[path]` attribute.
 fn path_attribute(attributes: &[Attribute]) -> Option<String> {
     let path_attr = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
     match &path_attr.meta.require_name_value().ok()?.value {
@@ -399,8 +398,8 @@ impl<'t> Visit<'t> for SiteFinder<'_> {
             let range = statement.span().byte_range();
             let text = &self.text[range.clone()];
             let body = self.text[self.function.clone()].trim_matches(|c: char| "{}".contains(c) || c.is_whitespace());
-            // What is only counted for people is not judged; and a function without its one statement is one that
-            // returns at once.
+            // No checker looks at metrics. Deleting a function's only statement would duplicate the early-return
+            // mutant.
             if !text.contains("metrics") && body != text {
                 let mutant = self.mutant(&range, "delete the statement".into(), text, String::new());
                 self.add_site(range, Form::Statement, vec![mutant]);
@@ -458,7 +457,7 @@ impl<'t> Visit<'t> for SiteFinder<'_> {
         }
     }
 
-    /// The length is a constant.
+    /// Skips the length, which is a constant.
     fn visit_expr_repeat(&mut self, repeat: &'t syn::ExprRepeat) {
         self.visit_expr(&repeat.expr);
     }
@@ -498,7 +497,7 @@ fn attributes_of(expression: &Expr) -> &[Attribute] {
 mod tests {
     use super::*;
 
-    /// Of a function body, each mutant as its change and what is changed.
+    /// Returns each mutant of a function body as `change: original code`.
     fn changes(body: &str) -> Vec<String> {
         file_changes(&format!("fn f() -> impl Sized {{ {body} }}"))
     }

@@ -1,12 +1,13 @@
-//! A file with all its mutants in it, each behind the switch, and what of the new text is of which mutant.
+//! Rewrites a source file to contain all its mutants, each behind a runtime switch, and records where each one is.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::generate::{Form, Site};
 
-/// What is added to the copy's `campanile-model`: the switch. It is read once, from the environment, so that a run
-/// stays as determined as it was. With 0 no mutant is on; what is reached is then noted, if there is a file for it.
+/// The mutant switch, which is appended to the copy of `campanile-model`. It reads the environment only once, so runs
+/// stay deterministic. With `MUTANT` unset or 0 no mutant is active. With `MUTANT` unset, the mutants that a run
+/// reaches are logged to the file named by `MUTANTS_REACHED`, if that is set.
 pub const SWITCH: &str = r#"
 pub mod mutant {
     use std::collections::BTreeSet;
@@ -54,28 +55,28 @@ pub mod mutant {
 }
 "#;
 
-/// The variables it reads. Not `CAMPANILE_*`: those are settings of the product.
+/// The environment variables that the switch reads. They avoid the prefix `CAMPANILE_`, which is for product settings.
 pub const MUTANT_VAR: &str = "MUTANT";
 pub const REACHED_VAR: &str = "MUTANTS_REACHED";
 
-/// A file of the product with numbered mutants.
+/// A product source file with its numbered mutants.
 pub struct Source {
     pub file: String,
     pub text: String,
     pub sites: Vec<Site>,
-    /// Number of the first mutant; the others follow in their order.
+    /// The id of the first mutant. The others follow in order.
     pub first: u32,
 }
 
-/// Where in the new text a mutant stands.
+/// The position of a mutant in the instrumented text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub id: u32,
-    /// What is only there because of it.
+    /// The byte range of the code added for this mutant.
     pub added: Range<usize>,
-    /// The whole place, with what was there before.
+    /// The byte range of the whole site, including the original code.
     pub site: Range<usize>,
-    /// Of the old text: the function around.
+    /// The byte range of the enclosing function in the original text.
     pub function: Range<usize>,
 }
 
@@ -85,11 +86,12 @@ pub struct Instrumented {
 }
 
 impl Source {
-    /// The file's mutants with their numbers.
+    /// Returns the file's mutants with their ids.
     pub fn mutants(&self) -> impl Iterator<Item = (u32, &super::generate::Mutant)> {
         (self.first..).zip(self.sites.iter().flat_map(|site| &site.mutants))
     }
 
+    /// Returns the file's text with all mutants inserted, except those in `excluded`.
     pub fn instrument(&self, excluded: &BTreeSet<u32>) -> Instrumented {
         let mut writer = Writer { source: self, excluded, out: String::new(), pieces: Vec::new() };
         let mut id = self.first;
@@ -115,7 +117,7 @@ struct Writer<'s> {
 }
 
 impl Writer<'_> {
-    /// A part of the old text, with the sites in it.
+    /// Copies `part` of the original text to the output, instrumenting the sites in it.
     fn write(&mut self, part: Range<usize>, mut sites: &[(u32, &Site)]) {
         let mut at = part.start;
         while let [(first, site), rest @ ..] = sites {
@@ -148,7 +150,7 @@ impl Writer<'_> {
         let on = |id: u32| format!("::campanile_model::mutant::on({id})");
         match site.form {
             Form::Value => {
-                // What was there comes first, so that the others must be of its type and not the other way round.
+                // The original comes first, so that it determines the type and a type error points at the mutant.
                 let last = mutants[mutants.len() - 1].0;
                 self.out += &format!("(match ::campanile_model::mutant::at({}, {last}) {{ 0 => {{ ", mutants[0].0);
                 self.write(site.range.clone(), inner);
@@ -164,7 +166,7 @@ impl Writer<'_> {
                 self.out += "{ ";
                 self.write(site.range.clone(), inner);
                 self.out += " }";
-                // Where it stands is all that an error says of a value that is missing later.
+                // Include the statement: an error about a value that is missing later points only at it.
                 self.pieces[first_piece].added.end = self.out.len();
             }
             Form::Entry => {
@@ -217,7 +219,7 @@ mod tests {
         );
     }
 
-    /// Only one is on at a time, so that a mutant's own text holds no other, and the new text stays short.
+    /// Only one mutant is active at a time, so a replacement needs no nested mutants. That keeps the output short.
     #[test]
     fn nested_mutants_appear_only_in_the_original_branch() {
         assert_eq!(
@@ -249,7 +251,7 @@ mod tests {
         assert!(outer.site.start < inner.site.start && inner.site.end < outer.site.end);
     }
 
-    /// The product itself: what is written can be read again, and without mutants it is what it was.
+    /// Every instrumented product file parses, and excluding all mutants gives the original text.
     #[test]
     fn instrumented_product_files_parse() {
         let mut count = 0;

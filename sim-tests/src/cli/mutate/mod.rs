@@ -1,13 +1,12 @@
-//! `mutate`: how much of the product's code the sweep watches, measured by changes that nobody chose.
+//! The `mutate` command: mutation testing, which measures how much of the product's code a sweep checks.
 //!
-//! A change (a mutant) of the code that no seed and no test notices shows what is not watched. All mutants are in one
-//! build of a copy of the tree, each behind a switch, so that the product's own source has none of them and a thousand
-//! need no thousand builds (docs/decisions/0013-mutants-in-one-build.md).
+//! A mutant is a small generated code change. One that no seed or test detects shows a gap in the checks. All mutants
+//! go into one build of a copy of the tree, each behind a runtime switch, so the real source stays untouched and one
+//! build serves them all (see decision record 0013).
 //!
-//! 1. [`generate`] finds them, [`instrument`] writes them, [`build`] leaves out those that do not compile.
-//! 2. A seed is first run without a mutant: it must hold, and says which places it comes to ([`trial`]). A mutant whose
-//!    place it does not come to need not be run with it.
-//! 3. Mutants are tried in waves of more and more seeds, so that a run that is interrupted says most; then by tests.
+//! 1. [`generate`] finds the mutants, [`instrument`] inserts them, and [`build`] drops those that do not compile.
+//! 2. [`trial`] first runs each seed without a mutant. It must pass, and is then used only for mutants that it reaches.
+//! 3. Mutants are tried in waves of more and more seeds, so that an interrupted run is still useful. Tests come last.
 
 mod build;
 mod copy;
@@ -38,49 +37,49 @@ use report::{Fate, MutantResult, Report};
 use state::{Record, State};
 use trial::{Baseline, Tests, Trials};
 
-/// A wave goes on to this many times the seeds of the one before it.
+/// Each wave ends at this multiple of the previous wave's last seed.
 const WAVE_GROWTH: u64 = 4;
-/// For a sample so many times as many are built, because not all of them compile.
+/// A sample builds this many times its size in mutants, because some do not compile.
 const OVERSAMPLING: usize = 2;
 
 #[derive(Args)]
 pub struct Mutate {
-    /// Only mutants of these files: a part of the path, or a pattern with `*`; may be given several times
+    /// Mutate only files whose path contains this text or matches this `*` pattern; can be repeated
     #[arg(long, value_name = "PATTERN")]
     file: Vec<String>,
-    /// Only this many of them, the same ones each time
+    /// Try only this many mutants, the same ones on every run
     #[arg(long, value_name = "COUNT")]
     sample: Option<usize>,
-    /// Which sample: one whose misses have been read and mended says little about the others
+    /// Choose a different sample; once a sample's misses are fixed, it no longer represents the other mutants
     #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "sample")]
     draw: u64,
-    /// Each mutant is tried with seeds 1 to this one, until one fails
+    /// Try each mutant with seeds 1 to COUNT, until one fails
     #[arg(long, value_name = "COUNT", default_value_t = 200)]
     seeds: u64,
-    /// Ask the tests of its crate about each mutant that no seed has shown
+    /// Run the crate's tests on each mutant that no seed catches
     #[arg(long)]
     tests: bool,
-    /// Processes at a time [default: one for each core]
+    /// Number of parallel processes [default: one per core]
     #[arg(long, value_name = "COUNT")]
     jobs: Option<usize>,
-    /// Keep in this file what is done, and go on from there
+    /// Save progress in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
-    /// Write the report to this file: JSON if it is so named, else Markdown
+    /// Write the report to this file: JSON if the name ends in .json, otherwise Markdown
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Only list the mutants
+    /// List the mutants without running them
     #[arg(long)]
     list: bool,
-    /// Top of the project
+    /// Project root
     #[arg(long, value_name = "DIR", default_value = ".")]
     tree: PathBuf,
-    /// Where the copy is made and built [default: target/mutate in the tree]
+    /// Directory in which to copy and build the project [default: target/mutate under the project root]
     #[arg(long, value_name = "DIR")]
     work: Option<PathBuf>,
 }
 
-/// A mutant that is tried.
+/// A selected mutant with its id.
 #[derive(Clone)]
 struct Candidate {
     id: u32,
@@ -122,7 +121,7 @@ impl Mutate {
         let reached = folder.join("reached").join(&fingerprint);
         std::fs::create_dir_all(&reached).with_context(|| format!("cannot make {}", reached.display()))?;
         let trials = Trials { simulator: &simulator, folder: reached };
-        // What is known to change nothing is not waited for.
+        // Skip the mutants that are listed as equivalent.
         let to_try: Vec<Candidate> =
             candidates.iter().filter(|mutant| !reasons.contains_key(mutant.key())).cloned().collect();
         let broken_seeds = self.sweep(&trials, &to_try, &mut state, out)?;
@@ -147,7 +146,7 @@ impl Mutate {
         Ok(ExitOutcome::from_passed(report.all.missed == 0))
     }
 
-    /// Copies the tree and builds it, with what identifies the two.
+    /// Copies and builds the tree. Also returns a fingerprint of the sources and of the mutants that were built in.
     fn build(
         &self,
         tree: &Path,
@@ -170,7 +169,7 @@ impl Mutate {
         Ok((built, fingerprint))
     }
 
-    /// Those that are built, in an order of their own. The fewer, the sooner that is done, and the faster they run.
+    /// Selects the mutants to build, in a stable shuffled order. Fewer mutants make both the build and the runs faster.
     fn select(&self, sources: &[Source]) -> Result<Vec<Candidate>> {
         let is_selected =
             |file: &str| self.file.is_empty() || self.file.iter().any(|pattern| scope::matches(pattern, file));
@@ -180,14 +179,14 @@ impl Mutate {
         if selected.is_empty() {
             bail!("no mutant is meant by --file {}", self.file.join(" --file "));
         }
-        // By name, so that a change of one file does not draw others in the next; and shuffled, so that a wave that is
-        // interrupted has tried some of every file.
+        // Sort by a hash of the key. Editing one file then does not change which mutants are sampled from the others,
+        // and an interrupted wave has tried some of every file.
         selected.sort_by_cached_key(|candidate| xxh3_64_with_seed(candidate.key().to_string().as_bytes(), self.draw));
         selected.truncate(self.sample.map_or(usize::MAX, |sample| sample.saturating_mul(OVERSAMPLING)));
         Ok(selected)
     }
 
-    /// Those of them that are tried.
+    /// Returns the selected mutants that compile, up to the sample size.
     fn candidates(&self, sources: &[Source], unviable: &BTreeSet<u32>) -> Result<Vec<Candidate>> {
         let viable = self.select(sources)?.into_iter().filter(|candidate| !unviable.contains(&candidate.id));
         let candidates: Vec<Candidate> = viable.take(self.sample.unwrap_or(usize::MAX)).collect();
@@ -201,7 +200,7 @@ impl Mutate {
         self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1)
     }
 
-    /// Tries mutants with seeds; gives the seeds that do not hold by themselves.
+    /// Runs the seeds against the mutants. Returns the seeds that fail without any mutant, each with its failure.
     fn sweep(
         &self,
         trials: &Trials<'_>,
@@ -270,7 +269,7 @@ impl Mutate {
         Ok(broken)
     }
 
-    /// Asks the tests about those that no seed has shown.
+    /// Runs the crates' tests against the mutants that no seed caught.
     fn run_tests(
         &self,
         tree: &Path,
@@ -283,7 +282,7 @@ impl Mutate {
         let crates: BTreeSet<&str> = sources.iter().map(|source| package(&source.file)).collect();
         let names: Vec<String> = crates.iter().map(|name| format!("campanile-{name}")).collect();
         let packages = names.iter().flat_map(|name| ["-p", name]);
-        // Of the simulated build: without RocksDB, and with most of what was built for the simulator.
+        // Use the simulated build: it needs no RocksDB and reuses most of what was compiled for the simulator.
         let arguments: Vec<&str> = ["test", "--release", "--no-run", "--lib"].into_iter().chain(packages).collect();
         let folder = work.join("sim");
         let config =
@@ -321,7 +320,7 @@ impl Candidate {
     }
 }
 
-/// The folder of a file's crate.
+/// Returns the directory of the crate that contains `file`.
 fn package(file: &str) -> &str {
     file.split('/').next().unwrap_or(file)
 }

@@ -1,11 +1,11 @@
-//! What is put in place of what: the operators of cargo-mutants, and boundaries off by one.
+//! The mutation operators: those of cargo-mutants, plus off-by-one changes to comparisons.
 
 use syn::{BinOp, Expr, GenericArgument, PathArguments, ReturnType, Stmt, Type, UnOp};
 
-/// At most so many values of a tuple are tried.
+/// The maximum number of values tried for a tuple.
 const MAX_TUPLE_VALUES: usize = 4;
 
-/// What an operator is replaced with, as it is written.
+/// Returns the operators that can replace `op`, as source text.
 pub fn replacements(op: &BinOp) -> &'static [&'static str] {
     match op {
         BinOp::Eq(_) => &["!="],
@@ -40,7 +40,8 @@ pub fn replacements(op: &BinOp) -> &'static [&'static str] {
     }
 }
 
-/// A comparison is negated, or nearly, by what its operator is replaced with.
+/// Returns whether `op` compares. A comparison needs no negation mutant, since replacing its operator has about the
+/// same effect.
 pub fn is_comparison(op: &BinOp) -> bool {
     matches!(op, BinOp::Eq(_) | BinOp::Ne(_) | BinOp::Lt(_) | BinOp::Le(_) | BinOp::Gt(_) | BinOp::Ge(_))
 }
@@ -61,7 +62,8 @@ pub fn is_assignment(op: &BinOp) -> bool {
     )
 }
 
-/// What a function may answer without doing anything. Those that are not of its type do not compile, and go.
+/// Returns the values that a function with this return type can return early. Those of the wrong type fail to compile
+/// and are dropped.
 pub fn return_values(output: &ReturnType) -> Vec<String> {
     match output {
         ReturnType::Default => vec!["()".into()],
@@ -128,7 +130,7 @@ fn strings(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// Whether a statement is a call or an assignment, which can be left out.
+/// Returns whether a statement is a call or an assignment, which a mutant can delete.
 pub fn is_deletable(statement: &Stmt) -> bool {
     let Stmt::Expr(expression, Some(_)) = statement else { return false };
     let mut inner = expression;
@@ -145,7 +147,7 @@ pub fn is_deletable(statement: &Stmt) -> bool {
     }
 }
 
-/// Whether a condition binds names (`if let`), and so is more than a value.
+/// Returns whether a condition binds names (`if let`), in which case it cannot be replaced by a value.
 pub fn binds(condition: &Expr) -> bool {
     match condition {
         Expr::Let(_) => true,
@@ -154,7 +156,7 @@ pub fn binds(condition: &Expr) -> bool {
     }
 }
 
-/// Whether an expression is a macro, or not one: sabotages, mostly, which are no part of the product.
+/// Returns whether an expression is a macro call, possibly negated. Most are planted bugs, which are not product code.
 pub fn is_macro(expression: &Expr) -> bool {
     match expression {
         Expr::Macro(_) => true,

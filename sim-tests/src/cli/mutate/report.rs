@@ -1,4 +1,4 @@
-//! What became of the mutants: a row for each file, and those that nobody noticed.
+//! The mutation report: a row of counts for each file, and the list of missed mutants.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use super::state::{Catch, Record};
 
 #[derive(Serialize)]
 pub struct Report {
-    /// From 1 to this one.
+    /// Seeds 1 to this one were used.
     pub seeds: u64,
-    /// Whether tests were asked as well.
+    /// Whether the crates' tests were run too.
     pub tests: bool,
-    /// Left out, because they do not compile.
+    /// The number of mutants that were dropped because they do not compile.
     pub unviable: usize,
-    /// Seeds that do not hold without a mutant either, and so said nothing.
+    /// Seeds that were skipped because they fail without a mutant, each with its failure.
     pub broken_seeds: BTreeMap<u64, String>,
     pub files: Vec<Row>,
     pub all: Row,
@@ -26,11 +26,13 @@ pub struct Report {
 pub struct Row {
     pub file: String,
     pub mutants: usize,
+    /// Mutants that a seed caught.
     pub swept: usize,
+    /// Mutants that only a test caught.
     pub tested: usize,
     pub equivalent: usize,
     pub missed: usize,
-    /// Of those missed: no seed came to their place.
+    /// Missed mutants that no seed reached.
     pub unreached: usize,
 }
 
@@ -43,6 +45,7 @@ pub struct MutantResult {
     pub fate: Fate,
 }
 
+/// Whether a mutant was caught, and how.
 #[derive(Serialize)]
 #[serde(tag = "fate", rename_all = "snake_case")]
 pub enum Fate {
@@ -53,7 +56,7 @@ pub enum Fate {
     Equivalent {
         reason: String,
     },
-    /// By all that was tried: so many seeds that came to its place.
+    /// Nothing caught the mutant, although `reached` seeds executed its site.
     Missed {
         reached: u64,
     },
@@ -88,7 +91,7 @@ impl Row {
         }
     }
 
-    /// Per cent of those that somebody could notice.
+    /// Formats `caught` as a percentage of the mutants that are not equivalent.
     fn score(&self, caught: usize) -> String {
         match self.mutants - self.equivalent {
             0 => "-".into(),

@@ -1,4 +1,4 @@
-//! Of which files mutants are made, and which of these are wanted.
+//! Selects the source files to mutate.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,11 +8,11 @@ use anyhow::{Context, Result, bail};
 use super::generate::generate;
 use super::instrument::Source;
 
-/// What decides: how state changes, what becomes of what is due, who delivers it, and who leads.
+/// The code that makes decisions: Raft, the scheduler, the dispatcher, the policies and the state machine.
 const SCOPE: &[&str] =
     &["raft/src", "server/src/conductor", "server/src/dispatcher", "server/src/policy", "store/src/apply"];
 
-/// All sources of a tree, their mutants numbered from 1.
+/// Reads all source files in scope and numbers their mutants from 1.
 pub fn sources(tree: &Path) -> Result<Vec<Source>> {
     let mut files = Vec::new();
     for part in SCOPE {
@@ -27,7 +27,7 @@ pub fn sources(tree: &Path) -> Result<Vec<Source>> {
         cfg_files.extend(generated.cfg_modules.iter().flat_map(|module| module_paths(&file, module)));
         sources.push(Source { file, text, sites: generated.sites, first: 0 });
     }
-    // What is only counted for people is not judged.
+    // No checker looks at metrics.
     sources.retain(|source| !cfg_files.contains(&source.file) && !source.file.ends_with("/metrics.rs"));
     let mut next = 1;
     for source in &mut sources {
@@ -57,7 +57,7 @@ fn list(tree: &Path, part: &str, files: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Where a module that is declared in a file may be: by its name, or by what `#[path]` says.
+/// Returns the possible paths of a module declared in `file`. `module` is its name or its `#[path]` value.
 fn module_paths(file: &str, module: &str) -> Vec<String> {
     let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
     if module.ends_with(".rs") {
@@ -68,7 +68,7 @@ fn module_paths(file: &str, module: &str) -> Vec<String> {
     vec![format!("{folder}/{module}.rs"), format!("{folder}/{module}/mod.rs")]
 }
 
-/// Whether a file is meant: by a part of its path, or by a pattern with `*` for anything.
+/// Returns whether `file` contains `pattern` or, if the pattern has `*` wildcards, matches it as a whole.
 pub fn matches(pattern: &str, file: &str) -> bool {
     if !pattern.contains('*') {
         return file.contains(pattern);

@@ -1,4 +1,4 @@
-//! What is known of each mutant so far: the result, and the file from which an interrupted run goes on.
+//! The results so far for each mutant, and the file from which an interrupted run resumes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,9 +11,9 @@ use super::generate::Key;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// All seeds up to this one have been tried, or do not reach it.
+    /// Every seed up to this one has been tried or does not reach the mutant.
     pub tried: u64,
-    /// Seeds that reach it, of those.
+    /// How many of those seeds reach the mutant.
     pub reached: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caught: Option<Catch>,
@@ -21,24 +21,24 @@ pub struct Record {
     pub tested: Option<TestResult>,
 }
 
-/// By the lowest seed that shows it.
+/// The lowest seed that catches a mutant, and how it fails.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catch {
     pub seed: u64,
-    /// The invariants, expectations or the crash.
+    /// The failed checks, or `crash` or `endless`.
     pub by: Vec<String>,
     pub why: String,
 }
 
-/// What the tests of its crate say.
+/// The result of running a crate's tests against a mutant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
-    /// The test that fails, if one does.
+    /// The first failing test, if any.
     pub by: Option<String>,
 }
 
 pub struct State {
-    /// Of the tree, the mutants and the scenario.
+    /// Identifies the source tree and the set of mutants that were built in.
     fingerprint: String,
     pub records: BTreeMap<Key, Record>,
 }
@@ -62,7 +62,7 @@ impl State {
         Self { fingerprint, records: BTreeMap::new() }
     }
 
-    /// Refuses what was begun with another tree.
+    /// Reads a saved state. Fails if it has a different fingerprint.
     pub fn read(file: &Path, fingerprint: String) -> Result<Self> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let stored: StateFile =

@@ -1,4 +1,4 @@
-//! Running mutants: what a seed reaches at all, whether a seed shows a mutant, and whether a test does.
+//! Runs mutants: finds which ones a seed reaches, and whether a seed or a test catches them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -16,30 +16,30 @@ use super::instrument::{MUTANT_VAR, REACHED_VAR};
 use super::state::{Catch, TestResult};
 use crate::cli::child::{Limits, Process, Simulator, Trial, TrialResult};
 
-/// A mutant that computes this many times as long as the slowest seed without one has no end.
+/// A mutant counts as hung after this multiple of the CPU time of the slowest run without a mutant.
 const CPU_LIMIT_FACTOR: u32 = 10;
 const MIN_CPU_LIMIT: Duration = Duration::from_secs(20);
-/// Of address space: one that takes more would take everything.
+/// The address space limit, which stops a runaway mutant from using all memory.
 const MEMORY_LIMIT: u64 = 6 << 30;
 
-/// What a seed does without a mutant.
+/// The result of running a seed without a mutant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Baseline {
     pub cpu_ms: u64,
-    /// Why the seed does not hold, if it does not: then it says nothing of mutants.
+    /// The failure, if the seed fails without a mutant. Such a seed cannot be used to test mutants.
     pub broken: Option<String>,
-    /// Mutants whose place it comes to. With any other it would run as it does without.
+    /// The mutants whose sites the seed executes. No other mutant can affect this seed.
     pub ids: BTreeSet<u32>,
 }
 
 pub struct Trials<'t> {
     pub simulator: &'t Simulator,
-    /// Keeps what seeds reach, of this build.
+    /// Caches each seed's baseline for this build.
     pub folder: PathBuf,
 }
 
 impl Trials<'_> {
-    /// Runs a seed without a mutant, unless that has been done.
+    /// Runs a seed without a mutant, or returns the cached result.
     pub fn baseline(&self, seed: u64) -> Result<Baseline> {
         let cache_file = self.folder.join(format!("seed-{seed}.json"));
         if cache_file.exists() {
@@ -68,7 +68,7 @@ impl Trials<'_> {
         Ok(baseline)
     }
 
-    /// The first of these seeds that shows the mutant.
+    /// Returns the first of `seeds` that catches the mutant.
     pub fn sweep(&self, id: u32, seeds: &[u64], limits: Limits) -> Result<Option<Catch>> {
         let chosen = id.to_string();
         for seed in seeds {
@@ -83,35 +83,35 @@ impl Trials<'_> {
     }
 }
 
-/// What a mutant may take, after what seeds take without one.
+/// Returns the resource limits for a mutant, given the slowest run without one.
 pub fn limits(slowest: Duration) -> Limits {
     Limits { cpu_time: (slowest * CPU_LIMIT_FACTOR).max(MIN_CPU_LIMIT), memory: Some(MEMORY_LIMIT) }
 }
 
 /// The tests of the product's crates, built from the copy.
 pub struct Tests {
-    /// By folder of the crate, those of the library first.
+    /// Test executables by crate directory, library tests first.
     suites: BTreeMap<String, Vec<Suite>>,
     tree: PathBuf,
 }
 
-/// A program of tests.
+/// One test executable.
 struct Suite {
     program: Program,
-    /// Tests that fail without a mutant: they say nothing of one.
+    /// Tests that are skipped because they fail without a mutant.
     skipped: Vec<String>,
     duration: Duration,
 }
 
 impl Tests {
-    /// Those that pass without a mutant, and what is to be said of the others.
+    /// Runs each suite without a mutant and keeps the tests that pass. Reports the others through `log`.
     pub fn new(programs: Vec<Program>, tree: &Path, mut log: impl FnMut(&str)) -> Result<Self> {
         let mut tests = Self { suites: BTreeMap::new(), tree: tree.to_owned() };
         let limits = Limits { cpu_time: Duration::from_secs(600), memory: None };
         for program in programs {
             log(&format!("{} of {}", program.target, program.package));
             let mut suite = Suite { program, skipped: Vec::new(), duration: Duration::ZERO };
-            // Once more without those that fail by themselves. If there is more to it, nothing of it says anything.
+            // Retry once without the failing tests. If the suite still fails, drop it.
             for _ in 0..2 {
                 let started = Instant::now();
                 let failed = tests.failing_tests(&suite, 0, limits)?;
@@ -130,7 +130,8 @@ impl Tests {
         Ok(tests)
     }
 
-    /// Runs the tests of a crate until one fails. It must fail twice: some tests go by real time.
+    /// Runs a crate's tests against a mutant until a suite fails. It must fail twice, because some tests depend on real
+    /// time.
     pub fn test(&self, package: &str, id: u32) -> Result<TestResult> {
         for suite in self.suites.get(package).into_iter().flatten() {
             let limits = Limits { memory: None, ..limits(suite.duration) };
@@ -143,7 +144,7 @@ impl Tests {
         Ok(TestResult { by: None })
     }
 
-    /// The tests that fail, or how the program ended.
+    /// Runs a suite and returns its failing tests or, if it names none, how the process failed.
     fn failing_tests(&self, suite: &Suite, id: u32, limits: Limits) -> Result<Vec<String>> {
         let Suite { program, skipped, .. } = suite;
         let mut command = Command::new(&program.path);
@@ -161,7 +162,8 @@ impl Tests {
     }
 }
 
-/// Does each piece of work on one of several threads, and tells of each as it is done.
+/// Runs `run` on each item on `jobs` threads, and passes each result to `on_result` as it arrives. Stops at the first
+/// error.
 pub fn for_each_parallel<T: Send, R: Send>(
     work: impl IntoIterator<Item = T>,
     jobs: usize,
@@ -176,7 +178,7 @@ pub fn for_each_parallel<T: Send, R: Send>(
             scope.spawn(move || {
                 let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                 while let Some(work) = next() {
-                    // Nobody listens any more once one has failed.
+                    // The receiver is gone after an error.
                     if sender.send(run(work)).is_err() {
                         break;
                     }

@@ -1,13 +1,15 @@
-//! Delta debugging (Zeller's ddmin): the fewest parts of a list that still fail.
+//! Delta debugging (Zeller's ddmin): reduces a list to a minimal sublist that still fails.
 
 use anyhow::Result;
 
-/// A part of `all`, in order, for which `fails` holds and which loses that with any one element less, as long as `fails`
-/// answers honestly. It is also told how many such questions there are: few as long as large pieces are left out. `all`
-/// itself is taken to fail.
+/// Returns a subsequence of `all` that satisfies `fails` and, if `fails` is deterministic, stops doing so when any one
+/// element is removed. `all` itself is assumed to fail.
+///
+/// `fails` also receives the number of candidates in the current round, which is small while large chunks are being
+/// removed.
 pub fn minimise<T: Clone>(all: &[T], mut fails: impl FnMut(&[T], usize) -> Result<bool>) -> Result<Vec<T>> {
     let mut remaining = all.to_vec();
-    // Often nothing of a kind is needed.
+    // Try the empty list first: often no element is needed.
     if !remaining.is_empty() && fails(&[], 1)? {
         return Ok(Vec::new());
     }

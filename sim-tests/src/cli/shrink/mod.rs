@@ -1,16 +1,16 @@
-//! `shrink`: the smallest case of a seed that still fails in the same way.
+//! The `shrink` command, which finds the smallest scenario that fails in the same way as a given seed.
 //!
-//! What the seed draws is written out; then faults, operations, tasks, small bounds and the span are taken away as long
-//! as what was broken is still broken. Each trial is a process and a scenario file, and the file that is left is the
-//! answer.
+//! It first expands the seed into an explicit scenario. It then removes faults, operations, tasks and reduced bounds,
+//! and shortens the span, as long as one of the original checks still fails. Each trial runs a scenario file in a child
+//! process, and the last file that failed is the result.
 //!
-//! Whatever is left out also moves all that comes by chance: a bug that needs two things to meet may not show any more
-//! although it could. So other seeds are tried too, for the plan is written out and a seed decides only what comes by
-//! chance: many where much is left out at once, one where single events are, and many again when that leads no further.
+//! Any removal also shifts the simulation's random choices, so a race can disappear although it is still possible. Each
+//! candidate is therefore tried with other seeds too, which change the timing but not the explicit plan. It gets many
+//! seeds when it removes a lot, one when it removes a single event, and many again once the search is stuck.
 //!
-//! Operations that are only needed in great number, because they fill the log, give way to one task that fires often:
-//! with the faults of this seed, or, where it was an accident of this seed that those failed at all, with the faults of
-//! another that is broken in the same way.
+//! Operations that matter only because they fill the log are replaced by one task that fires often. That task is tried
+//! with this seed's faults and, if those failed only by coincidence, with the faults of another seed that fails the
+//! same way.
 
 mod minimise;
 
@@ -34,23 +34,23 @@ use crate::scenario::{self, Scenario, TimeScale};
 use crate::workload::generate;
 use minimise::minimise;
 
-/// Trials that the candidates of one step of the search share at first: many seeds for each while they are few.
+/// The trials that the candidates of one round share at first. The fewer the candidates, the more seeds each gets.
 const TRIALS_PER_ROUND: u64 = 32;
-/// Where that leaves out nothing more, each candidate is tried under so many seeds before it counts as holding.
+/// Seeds per candidate once the search is stuck.
 const STUCK_SEEDS: u64 = 12;
-/// And where that does not either and more events than `LARGE_CASE_EVENTS` are left, under so many.
+/// Seeds per candidate if the search is still stuck and more than `LARGE_CASE_EVENTS` events remain.
 const STILL_STUCK_SEEDS: u64 = 60;
 const LARGE_CASE_EVENTS: usize = 20;
-/// The task that is tried in the place of many operations, and how often it fires: what clients do at most, in a
-/// coarse pace more seldom by as much as everything else.
+/// The task that replaces bulk operations. Its interval matches the clients' highest rate, scaled for the coarse pace.
 const LOAD_TASK: &str = "standing-load";
 const LOAD_INTERVAL: &str = "100ms";
 const LOAD_INTERVAL_COARSE: &str = "6m";
-/// The faults of so many other seeds are tried with that task, if more than `LARGE_CASE_EVENTS` events are left when operations have
-/// been left out in pieces of this part of all.
+/// How many other seeds' faults are tried with the load task, if more than `LARGE_CASE_EVENTS` events remain after the
+/// first pass over the operations.
 const OTHER_SEEDS: u64 = 200;
+/// The first pass splits the operations into at most this many chunks.
 const FIRST_PASS_CHUNKS: usize = 64;
-/// So few events are small enough: nothing more is tried for them.
+/// A case with at most this many events is small enough: it gets no extra seeds when the search is stuck.
 const SMALL_CASE_EVENTS: usize = 3;
 
 #[derive(Args)]
@@ -60,7 +60,7 @@ pub struct Shrink {
     /// The seed that fails
     #[arg(long)]
     seed: u64,
-    /// The most trials; what is smallest by then is the answer
+    /// Stop after this many simulations and report the smallest case so far
     #[arg(long, value_name = "COUNT", default_value_t = 3000)]
     max_trials: u64,
     /// Write the smallest scenario to this file instead of standard output
@@ -70,11 +70,11 @@ pub struct Shrink {
 
 #[derive(Serialize)]
 struct ShrinkResult {
-    /// Under which what is left fails; it may be another than the one that was given.
+    /// The seed under which the smallest case fails. It may differ from the given seed.
     seed: u64,
     broken: Vec<String>,
     why: String,
-    /// Faults, operations and tasks: before, and now.
+    /// The number of faults, operations and tasks before shrinking. `events` is the number after.
     events_before: usize,
     events: usize,
     trials: u64,
@@ -151,14 +151,14 @@ impl Shrink {
     }
 }
 
-/// A case with nothing to draw, in parts that can be left out.
+/// A fully expanded scenario, split into the lists that shrinking reduces.
 #[derive(Clone)]
 struct Candidate {
     base: Scenario,
     faults: Vec<PlannedFault>,
     operations: Vec<PlannedOperation>,
     tasks: Vec<String>,
-    /// Those that are other than usual.
+    /// The bounds that differ from their defaults.
     bounds: Vec<(String, u64)>,
     span: Millis,
 }
@@ -189,7 +189,7 @@ impl Candidate {
         scenario
     }
 
-    /// With a task that fires often instead of the operations.
+    /// Returns a copy whose operations are replaced by the load task.
     fn with_load_task(&self) -> Self {
         let mut candidate =
             Self { base: replace_operations_with_load(&self.base), operations: Vec::new(), ..self.clone() };
@@ -199,7 +199,7 @@ impl Candidate {
         candidate
     }
 
-    /// Without what begins after a shorter span.
+    /// Returns a copy with a shorter span, without the faults and operations that would start after it.
     fn with_span(&self, span: Millis) -> Self {
         let mut candidate = Self { span, ..self.clone() };
         candidate.faults.retain(|fault| fault.at < span);
@@ -208,7 +208,7 @@ impl Candidate {
     }
 }
 
-/// A scenario with a task that fires often instead of operations, written out or to be drawn.
+/// Replaces a scenario's operations, both explicit and generated, with a task that fires often.
 fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
     let every = if scenario.pace == TimeScale::Coarse { LOAD_INTERVAL_COARSE } else { LOAD_INTERVAL };
     let url = format!("http://receiver/{LOAD_TASK}");
@@ -223,25 +223,26 @@ fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
 
 struct Search<'s> {
     simulator: &'s Simulator,
-    /// As it was given: what seeds draw from.
+    /// The original scenario, from which other seeds generate their plans.
     scenario: &'s Scenario,
-    /// The one under which the smallest case failed.
+    /// The seed under which the smallest case so far failed.
     seed: u64,
     planted: Option<&'s str>,
     file: PathBuf,
-    /// What was broken at first; one of it must be broken still.
+    /// The checks that failed originally. A candidate must fail at least one of them.
     target_checks: BTreeSet<String>,
-    /// Under how many seeds every case is tried; none while it depends on how much is left out.
+    /// Seeds per candidate. If `None`, the number depends on how much the candidate removes.
     seeds: Option<u64>,
-    /// Processes at a time.
+    /// Number of parallel processes.
     jobs: u64,
     trials: u64,
     max_trials: u64,
-    /// The last trial that failed: always that of the smallest case.
+    /// The result of the last failing trial, which is always that of the smallest case so far.
     last_failure: Option<TrialResult>,
 }
 
 impl Search<'_> {
+    /// Shrinks `candidate` until the search is stuck or the trials are used up.
     fn shrink(&mut self, mut candidate: Candidate, mut progress: impl FnMut(&Candidate, u64)) -> Result<Candidate> {
         let mut first_pass = true;
         loop {
@@ -249,7 +250,7 @@ impl Search<'_> {
             // A shorter span makes every later trial cheaper.
             candidate = self.shorten_span(candidate)?;
             progress(&candidate, self.trials);
-            // Before anything is left out one by one: what only needs the log to grow may need hundreds of operations.
+            // Try the load task first: a failure that only needs a long log may otherwise keep hundreds of operations.
             if candidate.events() > LARGE_CASE_EVENTS && !candidate.operations.is_empty() {
                 let with_load = candidate.with_load_task();
                 if self.fails(&with_load, self.seeds.unwrap_or(TRIALS_PER_ROUND))? {
@@ -296,7 +297,7 @@ impl Search<'_> {
         }
     }
 
-    /// What the seed draws, written out: it must fail as it did when it was drawn.
+    /// Expands the current seed into an explicit scenario, and checks that it still fails.
     fn expand(&mut self, scenario: &Scenario) -> Result<Candidate> {
         let candidate = Candidate::new(generate::expand_scenario(scenario, self.seed));
         if !self.fails(&candidate, 1)? {
@@ -305,7 +306,7 @@ impl Search<'_> {
         Ok(candidate)
     }
 
-    /// What another seed draws, with a task that fires often instead of operations, if one is broken as the whole was.
+    /// Looks for a seed whose generated faults, with the load task instead of operations, cause the same failure.
     fn try_other_seeds(&mut self) -> Result<Option<Candidate>> {
         let scenario = replace_operations_with_load(self.scenario);
         if !self.scenario_fails(&scenario, OTHER_SEEDS)? {
@@ -314,7 +315,7 @@ impl Search<'_> {
         self.expand(&scenario).map(Some)
     }
 
-    /// Cuts the span as far as it goes, to the second.
+    /// Finds the shortest failing span by bisection, to the second.
     fn shorten_span(&mut self, mut candidate: Candidate) -> Result<Candidate> {
         const STEP: u64 = 1000;
         let (mut passing, mut failing) = (0, candidate.span.0.div_ceil(STEP));
@@ -330,17 +331,19 @@ impl Search<'_> {
         Ok(candidate)
     }
 
-    /// Whether one of so many cases is broken as the whole was, under a fair number of seeds.
+    /// Returns whether a candidate reproduces the failure, using its share of the trials in a round of `chunks`
+    /// candidates.
     fn fails_in_round(&mut self, candidate: &Candidate, chunks: usize) -> Result<bool> {
         self.fails(candidate, self.seeds.unwrap_or((TRIALS_PER_ROUND / chunks as u64).clamp(1, STUCK_SEEDS)))
     }
 
-    /// Whether a case is broken as the whole was.
+    /// Returns whether a candidate reproduces the failure under one of `seeds` seeds.
     fn fails(&mut self, candidate: &Candidate, seeds: u64) -> Result<bool> {
         self.scenario_fails(&candidate.scenario(), seeds)
     }
 
-    /// The same of a scenario. One that nobody could write counts as holding.
+    /// Returns whether a scenario reproduces the failure under one of `seeds` seeds. An invalid scenario counts as
+    /// passing.
     fn scenario_fails(&mut self, scenario: &Scenario, seeds: u64) -> Result<bool> {
         let text = scenario.text()?;
         if scenario::read_str(&text, &self.file).is_err() {
@@ -362,7 +365,7 @@ impl Search<'_> {
         Ok(false)
     }
 
-    /// The case that was written, under these seeds at a time.
+    /// Runs the current scenario file under these seeds in parallel.
     fn run_all(&self, seeds: &[u64]) -> Vec<Result<TrialResult>> {
         thread::scope(|scope| {
             let running: Vec<_> = seeds.iter().map(|seed| scope.spawn(|| self.run(Some(&self.file), *seed))).collect();

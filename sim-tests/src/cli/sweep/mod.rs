@@ -1,4 +1,4 @@
-//! `sweep`: many seeds, each in a process of its own, some of them twice.
+//! The `sweep` command, which runs many seeds, each in its own process, and reruns some to check determinism.
 
 mod pool;
 mod state;
@@ -24,40 +24,40 @@ use state::{Failure, Identity, State};
 pub struct Sweep {
     #[command(flatten)]
     case: Case,
-    /// A count, for seeds 1 to N; or A..B, for A and those after it, without B
+    /// N for seeds 1 to N, or A..B for seeds A to B-1
     #[arg(long, value_name = "N|A..B")]
     seeds: Seeds,
-    /// Processes at a time [default: one for each core]
+    /// Number of parallel processes [default: one per core]
     #[arg(long, value_name = "COUNT")]
     jobs: Option<usize>,
-    /// Keep in this file what is done, and go on from there
+    /// Save progress in this file, and resume from it if it exists
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
-    /// Run the seeds of this file, and variants of them, before the others
+    /// Run this corpus file's seeds and their variants first
     #[arg(long, value_name = "FILE")]
     corpus: Option<PathBuf>,
-    /// Write the seeds that reached what few others did to this file
+    /// Write the seeds that hit rare coverage marks to this corpus file
     #[arg(long, value_name = "FILE")]
     corpus_out: Option<PathBuf>,
-    /// End after this many failing seeds
+    /// Stop after this many failing seeds
     #[arg(long, value_name = "COUNT")]
     stop_after: Option<usize>,
-    /// Run this share of the seeds twice, the second time with what they draw written out, and compare the traces;
-    /// failing seeds always are
+    /// Rerun this percentage of the seeds from their expanded scenarios and compare the traces; failing seeds are
+    /// always rerun
     #[arg(long, value_name = "PER_CENT", default_value_t = 2, value_parser = clap::value_parser!(u64).range(..=100))]
     recheck: u64,
-    /// Fail when a mark was never hit, or a command never written to the log
+    /// Fail if a coverage mark was never hit, or a kind of command was never written to the log
     #[arg(long)]
     require_marks: bool,
-    /// Keep the history and the timeline of each failing seed in this directory
+    /// Save the history and timeline of each failing seed in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Write the failing seeds for CI, as JUnit XML
+    /// Write the failing seeds as JUnit XML, for CI
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 }
 
-/// Half open.
+/// A half-open range of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seeds {
     first: u64,
@@ -151,7 +151,7 @@ impl Sweep {
         out.print(&state, |state| self.text(state))?;
         let has_missed = state.never_hit().chain(state.never_written()).next().is_some();
         let marks_missed = self.require_marks && has_missed;
-        // A bug may well keep checkers from what they look at.
+        // A planted bug may leave a checker with nothing to check.
         let has_idle_checker =
             self.case.planted.is_none() && scenario.closing && state.idle_checkers().next().is_some();
         Ok(ExitOutcome::from_passed(
@@ -159,7 +159,8 @@ impl Sweep {
         ))
     }
 
-    /// What is to be run next because of this seed. A failure is said at once: the rest of the sweep may take hours.
+    /// Records a seed's result and returns the variants to run next. Prints a failure immediately, because the rest of
+    /// the sweep may take hours.
     fn record(&self, state: &mut State, seed: u64, seed_result: SeedResult, out: Output) -> Vec<u64> {
         let SeedResult { result, rerun, timeline } = seed_result;
         state.add(seed);

@@ -1,4 +1,4 @@
-//! Seeds handed out to processes, several at a time.
+//! Runs seeds in parallel child processes.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,11 @@ pub struct Pool<'p> {
     pub simulator: &'p Simulator,
     pub case: &'p Case,
     pub scenario: &'p Scenario,
-    /// For files of no use afterwards.
+    /// A directory for temporary files.
     pub scratch: &'p Path,
-    /// Per cent of the seeds that are run twice.
+    /// The percentage of seeds that are run twice.
     pub recheck: u64,
+    /// Where to save the history and timeline of each failing seed.
     pub keep: Option<&'p Path>,
 }
 
@@ -29,7 +30,7 @@ pub struct SeedResult {
     pub result: TrialResult,
     /// The comparison with a second run, if there was one.
     pub rerun: Option<Rerun>,
-    /// The timeline of a failing seed.
+    /// The saved HTML timeline of a failing seed.
     pub timeline: Option<PathBuf>,
 }
 
@@ -39,8 +40,8 @@ pub struct Rerun {
 }
 
 impl Pool<'_> {
-    /// Runs the seeds and tells of each as it ends, until there are no more or the listener has enough. It answers with
-    /// seeds that are to be run before the others, or with `None` when it has enough.
+    /// Runs the seeds and passes each result to `on_result`, which returns seeds to run before the rest, or `None` to
+    /// stop.
     pub fn run(
         &self,
         seeds: VecDeque<u64>,
@@ -49,14 +50,14 @@ impl Pool<'_> {
     ) -> Result<()> {
         let queue = Mutex::new(seeds);
         let mut stopped = false;
-        // Those who run them go when the queue is empty: what the last seeds have led to comes after that.
+        // Worker threads exit when the queue is empty, but the last results may add more seeds.
         while !stopped && !lock(&queue).is_empty() {
             stopped = self.run_all(&queue, jobs, &mut on_result)?;
         }
         Ok(())
     }
 
-    /// Whether the listener has enough.
+    /// Runs seeds until the queue is empty. Returns whether `on_result` asked to stop.
     fn run_all(
         &self,
         queue: &Mutex<VecDeque<u64>>,
@@ -71,7 +72,7 @@ impl Pool<'_> {
                 scope.spawn(|| {
                     let sender = sender;
                     while let Some(seed) = next() {
-                        // Nobody listens any more once the sweep is over.
+                        // The receiver is gone after an error.
                         if sender.send((seed, self.run_seed(seed))).is_err() {
                             break;
                         }
@@ -85,7 +86,7 @@ impl Pool<'_> {
                     Ok(Some(follow_ups)) if !stopped => {
                         follow_ups.into_iter().rev().for_each(|seed| lock(queue).push_front(seed))
                     }
-                    // What runs already is waited for and counted as well.
+                    // Seeds that are already running still finish and are counted.
                     Ok(_) => {
                         stopped = true;
                         lock(queue).clear();
@@ -114,7 +115,7 @@ impl Pool<'_> {
         let keep = self.keep.filter(|_| !result.passed());
         let files =
             keep.map(|folder| (folder.join(format!("seed-{seed}.jsonl")), folder.join(format!("seed-{seed}.html"))));
-        // The second time with what the seed draws written out, which must not make a difference either.
+        // Rerun from the expanded scenario, which must give the same trace.
         let expanded = self.scratch.join(format!("seed-{seed}.toml"));
         write_file(&expanded, &generate::expand_scenario(self.scenario, seed).text()?)?;
         let second = self.simulator.run(&Trial {
@@ -135,7 +136,7 @@ fn lock(queue: &Mutex<VecDeque<u64>>) -> MutexGuard<'_, VecDeque<u64>> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a seed is of the sample: by its value, so that a sweep that goes on takes the same ones.
+/// Returns whether to rerun a passing seed. This depends only on the seed, so a resumed sweep picks the same ones.
 fn is_sampled(seed: u64, percent: u64) -> bool {
     seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32 & 0xffff < percent * 0x10000 / 100
 }

@@ -1,4 +1,4 @@
-//! What a sweep knows so far: its result, and the small file from which it goes on.
+//! A sweep's results so far, and the file from which it resumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::cli::corpus::Coverage;
 use crate::cli::output::write_file;
 use crate::report::{FindingLine, Judgement};
 
-/// Commands that no seed writes to the log, and why.
+/// Commands that no seed is expected to write to the log, each with the reason.
 const NEVER_WRITTEN: [(&str, &str); 6] = [
     ("By", "what is counted is what somebody wants who has said who he is"),
     ("PostponeTimer", "no build meets a definition that it cannot use"),
@@ -20,20 +20,20 @@ const NEVER_WRITTEN: [(&str, &str); 6] = [
     ("NodeRemoved", "nodes that are removed here have worked, and the log knows those already"),
 ];
 
-/// Marks that no seed hits, and why. Each has a story that does.
+/// Coverage marks that no seed is expected to hit, each with the reason. A story hits each of them.
 const NEVER_HIT: [(&str, &str); 1] = [("nobodys_attempt", "clients come when there are nodes")];
 
-/// After so many seeds every checker has had something to look at, or is blind.
+/// After this many seeds, a checker that has checked nothing is reported as idle.
 const IDLE_THRESHOLD_SEEDS: u64 = 40;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct State {
     #[serde(flatten)]
     pub identity: Identity,
-    /// All seeds from `first` up to this one, without it, are done.
+    /// All seeds in `first..through` are done.
     first: u64,
     through: u64,
-    /// Those after it that are done as well.
+    /// Finished seeds outside that range.
     beyond: BTreeSet<u64>,
     pub failures: Vec<Failure>,
     pub rechecked: u64,
@@ -44,22 +44,22 @@ pub struct State {
     /// How many commands of each kind were written to the log, over all seeds.
     #[serde(default)]
     pub commands: BTreeMap<String, u64>,
-    /// How many things each checker looked at, over all seeds.
+    /// How many items each checker checked, over all seeds.
     #[serde(default)]
     pub checked: BTreeMap<String, u64>,
-    /// By which seeds.
+    /// Which seeds hit which coverage marks.
     #[serde(default)]
     pub reached: Coverage,
     pub simulated_ms: u64,
     pub seconds: f64,
 }
 
-/// What must be the same for two halves to be one sweep.
+/// What must match for a sweep to resume from a saved state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub version: String,
     pub commit: Option<String>,
-    /// Hash of the scenario and all it names.
+    /// A hash of the scenario, including the files that it refers to.
     pub scenario: String,
     pub planted: Option<String>,
 }
@@ -91,7 +91,7 @@ impl State {
         }
     }
 
-    /// Refuses what another sweep has left.
+    /// Reads a saved state. Fails if it has a different identity.
     pub fn read(file: &Path, identity: Identity) -> Result<Self> {
         let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let state: Self =
@@ -107,7 +107,7 @@ impl State {
         Ok(state)
     }
 
-    /// Whole or not at all: a sweep may be ended at any moment.
+    /// Saves the state atomically, because a sweep can be killed at any moment.
     pub fn write(&self, file: &Path) -> Result<()> {
         let mut temporary = file.as_os_str().to_owned();
         temporary.push(".new");
@@ -126,12 +126,12 @@ impl State {
         }
     }
 
-    /// Seeds done.
+    /// Returns the number of finished seeds.
     pub fn count(&self) -> u64 {
         self.through - self.first + self.beyond.len() as u64
     }
 
-    /// Notes how much each checker looked at under one seed.
+    /// Adds the number of items that each checker checked under one seed.
     pub fn record_checked(&mut self, findings: &[FindingLine]) {
         for line in findings {
             let more = match &line.judgement {
@@ -143,20 +143,20 @@ impl State {
         }
     }
 
-    /// Checkers that have looked at nothing, when that is no accident any more.
+    /// Returns the checkers that have checked nothing, once enough seeds have run to rule out chance.
     pub fn idle_checkers(&self) -> impl Iterator<Item = &str> {
         let enough_seeds = self.count() >= IDLE_THRESHOLD_SEEDS;
         self.checked.iter().filter(move |(_, checked)| enough_seeds && **checked == 0).map(|(name, _)| name.as_str())
     }
 
-    /// Marks that no seed has hit, though some might.
+    /// Returns the coverage marks that no seed has hit, except those in `NEVER_HIT`.
     pub fn never_hit(&self) -> impl Iterator<Item = &str> {
         let is_excepted = |mark: &str| NEVER_HIT.iter().any(|(name, _)| *name == mark);
         let missing = self.marks.iter().filter(|(_, count)| **count == 0).map(|(mark, _)| mark.as_str());
         missing.filter(move |mark| !is_excepted(mark))
     }
 
-    /// Commands that no seed has written to the log, though some might.
+    /// Returns the commands that no seed has written to the log, except those in `NEVER_WRITTEN`.
     pub fn never_written(&self) -> impl Iterator<Item = &str> {
         let is_excepted = |command: &str| NEVER_WRITTEN.iter().any(|(name, _)| *name == command);
         let missing = self.commands.iter().filter(|(_, count)| **count == 0).map(|(command, _)| command.as_str());

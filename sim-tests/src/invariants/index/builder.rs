@@ -1,4 +1,4 @@
-//! How the index is built: event by event.
+//! Builds the index of a history, one event at a time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -138,7 +138,7 @@ impl<'h> Facts<'h> {
             }
             NodeEvent::Crashed { .. } | NodeEvent::Leads { .. } => {}
         }
-        // A paused process goes on with all it knew.
+        // A paused process keeps its in-memory state.
         let same_process = matches!(
             what,
             NodeEvent::Paused | NodeEvent::Resumed | NodeEvent::Crashed { .. } | NodeEvent::Leads { .. }
@@ -158,7 +158,7 @@ impl<'h> Facts<'h> {
     }
 
     fn add_fault(&mut self, fault: &str, span: Span) {
-        // An answer now and then that is wrong or late holds up its own run only, and no longer than its timeout.
+        // An occasional wrong or late response delays only its own run, and by at most its timeout.
         if fault == "receiver_moody" {
             return;
         }
@@ -168,7 +168,7 @@ impl<'h> Facts<'h> {
         } else if !receiver {
             self.add_failure(span);
         }
-        // Cuts between nodes leave the way to receivers open.
+        // Partitions between nodes do not affect receivers.
         let link = matches!(fault, "loss" | "delay" | "clog" | "pause" | "clock_drift");
         if receiver || link {
             self.receiver_faults.add(span);
@@ -179,7 +179,7 @@ impl<'h> Facts<'h> {
     }
 
     pub(super) fn finish(&mut self, builder: IndexBuilder) {
-        // What has not ended lasts; but once a quorum is healed, what still is broken is no excuse.
+        // A fault without an end lasts until a quorum is healed. After that it excuses nothing.
         let end = self.healed.unwrap_or(u64::MAX);
         for (from, name) in builder.faults.values() {
             self.add_fault(name, Span { from: *from, to: end });
@@ -195,7 +195,7 @@ impl<'h> Facts<'h> {
         }
         self.receiver_faults.normalize();
         self.link_faults.normalize();
-        // The log's order is the truth, whatever the order in which it was seen.
+        // Rows may be observed out of order, so sort them by log index.
         for run in self.runs.values_mut() {
             run.rows.sort_by_key(|row| row.value.index);
         }
@@ -215,7 +215,7 @@ impl<'h> Facts<'h> {
         for operation in &self.operations {
             match (operation.action, operation.acknowledged()) {
                 (Action::Put { spec, .. }, Some((_, Outcome::Written { task }))) => {
-                    // The definition in its writer's words: what is read has its secret hidden.
+                    // Prefer the definition as it was written, because reads redact secrets.
                     self.specs.insert((task.id, task.version), spec);
                 }
                 (_, Some((_, Outcome::Read { task }))) => {
@@ -232,14 +232,14 @@ impl<'h> Facts<'h> {
     }
 }
 
-/// What is open while a history is read.
+/// The pending requests, deliveries and faults while a history is being indexed.
 #[derive(Default)]
 pub(super) struct IndexBuilder {
-    /// Places of a request's parts.
+    /// The positions of each request's items in `Facts::operations`.
     operations: BTreeMap<u64, Range<usize>>,
     deliveries: BTreeMap<u64, (RunId, usize)>,
     faults: BTreeMap<usize, (u64, &'static str)>,
-    /// Places of clocks' faults.
+    /// The position of each clock fault in `Facts::clock_faults`, by fault id.
     clocks: BTreeMap<usize, usize>,
     down: BTreeMap<NodeId, u64>,
 }

@@ -1,7 +1,7 @@
-//! A task name as an object by itself: what each request does to it, and what it may be answered.
+//! The sequential model of one task name: how each request changes it, and which responses are possible.
 //!
-//! A task's status also changes without a request, at moments nobody sees: it finishes, pauses itself, is removed. So a
-//! state holds the set of statuses that it may have by now, and an answer narrows it.
+//! A task's status also changes without a request, at unobserved moments: it finishes, pauses itself, or is removed. So
+//! a state holds the set of possible statuses, and each response narrows that set.
 
 use campanile_model::api::{Change, TaskWritten};
 use campanile_model::{OnFinish, TaskId, TaskSpec, TaskStatus};
@@ -10,27 +10,27 @@ use crate::history::{Action, Outcome};
 use crate::oracle::may_run_out;
 use crate::workload::generate::HIDDEN_HEADER;
 
-/// Refusals that say something of the task.
+/// Error codes that reveal the task's state.
 pub const STATE_ERRORS: [&str; 4] = ["task_not_found", "task_exists", "version_mismatch", "task_finished"];
 
 pub struct Model {
-    /// Receivers have answered 410, which pauses a task.
+    /// Whether a receiver has answered 410 Gone, which pauses a task.
     pub saw_410: bool,
-    /// It lasts long enough for finished tasks to be removed.
+    /// Whether the history is long enough for finished tasks to be removed.
     pub expires: bool,
 }
 
-/// What is known of a name.
+/// What is known about a task name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct State {
-    /// The statuses it may have, as bits.
+    /// The possible statuses, as a bit set.
     statuses: u8,
-    /// The id of the task that bears the name; `None` if no answer has told it yet.
+    /// The id of the task with this name; `None` until a response reveals it.
     id: Option<u64>,
-    /// Ids rise with the log: that of the next task is above this.
+    /// Ids increase along the log, so the next task's id is above this.
     id_floor: u64,
     version: u32,
-    /// Its definition, as a place in the list of all that are put.
+    /// The task's definition, as an index into the list of all definitions that are put.
     spec: usize,
     triggers: u32,
 }
@@ -55,7 +55,7 @@ impl State {
         Self { statuses: ABSENT, id: None, id_floor: 0, version: 0, spec: 0, triggers: 0 }
     }
 
-    /// As it is, if it can be one of these.
+    /// Narrows the state to `statuses`. Returns `None` if none of them is possible.
     fn narrow(&self, statuses: u8) -> Option<Self> {
         let possible = self.statuses & statuses;
         let narrowed = Self { statuses: possible, ..self.clone() };
@@ -66,12 +66,12 @@ impl State {
         }
     }
 
-    /// The name is free.
+    /// Returns the state after the task is removed and its name is free.
     fn removed(&self) -> Self {
         Self { id_floor: self.id.unwrap_or(self.id_floor), ..Self::absent() }
     }
 
-    /// As it is, if its task can have this id.
+    /// Sets the task's id. Returns `None` if the task cannot have it.
     fn with_id(mut self, id: u64) -> Option<Self> {
         match self.id {
             Some(known) => (known == id).then_some(self),
@@ -85,8 +85,8 @@ impl State {
 }
 
 impl Model {
-    /// The states after a request that got this answer; none if it cannot have got it here. Without an answer, the
-    /// states if it took effect.
+    /// Returns the possible states after a request with this outcome, or none if the outcome is impossible here.
+    /// Without an outcome, returns the states in which the request took effect.
     pub fn step(&self, state: &State, action: &Action, outcome: Option<&Outcome>, specs: &[&TaskSpec]) -> Vec<State> {
         let state = self.add_spontaneous(state, specs);
         match outcome {
@@ -96,7 +96,7 @@ impl Model {
         }
     }
 
-    /// With all that the task may have become without anybody asking.
+    /// Adds the statuses that the task may have reached without a request.
     fn add_spontaneous(&self, state: &State, specs: &[&TaskSpec]) -> State {
         let mut state = state.clone();
         let Some(spec) = specs.get(state.spec).filter(|_| state.statuses & PRESENT != 0) else { return state };
@@ -142,13 +142,13 @@ fn answered(state: &State, action: &Action, outcome: &Outcome, specs: &[&TaskSpe
     }
 }
 
-/// A write with an idempotency key, or without a name, is a `POST`, which creates.
+/// Returns whether a write may only create. One with an idempotency key, or without a name, is a `POST` and so does.
 fn creates_only(action: &Action) -> bool {
     matches!(action, Action::Put { name, create_only, idempotency_key, .. }
         if *create_only || idempotency_key.is_some() || name.is_empty())
 }
 
-/// Whether a request makes the task if it is not there.
+/// Returns whether a request creates the task if it does not exist.
 fn may_create(action: &Action) -> bool {
     matches!(action, Action::Put { name, if_version: None, .. } if name.parse::<TaskId>().is_err())
 }
@@ -165,7 +165,7 @@ fn expected_version(action: &Action) -> Option<u32> {
 
 fn refused(state: &State, action: &Action, code: &str) -> Option<State> {
     match code {
-        // What may create finds a free name; what is an id's text is a name that nobody can take.
+        // A request that may create never gets this error. A name that parses as an id cannot be created.
         "task_not_found" => state.narrow(ABSENT).filter(|_| !may_create(action)),
         "task_exists" => state.narrow(PRESENT).filter(|_| creates_only(action)),
         "version_mismatch" => {
@@ -214,7 +214,7 @@ fn verb_answered(state: &State, action: &Action, task: &TaskWritten) -> Option<S
     let (from, to) = match (action, task.change) {
         (Action::Pause { .. }, Change::Paused) => (ACTIVE, PAUSED),
         (Action::Pause { .. }, Change::Unchanged) => (PAUSED, PAUSED),
-        // Resumed after its last occurrence, a task is finished.
+        // A task that is resumed after its last occurrence is finished.
         (Action::Resume { .. }, Change::Resumed) => (PAUSED, ACTIVE | FINISHED),
         (Action::Resume { .. }, Change::Unchanged) => (ACTIVE, ACTIVE),
         (Action::Delete { .. }, Change::Deleted) => (PRESENT, ABSENT),
@@ -231,13 +231,13 @@ fn verb_answered(state: &State, action: &Action, task: &TaskWritten) -> Option<S
     }
 }
 
-/// The state that a task begins in. One that nothing but its triggers fires is never over.
+/// Returns the status in which a task starts. A task without schedules never starts as finished.
 fn initial_status(begins: Option<TaskStatus>, spec: &TaskSpec) -> TaskStatus {
     let begins = begins.filter(|begins| *begins != TaskStatus::Finished || !spec.schedules.is_empty());
     begins.unwrap_or(TaskStatus::Active)
 }
 
-/// The states if a put that got no answer took effect.
+/// Returns the possible states if an unanswered put took effect.
 fn put_unanswered(state: &State, action: &Action, specs: &[&TaskSpec]) -> Vec<State> {
     let Action::Put { spec, initial_state: begins, .. } = action else { return Vec::new() };
     let Some(index) = specs.iter().position(|known| **known == **spec) else { return Vec::new() };
@@ -257,7 +257,7 @@ fn put_unanswered(state: &State, action: &Action, specs: &[&TaskSpec]) -> Vec<St
     after
 }
 
-/// The state if another request that got no answer took effect.
+/// Returns the state if an unanswered request other than a put took effect.
 fn verb_unanswered(state: &State, action: &Action) -> Option<State> {
     if expected_version(action).is_some_and(|expected| expected != state.version) {
         return None;
@@ -274,7 +274,7 @@ fn verb_unanswered(state: &State, action: &Action) -> Option<State> {
     }
 }
 
-/// Equal, but for secrets: reads do not show them.
+/// Returns whether two definitions are equal apart from secrets, which reads redact.
 pub fn same_spec(a: &TaskSpec, b: &TaskSpec) -> bool {
     without_secret(a) == without_secret(b)
 }

@@ -1,4 +1,4 @@
-//! Histories that are linearizable, and others that are not.
+//! Tests of the linearizability checker, with histories that it must accept or reject.
 
 use campanile_model::TaskStatus;
 use campanile_model::api::{Change, TaskView, Warning};
@@ -129,7 +129,7 @@ fn unanswered_write_may_or_may_not_take_effect() {
     }
     assert!(holds(&[(1, 2, put("1m"), unknown()), (9, 10, get(), refused(404, "task_not_found"))]));
     assert!(holds(&[(1, 2, put("1m"), unknown()), (9, 10, get(), read(7, 1, "1m", Active))]));
-    // It may take effect after a deletion that was sent later.
+    // The write may take effect after a delete that was sent later.
     assert!(holds(&[
         (1, 2, put("1m"), written(7, 1, Change::Created)),
         (3, 4, put("2m"), unknown()),
@@ -192,13 +192,13 @@ fn replayed_response_may_have_different_warnings() {
         task.warnings = of.map(warning).into_iter().collect();
         Outcome::Written { task }
     };
-    // The instant had not come when the first node answered, and had when the second one did.
+    // The instant was in the future for the first response, and in the past for the second.
     assert!(holds(&[(1, 2, keyed.clone(), warned(None)), (3, 4, keyed, warned(Some("past_at")))]));
 }
 
 #[test]
 fn exhausted_search_is_not_applicable() {
-    // Forty updates without an answer, and a read that none of them explains.
+    // Forty unanswered updates, and a read that none of them explains.
     let mut operations = vec![(1, 2, put("1m"), written(7, 1, Change::Created))];
     operations.extend((0..40).map(|n| (3, 4, put(&format!("{}m", n + 2)), unknown())));
     operations.push((5, 6, get(), read(7, 30, "1m", Active)));

@@ -1,6 +1,8 @@
-//! What the receiver sees of tasks whose runs must not be beside each other: once the request of a later run has
-//! arrived, a node that has applied the end of an earlier one sends no request of that any more. What was under way
-//! arrives, and a node that has not heard of the end yet does not know better: a request cannot be recalled.
+//! Checks the webhook requests of tasks whose runs must not overlap.
+//!
+//! Once a later run's request has arrived, a node that has applied the end of an earlier run must send no more requests
+//! for that run. A request cannot be recalled, so requests already in flight are allowed, as are those of a node that
+//! has not applied the end yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,7 @@ use crate::invariants::index::{Facts, ReplicaEvent, index_of};
 use crate::invariants::latency_bounds::LatencyBounds;
 use crate::invariants::report::Report;
 
-/// What a node has applied, its dispatcher hears of after this time at most: states are written in batches.
+/// The longest time for an applied entry to reach the dispatcher, in microseconds. State is written in batches.
 const DISPATCHER_DELAY: u64 = 50_000;
 
 pub fn check(facts: &Facts, exclusive: &BTreeSet<RunId>, report: &mut Report) {
@@ -48,11 +50,12 @@ pub fn check(facts: &Facts, exclusive: &BTreeSet<RunId>, report: &mut Report) {
     }
 }
 
-/// First requests of a task's runs: the entry that had each sent, and when the first of those from there on arrived.
+/// The first request of each run of a task: the index of the entry that started it, and its arrival time.
 #[derive(Default)]
 struct FirstArrivals(Vec<(u64, u64)>);
 
 impl FirstArrivals {
+    /// Sorts by entry, and replaces each time with the earliest arrival from that entry onward.
     fn build_index(&mut self) {
         self.0.sort_unstable();
         let mut earliest = u64::MAX;
@@ -62,13 +65,13 @@ impl FirstArrivals {
         }
     }
 
-    /// When the first request arrived that entry `index` or a later one had sent.
+    /// Returns the earliest arrival of a request started by entry `index` or a later entry.
     fn earliest_from(&self, index: u64) -> Option<u64> {
         self.0.get(self.0.partition_point(|(entry, _)| *entry < index)).map(|(_, t)| *t)
     }
 }
 
-/// When which node had applied how much.
+/// For each node, the log indexes that it applied and when it first reached them.
 struct ApplyProgress(BTreeMap<NodeId, Vec<(u64, u64)>>);
 
 impl ApplyProgress {

@@ -1,4 +1,4 @@
-//! One task while the log is replayed: its live runs in log order, and what the step that is being read has done.
+//! The model of one task during log replay: its live runs in log order, and the changes of the current step.
 
 use std::fmt::{self, Display};
 
@@ -10,7 +10,7 @@ pub struct Live {
     pub state: RunState,
 }
 
-/// What becomes of an occurrence.
+/// What the overlap policy does with an occurrence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Runs,
@@ -33,12 +33,12 @@ pub struct Model {
     /// 0 until the task's first row.
     pub version: u32,
     pub status: Option<TaskStatus>,
-    /// Of the version, if it is known.
+    /// The policy of the current version, if known.
     pub policy: Option<Overlap>,
     pub live: Vec<Live>,
-    /// Those that were live when the step began, without those that have ended by themselves since.
+    /// The runs that were live when the step began, except those that have since ended other than by cancellation.
     pub before: Vec<Live>,
-    /// Cancelled in this step, and not accounted for.
+    /// The runs cancelled in this step that have not been checked yet.
     pub cancelled: Vec<RunId>,
 }
 
@@ -65,7 +65,7 @@ impl Model {
         self.before.retain(|live| live.run != run);
     }
 
-    /// Those that waited when the step began.
+    /// Returns the runs that were waiting when the step began.
     pub fn waiting(&self) -> Vec<RunId> {
         self.before.iter().filter(|live| live.state == RunState::Pending).map(|live| live.run).collect()
     }
@@ -75,8 +75,8 @@ impl Model {
     }
 }
 
-/// What the documentation promises for an occurrence that comes while these runs are live (docs/reference/tasks.md). A
-/// trigger goes before `skip`, and where the buffer is full it is refused, which leaves no row.
+/// Returns the documented result for an occurrence that is due while `live` runs exist. A manual trigger overrides
+/// `skip`. A trigger that meets a full buffer is refused, and leaves no row.
 pub fn decide(policy: Overlap, scheduled: bool, live: &[Live], buffer_limit: usize) -> Decision {
     let waiting = live.iter().filter(|live| live.state == RunState::Pending).count();
     match policy {
@@ -90,7 +90,7 @@ pub fn decide(policy: Overlap, scheduled: bool, live: &[Live], buffer_limit: usi
     }
 }
 
-/// Whom it cancels.
+/// Returns the live runs that a new run cancels under `policy`.
 pub fn runs_to_cancel(policy: Overlap, live: &[Live]) -> Vec<RunId> {
     let is_cancelled = |live: &&Live| match policy {
         Overlap::CancelOther => true,

@@ -1,4 +1,4 @@
-//! Histories that keep a task's policy on overlap, and others that do not.
+//! Tests of the `overlap` checker, with histories that follow or break a task's policy.
 
 use campanile_model::api::Change;
 use campanile_model::{NodeId, Overlap, Reason, RunState, TaskStatus, limits};
@@ -8,13 +8,13 @@ use crate::invariants::testing::*;
 
 const NAME: &str = "overlap";
 
-/// The task is put by a client; its policy is known from there.
+/// Starts a history in which a client creates the task with this policy.
 fn with_policy(overlap: Overlap) -> Script {
     let put = put_with(|spec| spec.overlap = overlap);
     Script::new().invoke(1, put).wrote(1, Change::Created, 1).task(3, 1, 0)
 }
 
-/// Rows of one command, ended by the task's.
+/// Appends the run rows of one command, followed by the task row.
 fn step(script: Script, rows: &[&RunRow]) -> Script {
     let index = rows.iter().map(|row| row.index).max().unwrap();
     rows.iter().fold(script, |script, row| script.row(row)).task(index, 1, 0)
@@ -32,7 +32,7 @@ fn done(row: &RunRow, index: u64) -> RunRow {
     ended(row, index, RunState::Succeeded)
 }
 
-/// One runs, two wait.
+/// Builds a history with one running and two waiting runs.
 fn three_runs(overlap: Overlap) -> (Script, [RunRow; 3]) {
     let runs = [fired(5, 15), waiting_run(6), waiting_run(7)];
     (runs.iter().fold(with_policy(overlap), |script, run| step(script, &[run])), runs)
@@ -58,7 +58,7 @@ fn skip_drops_only_overlapping_occurrences() {
     accepts(NAME, step(after(), &[&fired(7, 17)]));
     refuses(NAME, dropped(after(), 7));
     refuses(NAME, dropped(step(with_policy(Overlap::Allow), &[&a]), 6));
-    // What the catch-up policy lets go is not looked at.
+    // Occurrences skipped by the catch-up policy are not checked here.
     accepts(NAME, after().skip(7, 17, 17, Reason::Coalesced).task(7, 1, 17));
 }
 
@@ -125,7 +125,7 @@ fn pause_and_update_cancel_only_waiting_runs() {
         refuses(NAME, rows(&[]));
         refuses(NAME, rows(&[&c, &b, &a]));
     }
-    // A pause after too many failures comes with the end of a run, and there is nothing to start then.
+    // A pause after too many failures is written with the end of a run, and no waiting run starts.
     let (script, [a, b, c]) = three_runs(Overlap::BufferAll);
     let rows = [ended(&a, 8, RunState::Failed), cancelled(&c, 8), cancelled(&b, 8)];
     accepts(NAME, rows.iter().fold(script, |script, row| script.row(row)).task_is(8, 1, TaskStatus::Paused));
@@ -150,12 +150,12 @@ fn a_delete_that_cancels_runs_cancels_all() {
         refuses(NAME, deleted(script(), &[&a]));
         refuses(NAME, deleted(script(), &[&b, &c]));
     }
-    // Where it may have been either, what was done tells.
+    // With both kinds of delete in flight, the cancelled runs decide which one applied.
     let either = || requested().invoke(3, delete(false));
     accepts(NAME, deleted(either(), &[&b, &c]));
     accepts(NAME, deleted(either(), &[&b, &c, &a]));
     refuses(NAME, deleted(either(), &[&b]));
-    // It counts whatever the policy is.
+    // `cancel_runs` applies under every policy.
     let lone = || step(with_policy(Overlap::Allow), &[&a]).invoke(2, delete(true));
     accepts(NAME, deleted(lone(), &[&a]));
     refuses(NAME, deleted(lone(), &[]));
@@ -180,7 +180,7 @@ fn cancellation_needs_a_client_request() {
     accepts(NAME, step(requested(&b), &[&cancelled(&b, 8)]));
     refuses(NAME, step(requested(&a), &[&cancelled(&b, 8)]));
     refuses(NAME, step(requested(&b).refused(2), &[&cancelled(&b, 8)]));
-    // A task that does not follow its runs has no row for it.
+    // A task that does not track its runs writes no task row when one is cancelled.
     let lone = || step(with_policy(Overlap::Allow), &[&a]);
     accepts(NAME, lone().invoke(2, Action::CancelRun { run: a.run }).row(&cancelled(&a, 6)));
     refuses(NAME, lone().row(&cancelled(&a, 6)));

@@ -1,6 +1,7 @@
-//! Ledgers as they are read: lines of runs, and of ranges that did not fire.
+//! Checks ledger pages, whose entries are runs and ranges of occurrences that did not fire.
 //!
-//! Which neighbours are one line is the product's affair; what a line covers must be what was decided, all of one kind.
+//! The server may merge adjacent ranges as it likes. Each entry must cover exactly what the log decided, all with the
+//! same reason and version.
 
 use campanile_model::api::{LedgerLineView, LedgerView, OriginView};
 use campanile_model::{Kind, OccurrenceId, Origin, Reason, RunState, Tally, Timestamp, limits};
@@ -33,7 +34,7 @@ pub fn check_page(
         filter,
         ledger,
         is_first_page: paging.follows.is_none(),
-        // Where a range that reaches into the time asked for begins is looked for among so many rows only.
+        // The server scans a limited number of rows backward for a range that extends into the requested interval.
         finds_overlapping_range: scan >= limits::SCAN_ROWS as u64,
     };
     if !more && paging.follows.is_none() && *filter == LedgerFilter::default() {
@@ -48,7 +49,7 @@ pub fn check_page(
     pages.check(page, model)
 }
 
-/// Where a line stands.
+/// Returns the sort key of a ledger entry.
 fn sort_key(entry: &LedgerLineView) -> Result<LedgerKey, String> {
     match (entry.origin, entry.occurrence_id) {
         (OriginView::Schedule, _) => Ok((entry.scheduled_at, 0)),
@@ -63,17 +64,18 @@ struct LedgerPage<'a, 'f, 'h> {
     filter: &'a LedgerFilter,
     ledger: &'a LedgerView,
     is_first_page: bool,
+    /// Whether the scan limit is high enough to find a range that starts before the requested interval.
     finds_overlapping_range: bool,
 }
 
 impl LedgerPage<'_, '_, '_> {
-    /// All of a ledger: its lines and what was folded are what was counted.
+    /// Checks that the entries of a complete ledger, plus the compacted counts, add up to the tally.
     fn check_sum(&self) -> CheckResult {
         let mut sum = self.ledger.folded;
         for entry in &self.ledger.items {
             match entry.reason {
                 Some(reason) if entry.run.is_none() => sum.add(reason, entry.count),
-                // One with a reason has fired, too, and its run had not begun in time, or gave way to another.
+                // An entry with both a run and a reason also fired: its run did not start in time, or was replaced.
                 reason => {
                     sum.not_started += if reason == Some(Reason::NotStarted) { entry.count } else { 0 };
                     sum.fired += entry.count;
@@ -84,7 +86,7 @@ impl LedgerPage<'_, '_, '_> {
         check_equal("the sum of all lines", &sum, &self.ledger.tally)
     }
 
-    /// Whether the page, but for what is left out, is as an entry left the ledger.
+    /// Checks the page's contents against the state after log entry `index`. Does not look for missing items.
     fn check_contents(&self, index: u64) -> CheckResult {
         let Some(task) = self.tables.find(self.name, index).task() else {
             return Err(format!("there is no task {:?}", self.name));
@@ -151,8 +153,8 @@ impl LedgerPage<'_, '_, '_> {
         }
     }
 
-    /// The lines that belong to the ledger after an entry, ranges as they are shown. One that is not shown is owed where no
-    /// line on a page before can have covered it.
+    /// Returns the items that belong in the ledger after log entry `index`, with ranges merged as on the page, and the
+    /// number of rows. A range that is not shown is required only if no entry on an earlier page can have covered it.
     fn list(&self, index: u64) -> (List<LedgerKey>, u64) {
         let named = self.tables.find(self.name, index);
         let Some(task) = named.task() else { return (Vec::new(), 0) };
@@ -169,7 +171,7 @@ impl LedgerPage<'_, '_, '_> {
         decided.sort_unstable_by_key(|decided| decided.key);
         let rows = decided.len() as u64;
         let mut list: List<LedgerKey> = Vec::new();
-        // Of the schedules' occurrences, the one before.
+        // The reason and version of the previous scheduled decision.
         let mut previous = None;
         for Decision { key, last, skipped, mut membership } in decided {
             let starts_range = skipped.is_none() || previous != Some(skipped);
@@ -207,7 +209,7 @@ fn covers(entry: &LedgerLineView, key: LedgerKey) -> bool {
     entry.run.is_none() && entry.scheduled_at <= key.0 && key.0 <= entry.last
 }
 
-/// One decision: a run, or occurrences that lapsed together, and why.
+/// One decision: a run, or a range of occurrences skipped together with its reason and version.
 struct Decision {
     key: LedgerKey,
     last: Timestamp,

@@ -1,8 +1,8 @@
-//! Pages of a list, one after the other: each in order, none over its limit, and nothing left out or shown twice.
+//! Checks pagination for any list: each page is sorted and within its limit, and no item is omitted or repeated.
 //!
-//! A full page ends with its last item. One that is not full and has a page after it was ended by the number of rows that
-//! it looked at: where exactly is not told, so what lies between its last item and the next page's first has to be shown
-//! only if it belonged there all the time.
+//! A full page ends at its last item. A partial page that has a next page was cut off by the scan limit, at a position
+//! that the response does not reveal. So an item between its last item and the next page's first is required only if it
+//! belonged to the list the whole time.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,26 +10,26 @@ use std::fmt::Debug;
 use super::CheckResult;
 use crate::invariants::tables::Window;
 
-/// Whether something belongs to a list.
+/// Whether an item must or may appear in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Membership {
     Required,
-    /// It may have gone without a trace, or nobody knows its definition.
+    /// The item may have been removed without a row in the history, or its definition is unknown.
     Optional,
 }
 
-/// What belongs to a list in one state, in the list's order.
+/// The items of a list in one state, in list order.
 pub type List<K> = Vec<(K, Membership)>;
 
-/// A page as it was answered.
+/// A page as the server returned it.
 pub struct Page<K> {
     pub op: u64,
     pub follows: Option<u64>,
-    /// Of its items.
+    /// The sort keys of its items.
     pub keys: Vec<K>,
-    /// The most items that it has room for.
+    /// The maximum number of items.
     pub limit: u64,
-    /// It says that there is another.
+    /// Whether the response has a next page token.
     pub more: bool,
     pub window: Window,
 }
@@ -37,15 +37,15 @@ pub struct Page<K> {
 /// Where a page ended.
 #[derive(Clone)]
 struct PageEnd<K> {
-    /// The last that is known to lie before it.
+    /// The last key known to lie before the end.
     after: Option<K>,
-    /// That is where it is.
+    /// Whether the page ended exactly at that key.
     exact: bool,
-    /// The list may have been left anywhere behind that since this state.
+    /// The log index of the earliest state in which the scan may have stopped somewhere after that key.
     since: u64,
 }
 
-/// The pages so far, by operation.
+/// The ends of the pages checked so far, by operation id.
 pub struct Pages<K>(BTreeMap<u64, PageEnd<K>>);
 
 impl<K> Default for Pages<K> {
@@ -54,15 +54,15 @@ impl<K> Default for Pages<K> {
     }
 }
 
-/// How the tables answer for a page.
+/// The expected contents of a list, as functions of the rebuilt tables.
 pub struct ListModel<M, F, L> {
-    /// The states of a window that may differ.
+    /// Returns the log indexes in a window at which the list may differ.
     pub states: M,
-    /// Whether the items are as a state has them.
+    /// Checks the page's items against one state.
     pub check_items: F,
-    /// The list in a state, and how many rows had to be looked at for it at most.
+    /// Returns the list in one state, and the most rows that a scan of it reads.
     pub list: L,
-    /// Rows that one page looks at.
+    /// The most rows that the server scans for one page.
     pub scan_limit: u64,
 }
 
@@ -76,7 +76,7 @@ impl<K: Ord + Clone + Debug> Pages<K> {
         let start = PageEnd { after: None, exact: true, since: page.window.first };
         let from = match page.follows {
             None => start,
-            // One that is not in the history tells nothing of where this page begins.
+            // If the previous page is not in the history, the start of this page is unknown.
             Some(op) => self.0.get(&op).cloned().unwrap_or(PageEnd { exact: false, ..start }),
         };
         self.0.insert(page.op, end_of(&page, &from));
@@ -129,7 +129,7 @@ fn membership_of<K: Ord>(list: &List<K>, key: &K) -> Option<Membership> {
     list.binary_search_by(|(other, _)| other.cmp(key)).ok().map(|position| list[position].1)
 }
 
-/// Whether a page shows all of a list that lies between where it begins and where it ends, and nothing else.
+/// Checks that a page has every required item between its start and its end, and no item from outside the list.
 fn check_complete<K: Ord + Debug>(list: &List<K>, keys: &[K], from: &PageEnd<K>, more: bool) -> CheckResult {
     if let Some(key) = keys.iter().find(|key| membership_of(list, key).is_none()) {
         return Err(format!("{key:?} does not belong to the list"));

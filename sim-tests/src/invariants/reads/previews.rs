@@ -1,7 +1,7 @@
-//! Previews: what the second opinion expects, one occurrence after the other, each due when its jitter says.
+//! Checks previews against the schedule oracle: consecutive occurrences, each with the due time that its jitter gives.
 //!
-//! A node reckons from its own clock, which is known to within how long it took to answer and how wrong clocks may be. So
-//! the question is whether the preview is right for one of those readings.
+//! A node computes a preview from its own clock, which the checker knows only to within the request's duration and the
+//! clock error. A preview passes if it is correct for any such clock reading.
 
 use campanile_model::api::NextView;
 use campanile_model::{Millis, Schedule, TaskSpec, TaskStatus, Timestamp};
@@ -10,15 +10,15 @@ use super::{CheckResult, CompletedRead, check_any_state};
 use crate::invariants::task_timeline::{TaskTimeline, Version};
 use crate::oracle::{self, Anchors};
 
-/// How many were asked for, and after what.
+/// The requested number of occurrences, and the time after which they start.
 type PreviewQuery = (u32, Option<Timestamp>);
 
-/// The second opinion looks no further than this for what a preview may have cut short.
+/// How far the oracle looks ahead for occurrences that a short preview may have omitted.
 const HORIZON: Millis = Millis::from_days(400);
-/// A clock whose error is more periods than this is not followed through all of them.
+/// The most periods of an interval schedule that are tried within the clock's error.
 const MAX_PERIODS: u64 = 100;
 
-/// A definition that nobody has put. Its task would be created by the node's clock, and have no name.
+/// Checks the preview of an unsaved definition, as if an unnamed task were created at the node's current time.
 pub fn check_spec_preview(
     read: &CompletedRead,
     spec: &TaskSpec,
@@ -40,7 +40,7 @@ pub fn check_spec_preview(
     Err(mismatch)
 }
 
-/// What the clock of the node that was asked may have shown meanwhile.
+/// Returns the range of times that the responding node's clock may have shown during the request.
 fn clock_range(read: &CompletedRead) -> (Timestamp, Timestamp) {
     let facts = read.tables.facts;
     let error = Millis(facts.clock_skew_ms(read.operation.node, read.operation.invoked, read.t));
@@ -48,8 +48,8 @@ fn clock_range(read: &CompletedRead) -> (Timestamp, Timestamp) {
     (at(read.operation.invoked).saturating_sub(error), at(read.t).saturating_add(error))
 }
 
-/// The readings of a clock between two from which the definition's occurrences differ, as far as what is shown depends on
-/// them: the ends, those right before and at what is shown, and those from which a delay, a period or jitter leads to it.
+/// Returns the clock readings in `from..=to` at which the preview can change: both ends, each listed time and the
+/// millisecond before it, and the readings from which a delay, a period or jitter leads to a listed time.
 fn candidate_readings(
     spec: &TaskSpec,
     spread: u64,
@@ -60,7 +60,7 @@ fn candidate_readings(
     let mut found = vec![from, to];
     for NextView { scheduled_at: at, due_at } in items.iter().copied() {
         found.extend([at, at.saturating_sub(Millis(1))]);
-        // What lies in the past is due from now on.
+        // An occurrence in the past is due from the current time.
         found.extend([due_at, due_at.saturating_sub(oracle::jitter(spec, spread))]);
         for schedule in &spec.schedules {
             match schedule {
@@ -75,7 +75,7 @@ fn candidate_readings(
             }
         }
     }
-    // An occurrence that was just missed is the other kind of edge.
+    // The preview also changes at each occurrence that has just passed.
     let passed = items.first().map_or(to, |first| first.scheduled_at.min(to));
     let anchors = Anchors { created_at: from, version_at: from, since: from, spread };
     found.extend(oracle::occurrences(spec, anchors, from, passed).unwrap_or_default());
@@ -85,7 +85,7 @@ fn candidate_readings(
     found
 }
 
-/// A task's. Nothing, where its definition or its hash is not known.
+/// Checks the preview of an existing task. Returns `None` if a mismatch may be due to an unknown definition.
 pub fn check_task_preview(
     read: &CompletedRead,
     timelines: &[TaskTimeline],
@@ -126,7 +126,8 @@ pub fn check_task_preview(
     if result.is_err() && unknown { None } else { Some(result) }
 }
 
-/// What a version's times are counted from; two answers, where it is not known what was there before it.
+/// Returns the times from which a version's schedules are counted. There are two candidates if the previous version is
+/// unknown.
 fn candidate_anchors<'h>(
     timeline: &TaskTimeline<'h>,
     version: &Version<'h>,
@@ -141,12 +142,12 @@ fn candidate_anchors<'h>(
     found
 }
 
-/// As many as were asked for, unless fewer fires are left.
+/// Caps the requested count at the number of remaining fires.
 fn cap_count(count: u32, remaining: Option<u32>) -> u32 {
     remaining.map_or(count, |remaining| count.min(remaining))
 }
 
-/// Whether these are the first `count` occurrences after an instant that lies between two.
+/// Checks that `items` are the first `count` occurrences after some instant in `from..=to`.
 fn check_preview(
     spec: &TaskSpec,
     anchors: Anchors,
@@ -173,7 +174,7 @@ fn check_preview(
         Ok(expected) => expected,
         Err(unreadable) => return Err(unreadable.to_string()),
     };
-    // What lies between may have been over or not.
+    // An occurrence between `from` and `to` may or may not have passed already.
     let skipped = expected.len().saturating_sub(items.len());
     let (omitted, listed) = expected.split_at(skipped);
     if let Some(at) = omitted.iter().find(|at| **at > to) {
@@ -191,7 +192,7 @@ fn check_preview(
     Ok(())
 }
 
-/// Whether a definition that nothing ends has occurrences for ever.
+/// Returns whether a definition has occurrences forever.
 fn is_endless(spec: &TaskSpec) -> bool {
     !spec.schedules.is_empty() && spec.end_at.is_none() && spec.schedules.iter().any(oracle::is_endless)
 }

@@ -1,4 +1,4 @@
-//! Runs as they are read, one by one and in lists.
+//! Checks reads of single runs and of run lists.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use crate::invariants::index::RunFacts;
 use crate::invariants::retention_kept::min_retention;
 use crate::invariants::tables::{NameBinding, Tables};
 
-/// Where a run stands in its task's ledger.
+/// The sort key of a run in its task's ledger: the scheduled time, then 0 or the number of the manual trigger.
 pub type LedgerKey = (Timestamp, u32);
 
 pub fn ledger_key(occurrence: OccurrenceId) -> LedgerKey {
@@ -24,24 +24,25 @@ pub fn ledger_key(occurrence: OccurrenceId) -> LedgerKey {
     (occurrence.scheduled_at, origin)
 }
 
+/// Returns the run's row as of log entry `index`.
 pub fn row_at<'h>(run: &RunFacts<'h>, index: u64) -> Option<&'h RunRow> {
     let next = run.rows.partition_point(|row| row.value.index <= index);
     Some(run.rows.get(next.checked_sub(1)?)?.value)
 }
 
-/// A run that was asked for.
+/// Checks a response that holds one run.
 pub fn check_run(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult {
     check_equal("the run", &view.id, &id)?;
     check_any_state(read.tables.task_states(view.task_id, read.window), |index| check_view(read.tables, view, index))
 }
 
-/// One that was cancelled.
+/// Checks the response to a cancellation.
 pub fn check_cancelled(read: &CompletedRead, id: RunId, view: &RunView) -> CheckResult {
     check_equal("the state of what was cancelled", &view.state, &RunState::Cancelled)?;
     check_run(read, id, view)
 }
 
-/// Whether a run reads so after an entry.
+/// Checks a run against the state after log entry `index`.
 fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
     let run = tables.facts.runs.get(&view.id);
     let Some((run, row)) = run.and_then(|run| Some((run, row_at(run, index)?))) else {
@@ -65,7 +66,7 @@ fn check_view(tables: &Tables, view: &RunView, index: u64) -> CheckResult {
     match (&view.task, task) {
         (Some(name), Some(row)) => check_equal("the task's name", name, &row.name),
         (Some(name), None) => Err(format!("there is no task {name:?}")),
-        // It goes a while after it was deleted, or has expired.
+        // A task is removed some time after it is deleted or expires.
         (None, task) => {
             let may_be_gone = |row| tables.may_have_expired(row, index);
             let gone = task.is_none_or(|row| row.status == campanile_model::TaskStatus::Deleted || may_be_gone(row));
@@ -125,7 +126,7 @@ pub struct ListedRun<'h> {
     pub membership: Membership,
 }
 
-/// A task's runs after an entry, in the order of its ledger. Those that retention may have folded are there perhaps.
+/// Returns a task's runs after log entry `index`, in ledger order. Runs that retention may have compacted are optional.
 pub fn listed_runs<'h>(tables: &Tables<'_, 'h>, named: NameBinding<'h>, index: u64) -> Vec<ListedRun<'h>> {
     let Some((id, task)) = named.task().and_then(|row| Some((row.task, tables.task(row.task)?))) else {
         return Vec::new();
@@ -144,7 +145,7 @@ pub fn listed_runs<'h>(tables: &Tables<'_, 'h>, named: NameBinding<'h>, index: u
     let removal_may_have_started = tables.removal_may_have_started(task, index);
     let mut found = Vec::with_capacity(count);
     for (nth, (key, _, run, row)) in runs.into_iter().enumerate() {
-        // One that is live is not folded, and holds up no others.
+        // A live run is never compacted, and does not block the compaction of other runs.
         let is_live = !row.state.is_finished();
         let by_policy = min_retention.is_some_and(|min_retention| {
             count - nth - 1 < min_retention.runs as usize || key.0.saturating_add(min_retention.age) > now

@@ -1,4 +1,4 @@
-//! Tasks as they are read, one by one and in lists.
+//! Checks reads of single tasks and of task lists, and the responses to task writes.
 
 use campanile_model::api::{TaskView, TaskWritten};
 use campanile_model::{TaskId, TaskSpec, TaskStatus, Timestamp, limits};
@@ -10,10 +10,10 @@ use crate::history::{Action, Paging, TaskFilter, TaskRow};
 use crate::invariants::linearizable::same_spec;
 use crate::invariants::tables::{NameBinding, Tables};
 
-/// What a signing secret reads as.
+/// The placeholder that responses show for a signing secret.
 const REDACTED_SECRET: &str = "whsec_***";
 
-/// Where a task stands in lists: those with a name by their names, then the others by their ids.
+/// The sort key of a task in lists: named tasks by name, then unnamed tasks by id.
 pub type Key = (Option<TaskId>, String);
 
 fn key(id: TaskId, name: &str) -> Key {
@@ -23,17 +23,17 @@ fn key(id: TaskId, name: &str) -> Key {
     }
 }
 
-/// A task that was asked for by name, or by the id that is one's name.
+/// Checks a task that was read by name or by id.
 pub fn check_task(read: &CompletedRead, name: &str, view: &TaskView) -> CheckResult {
     if view.name != name && view.id.to_string() != name {
         return Err(format!("{name:?} was asked for, and task {} ({:?}) is the answer", view.id, view.name));
     }
-    // It may have expired without a row, and its name be another's by the time of the answer.
+    // The task may have expired without a row, and another task may have its name by the time of the response.
     check_any_state(read.tables.name_states(&view.name, read.window), |index| check_view(read.tables, view, index))
 }
 
-/// What a write answers: the row that it left, or that it found as it was to be. Under an idempotency key it may be one of
-/// long ago.
+/// Checks that the response to a write matches a row that the write produced or found already in place. With an
+/// idempotency key, the row may be arbitrarily old.
 pub fn check_write(read: &CompletedRead, action: &Action, task: &TaskWritten) -> CheckResult {
     let Some(facts) = read.tables.task(task.id) else { return Err(format!("there is no task {}", task.id)) };
     let keyed = matches!(action, Action::Put { idempotency_key: Some(_), .. });
@@ -51,7 +51,7 @@ pub fn check_write(read: &CompletedRead, action: &Action, task: &TaskWritten) ->
     if rows.contains(&response) { Ok(()) } else { Err(format!("it was told {response:?}, and the rows were {rows:?}")) }
 }
 
-/// Whether a task reads so after an entry.
+/// Checks a task against the state after log entry `index`.
 fn check_view(tables: &Tables, view: &TaskView, index: u64) -> CheckResult {
     let Some(row) = tables.find(&view.name, index).task().filter(|row| row.task == view.id) else {
         return Err(format!("{:?} is not task {}", view.name, view.id));
@@ -74,7 +74,7 @@ fn check_view(tables: &Tables, view: &TaskView, index: u64) -> CheckResult {
     }
 }
 
-/// Whether a definition reads as this one does, which hides its secret.
+/// Checks that `shown` equals `spec` with its signing secret redacted.
 fn check_spec(shown: &TaskSpec, spec: &TaskSpec) -> CheckResult {
     if !same_spec(shown, spec) {
         return Err(format!("the definition is {shown:?} and was {spec:?}"));
@@ -86,7 +86,7 @@ fn check_spec(shown: &TaskSpec, spec: &TaskSpec) -> CheckResult {
     check_equal("the signing secret", &secret(shown).as_deref(), &secret(spec).map(|_| REDACTED_SECRET))
 }
 
-/// Whether a task's row is what the filter asks for, of all but labels.
+/// Returns whether a task's row matches the filter, ignoring labels.
 fn matches_row(filter: &TaskFilter, row: &TaskRow) -> bool {
     let due = row.next.map(|next| next.due_at);
     filter.prefix.as_ref().is_none_or(|prefix| row.name.starts_with(prefix))
@@ -139,7 +139,7 @@ pub fn check_page(
     pages.check(page, model)
 }
 
-/// How many items a page has room for, whose last one reaches the most that their definitions may come to.
+/// Returns how many items fit on a page, which ends with the item whose definition reaches the byte limit.
 fn items_within_bytes(definitions: impl Iterator<Item = u64>, max_bytes: u64) -> u64 {
     let mut bytes = 0;
     let reaching = definitions.zip(1..).find(|(definition, _)| {
@@ -149,7 +149,7 @@ fn items_within_bytes(definitions: impl Iterator<Item = u64>, max_bytes: u64) ->
     reaching.map_or(u64::MAX, |(_, items)| items)
 }
 
-/// The tasks that a filter wants after an entry, and how many there are.
+/// Returns the tasks that match the filter after log entry `index`, and the total number of tasks.
 fn list(tables: &Tables, filter: &TaskFilter, index: u64) -> (Vec<(Key, Membership)>, u64) {
     let mut rows = 0;
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Answers that were right at some moment of the request, and others that never were.
+//! Tests of the `reads` checker, with responses that do or do not match a state during the request.
 
 use campanile_model::api::{Change, LedgerLineView, LedgerView, NextView, OriginView, TaskWritten};
 use campanile_model::{
@@ -23,7 +23,7 @@ fn paging(limit: u32, follows: Option<u64>) -> Paging {
     Paging { limit: Some(limit), pages: 9, rest: Millis(0), follows }
 }
 
-/// The task is there and due at second 10; it is asked for at second 1.
+/// Creates a task that is due at second 10, and starts reading it at second 1.
 fn read_started() -> Script {
     Script::new().at(100).entry(3).task_due(3, 1, 10).at(1000).invoke(1, get())
 }
@@ -34,12 +34,12 @@ fn task_read_must_match_a_single_state() {
     accepts(NAME, paused().read(1, |_| {}));
     let as_before = read_started().task_view("a");
     accepts(NAME, paused().read(1, |task| *task = as_before.clone()));
-    // Half of it before, half of it after.
+    // The response mixes the states before and after the pause.
     refuses(NAME, paused().read(1, |task| task.next = as_before.next));
-    // It was paused before anybody asked.
+    // The task was paused before the read started.
     let late = || Script::new().at(100).entry(3).task_due(3, 1, 10).entry(4).task_is(4, 1, TaskStatus::Paused);
     refuses(NAME, late().at(1000).invoke(1, get()).read(1, |task| *task = as_before.clone()));
-    // And is paused only later.
+    // The task is paused only after the response.
     let early = read_started().at(2000).read(1, |task| (task.state, task.next) = (TaskStatus::Paused, None));
     refuses(NAME, early.at(3000).entry(4).task_is(4, 1, TaskStatus::Paused));
 }
@@ -115,7 +115,7 @@ fn set_secret(spec: &mut TaskSpec, text: &str) {
     webhook(spec).signing_secret = Some(text.into());
 }
 
-/// Tasks a to e, of which d is paused.
+/// Creates tasks a to e, of which d is paused.
 fn five_tasks() -> Script {
     let mut script = Script::new().at(100).entry(3).task_due(3, 1, 10);
     for (number, name) in (1..).zip(["b", "c", "d", "e"]) {
@@ -125,7 +125,7 @@ fn five_tasks() -> Script {
     script.at(1000)
 }
 
-/// A page is asked for and answered, a second later.
+/// Requests a page, and returns it a second later.
 fn page(script: Script, op: u64, filter: TaskFilter, paging: Paging, names: &[&str], more: bool) -> Script {
     let items = names.iter().map(|name| script.task_view(name)).collect();
     let next_page_token = more.then(|| "token".to_owned());
@@ -181,7 +181,7 @@ fn list_matches_its_filter() {
     accepts(NAME, of(prefix("e"), &["e"]));
     refuses(NAME, of(prefix("e"), &[]));
     refuses(NAME, of(prefix("x"), &["e"]));
-    // Nobody knows what labels they bear.
+    // The tasks' labels are unknown.
     let label = TaskFilter { label: Some(("team".into(), "night".into())), ..TaskFilter::default() };
     accepts(NAME, of(label.clone(), &[]));
     refuses(NAME, of(label, &["a"]));
@@ -213,7 +213,7 @@ fn label_filter_uses_the_definition() {
 
 #[test]
 fn page_must_match_a_single_state() {
-    // b is paused, and then c: not the other way round.
+    // b is paused before c.
     let with = |b: bool, c: bool, stale: bool, late: bool| {
         let script = five_tasks();
         let (b_before, c_before) = (script.task_view("b"), script.task_view("c"));
@@ -260,7 +260,7 @@ fn succeeded() -> RunRow {
     changed(&ended(&running(), 5, RunState::Succeeded), |row| row.last = Some(record(row, AttemptResult::Succeeded)))
 }
 
-/// A run at second 1 that ends at second 3.
+/// Fires a run at second 1 that ends at second 3, and starts reading it at second 2.
 fn with_run() -> Script {
     let script = Script::new().at(100).entry(3).task_due(3, 1, 1).at(1000).entry(4).task(4, 1, 1).row(&running());
     script.at(2000).invoke(1, Action::GetRun { run: running().run }).at(3000).entry(5).row(&succeeded()).at(4000)
@@ -298,14 +298,14 @@ fn run_read_must_match_a_single_state() {
         let found = std::panic::catch_unwind(|| refuses(NAME, with_run().returned(1, run_view(&succeeded(), change))));
         assert!(found.is_ok(), "change {nth}");
     }
-    // It has ended before it is asked for.
+    // The run ended before the read started.
     let late = with_run().invoke(2, Action::GetRun { run: running().run });
     refuses(NAME, late.at(5000).returned(2, run_view(&running(), |_| {})));
     let cancelled = with_run().invoke(2, Action::CancelRun { run: running().run });
     refuses(NAME, cancelled.at(5000).returned(2, run_view(&succeeded(), |_| {})));
 }
 
-/// Runs at seconds 1 to 3, of which the second has failed, and a list of them.
+/// Fires runs at seconds 1 to 3, of which the second fails, and lists them.
 fn runs(state: Option<RunState>, limit: u32, shown: &[i64], more: bool) -> Script {
     let mut script = Script::new().at(100).entry(3).task(3, 1, 0);
     script = script.final_task(1, |_| {});
@@ -369,7 +369,7 @@ fn skipped_entry(first: i64, last: i64, count: u64, reason: Reason) -> LedgerLin
     }
 }
 
-/// A run at second 1, then two occurrences that lapse one by one, then one of another kind; and a ledger.
+/// Reads a ledger with a run at second 1, two occurrences skipped as paused, and one skipped as coalesced.
 fn ledger(filter: LedgerFilter, items: Vec<LedgerLineView>, more: bool) -> Script {
     ledger_with(filter, items, more, |_| {})
 }
@@ -451,7 +451,7 @@ fn occurrences(times: &[(i64, i64)]) -> Vec<NextView> {
     times.iter().map(|(at, due)| NextView { scheduled_at: millis(*at), due_at: millis(*due) }).collect()
 }
 
-/// A preview of a definition, asked for at second 1 and answered 5 ms later.
+/// Previews a definition at second 1, with the response 5 ms later.
 fn preview_of(change: fn(&mut TaskSpec), count: u32, after: Option<Timestamp>, times: &[(i64, i64)]) -> Script {
     let mut spec = spec();
     change(&mut spec);

@@ -1,5 +1,5 @@
-//! What can be wrong with a request itself, by a second opinion: the faults of definitions that clients of the simulator
-//! make on purpose, those that a drawn definition may come to have with time, and more items than may be asked for.
+//! An independent validator of requests. It finds the defects that the simulator's clients put into definitions on
+//! purpose, those that a generated definition acquires as time passes, and item counts that are out of range.
 
 use campanile_model::{Millis, Schedule, TaskSpec, Timestamp, limits};
 
@@ -7,15 +7,15 @@ use super::{CheckResult, ensure};
 use crate::history::Action;
 use crate::oracle::{self, Anchors};
 
-/// How far the second opinion looks for an occurrence.
+/// How far the oracle looks ahead for an occurrence.
 const HORIZON: Millis = Millis::from_days(400);
 
-/// Whether a request has to be refused, whatever the state.
+/// Returns whether a request must be refused in every state.
 pub fn must_be_refused(action: &Action) -> bool {
     matches!(action, Action::PutInvalid { .. }) || requested_items(action).is_some_and(|items| !is_valid_count(items))
 }
 
-/// So many items, where it says.
+/// Returns the number of items requested, if the request specifies one.
 fn requested_items(action: &Action) -> Option<u32> {
     match action {
         Action::Preview { count, .. } | Action::PreviewSpec { count, .. } => Some(*count),
@@ -27,8 +27,7 @@ fn is_valid_count(items: u32) -> bool {
     (1..=limits::PAGE_ITEMS.min(limits::PREVIEW_COUNT)).contains(&(items as usize))
 }
 
-/// Whether the code names the fault that the definition of a request has, by clocks that show something between two
-/// instants.
+/// Checks that `code` names the request's defect, for a clock reading in `from..=to`.
 pub fn check_refusal(action: &Action, code: &str, (from, to): (Timestamp, Timestamp)) -> CheckResult {
     if requested_items(action).is_some_and(|items| !is_valid_count(items)) {
         return ensure(code == "limit_exceeded", || "it asks for too much, or nothing".into());
@@ -38,14 +37,14 @@ pub fn check_refusal(action: &Action, code: &str, (from, to): (Timestamp, Timest
     };
     match (first_defect(spec), action) {
         (Some(defect), _) => ensure(code == defect, || format!("its fault is {defect}")),
-        // The author of a scenario may know of faults that we do not.
+        // A scenario may use defects that this validator does not know.
         (None, Action::PutInvalid { .. }) => Ok(()),
         (None, _) if code == "never_occurs" => check_never_occurs(spec, candidate_readings(spec, from, to)),
         (None, _) => Err("there is nothing wrong with its definition".into()),
     }
 }
 
-/// The code of the first fault, in the order in which they are looked for.
+/// Returns the error code of the definition's first defect, in validation order.
 fn first_defect(spec: &TaskSpec) -> Option<&'static str> {
     let too_short = |schedule: &Schedule| matches!(schedule, Schedule::Every(every) if *every < limits::EVERY_MIN);
     let ends_early = spec.start_at.zip(spec.end_at).is_some_and(|(start, end)| end <= start);
@@ -59,7 +58,7 @@ fn first_defect(spec: &TaskSpec) -> Option<&'static str> {
     defects.into_iter().find(|(is_present, _)| *is_present).map(|(_, code)| code)
 }
 
-/// Whether the definition has no occurrence by one of these readings of a clock.
+/// Checks that the definition has no occurrence for at least one of these clock readings.
 fn check_never_occurs(spec: &TaskSpec, readings: Vec<Timestamp>) -> CheckResult {
     let mut occurrence = None;
     for now in readings {
@@ -72,8 +71,8 @@ fn check_never_occurs(spec: &TaskSpec, readings: Vec<Timestamp>) -> CheckResult 
     Err(format!("it has an occurrence at {occurrence:?}"))
 }
 
-/// The readings of a clock between two at which what a definition has may end or begin: the two, and those from which a
-/// delay leads right before where the definition begins, or to where it ends.
+/// Returns the clock readings in `from..=to` at which the definition can gain or lose its occurrences: both ends, and
+/// the readings from which a delay lands just before `start_at` or on `end_at`.
 fn candidate_readings(spec: &TaskSpec, from: Timestamp, to: Timestamp) -> Vec<Timestamp> {
     let mut found = vec![from, to];
     for schedule in &spec.schedules {
@@ -86,11 +85,11 @@ fn candidate_readings(spec: &TaskSpec, from: Timestamp, to: Timestamp) -> Vec<Ti
     found
 }
 
-/// The first occurrence of a task that is created at that time.
+/// Returns the first occurrence of a task created at `now`.
 fn first_occurrence(spec: &TaskSpec, now: Timestamp) -> Result<Option<Timestamp>, oracle::ParseError> {
     let anchors = Anchors { created_at: now, version_at: now, since: now, spread: 0 };
     let end = spec.end_at.unwrap_or(Timestamp::LAST).min(now.saturating_add(HORIZON));
-    // Where there is none soon there may be one later: twice as far each time.
+    // Double the search range until it holds an occurrence or reaches the end.
     let mut ahead = Millis::from_mins(1);
     loop {
         let until = now.saturating_add(ahead).min(end);

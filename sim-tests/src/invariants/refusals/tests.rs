@@ -1,4 +1,4 @@
-//! Refusals that have a cause, and others that have none.
+//! Tests of the `refusals` checker, with justified and unjustified refusals.
 
 use campanile_model::{NodeId, Overlap, RunState, TaskStatus};
 use campanile_seam::sim::Bound;
@@ -16,13 +16,13 @@ fn refusal(status: u16, code: &str) -> Outcome {
     Outcome::Refused { status, code: code.into() }
 }
 
-/// A task of version 1 that became version 2 at second 2; something is asked at second 1 and refused at second 3.
+/// Sends a request at second 1 and refuses it at second 3. The task changes from version 1 to version 2 at second 2.
 fn refused_request(action: Action, status: u16, code: &str) -> Script {
     let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).invoke(1, action);
     script.at(2000).entry(4).task(4, 2, 0).at(3000).returned(1, refusal(status, code))
 }
 
-/// As [`asked`], and the task is as `status` says from the beginning.
+/// Like [`refused_request`], but the task has `status` throughout.
 fn refused_in_status(status: TaskStatus, action: Action, code: &str) -> Script {
     let script = Script::new().at(100).entry(3).task(3, 1, 0).entry(4).task_is(4, 1, status);
     script
@@ -61,7 +61,7 @@ fn version_and_name_errors_match_the_state_at_the_time() {
         let script = refused_request(put_if(Some(version), false), 412, "version_mismatch");
         if explained { accepts(NAME, script) } else { refuses(NAME, script) }
     }
-    // Version 1 was all there was.
+    // The task has version 1 throughout the request.
     let before = |version| {
         let script = Script::new().at(100).entry(3).task(3, 1, 0).at(1000).invoke(1, put_if(Some(version), false));
         script.at(1500).returned(1, refusal(412, "version_mismatch")).at(2000).entry(4).task(4, 2, 0)
@@ -86,13 +86,13 @@ fn deleted_task_is_not_found_but_finished_task_is_kept() {
     accepts(NAME, refused_in_status(TaskStatus::Finished, pause(), "task_finished"));
     refuses(NAME, refused_in_status(TaskStatus::Finished, get(), "task_finished"));
     refuses(NAME, refused_in_status(TaskStatus::Paused, pause(), "task_finished"));
-    // One that nobody knows may have been of those that go, after a day.
+    // A finished task with an unknown definition may be removed, but only after a day.
     refuses(NAME, refused_in_status(TaskStatus::Finished, get(), "task_not_found"));
     let soon = Script::new().with_bound(Bound::FinishedKept, 500).at(100).entry(3).task_is(3, 1, TaskStatus::Finished);
     let later =
         |script: Script| script.at(1000).invoke(1, get()).entry(4).at(2000).returned(1, refusal(404, "task_not_found"));
     accepts(NAME, later(soon));
-    // Not when its last run has only just ended.
+    // The task may not be removed if its last run has only just ended.
     let known = || {
         let put = put_with(|spec| spec.on_finish = campanile_model::OnFinish::Delete);
         let script = Script::new().with_bound(Bound::FinishedKept, 500).at(100).invoke(2, put).entry(3);
@@ -161,7 +161,7 @@ fn never_occurs_needs_a_definition_without_occurrences() {
     accepts(NAME, refused_request(until(60, 50), 400, "never_occurs"));
     refuses(NAME, refused_request(until(50, 60), 400, "never_occurs"));
     refuses(NAME, refused_request(once(500_000), 400, "never_occurs"));
-    // By the clock of the one moment it begins too late, of a later one not.
+    // The delay ends before `start_at` for an early clock reading, but not for a later one.
     let delayed = |delay_ms| {
         put_with(|spec| {
             spec.schedules = vec![campanile_model::Schedule::Delay(campanile_model::Millis(delay_ms))];
@@ -268,7 +268,7 @@ fn run_live_needs_an_attempt_in_progress() {
     refuses(NAME, refused(fires().entry(5).row(&ended(&run, 5, RunState::Succeeded)), "run_live"));
     accepts(NAME, refused(fires().entry(5).row(&ended(&run, 5, RunState::Succeeded)), "run_finished"));
     refuses(NAME, refused(waits(), "run_finished"));
-    // Two wanted it now, and a third one cancelled it, all in one entry.
+    // In one entry, two requests retry the run and a third cancels it.
     let while_it_waits = |end: &crate::history::RunRow| {
         let asked = waits().at(1000).invoke(1, Action::RetryNow { run: run.run }).at(1500).entry(6).row(end);
         asked.at(2000).returned(1, refusal(409, "run_live"))

@@ -1,4 +1,4 @@
-//! Commands about the rows that the simulator has as the disk has them: each done as `apply` would, and then wrongly.
+//! Tests commands that change raw rows, each applied first as `apply` would and then incorrectly.
 
 use campanile_model::*;
 use campanile_seam::sim::{Detail, Row};
@@ -9,7 +9,7 @@ use super::super::Tracker;
 use super::super::stored::{PARTITION, key_of};
 use super::{INDEX, NOW, after, position, stored};
 
-/// What is unmet when a command is answered so where these rows are, and writes those.
+/// Returns the violations when a command, given the rows `before`, has this reply and writes these rows.
 fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &[Detail]) -> Vec<String> {
     let mut tracker = Tracker { level: Some(Level::NEWEST), ..Tracker::default() };
     for row in before.iter().cloned() {
@@ -20,7 +20,7 @@ fn violations(before: &[Detail], (command, reply): (&Command, Reply), written: &
     tracker.check_entry(INDEX, &entry, &[reply], written.iter().cloned().map(Row::Detail).collect()).violations
 }
 
-/// It holds with the right rows, and this condition does not with the wrong ones.
+/// Asserts that the right rows violate nothing, and that the wrong rows violate `condition`.
 #[track_caller]
 fn assert_detects(
     condition: &str,

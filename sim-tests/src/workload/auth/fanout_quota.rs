@@ -1,5 +1,5 @@
-//! A guest has something done by a crew for which the lodge has no room, first when it is due and then at once, and sends it away by the
-//! number of its task. Who looks for the task's name in the audit finds that.
+//! Starts a fan-out that exceeds the namespace's quota, first by schedule and then manually. It then deletes the task
+//! by id, and checks that an audit search by the task's name finds the deletion.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -23,12 +23,12 @@ pub(super) async fn run(
     (name, key): (&str, &str),
     recorder: &Recorder,
 ) {
-    // Before this level parts had no bound, and the audit has what a task was called by.
+    // Below this level, quotas ignore child runs, and the audit log names a task only as the request did.
     let level =
         call_with_retry(nodes, stop, |client| async move { client.cluster().await.map(|cluster| cluster.level) }).await;
     let task_count = set_quota(nodes, stop, Quota::default()).await.filter(|_| level >= Some(Level::ACCOUNTS));
     let Some(task_count) = task_count else { return };
-    // There is room for the task, and for no part of it.
+    // The quota admits the task, but none of its child tasks.
     let quota = Quota { tasks: Some(task_count + 1), ..Quota::default() };
     let (Some(tasks_before), Ok(token_client)) =
         (set_quota(nodes, stop, quota).await, connect_with_token(&nodes[0], NAMESPACE, key))
@@ -56,7 +56,7 @@ pub(super) async fn run(
     .await;
 }
 
-/// Wants all of it at once where there is room for the parts, and not for the run that they are parts of.
+/// Triggers the fan-out under a quota that admits the child runs but not their parent.
 async fn trigger_over_quota(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -70,7 +70,7 @@ async fn trigger_over_quota(
     }
     let outcome = outcome_of(token_client.trigger_task(FAN_OUT_TASK, None).await);
     let view = call_with_retry(nodes, stop, |client| async move { client.get_namespace(NAMESPACE).await }).await;
-    // An earlier quota may have come late: then it is not this one that holds.
+    // An earlier quota may have applied late, and replaced this one.
     if view.is_some_and(|namespace| namespace.quota == Some(quota)) {
         recorder.record(Event::Access(AuthEvent::FanOutOverQuota { runs: allowed + 1, allowed, outcome }));
     }

@@ -1,5 +1,5 @@
-//! The annex of the lodge: it is torn down and built again. Who had a token for the old one has none for the new one, and what was
-//! secret there has gone with it.
+//! Deletes and re-creates a namespace. Tokens for the old namespace must not work in the new one, and its secrets must
+//! be gone.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -14,7 +14,7 @@ use crate::workload::recorder::Recorder;
 
 const RECREATED_NAMESPACE: &str = "annex";
 
-/// Builds it twice, if somebody answers while there is time, and leaves nothing of it.
+/// Creates the namespace, runs the probe, and deletes the namespace even if `stop` is set meanwhile.
 pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     if call_with_retry(nodes, stop, |client| async move { client.create_namespace(RECREATED_NAMESPACE).await })
         .await
@@ -32,7 +32,7 @@ pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: 
     .await;
 }
 
-/// Somebody who lived in the old one wants to go on in the new one.
+/// Creates a token and a secret, re-creates the namespace, and checks whether either has survived.
 async fn probe_old_token_and_secret(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -41,7 +41,7 @@ async fn probe_old_token_and_secret(
 ) {
     let grant = Grant { role: "operator".into(), namespace: Some(RECREATED_NAMESPACE.into()), queues: Vec::new() };
     let Some(key) = restricted_roles::create_token(nodes, stop, name.clone(), grant).await else { return };
-    // Asked for once: a second request might come when the old one has gone.
+    // No retry: a second request might apply after the old namespace is deleted.
     let secret = PutSecret { value: format!("{SECRET_PREFIX}{name}"), keep_old: None };
     let has_secret = async { connect(&nodes[0], RECREATED_NAMESPACE)?.put_secret(QUEUE, &secret).await }.await.is_ok();
     if call_with_retry(nodes, stop, |client| async move { client.delete_namespace(RECREATED_NAMESPACE, true).await })

@@ -1,6 +1,11 @@
-//! Those in the lodge who have few rights. One may change tasks and do nothing with runs: he clears a task away with all that it has
-//! piled up, and wants another one's webhooks to go elsewhere. One may change runs and read nothing. Another one works for a queue in
-//! which there is nothing, and asks for what somebody else was given. One has two roles, and the second is to be deleted.
+//! Probes tokens with few permissions:
+//!
+//! - a token that may only write tasks deletes a task with its runs, and tries to send another task's secret to a new
+//!   host;
+//! - a token that may only change runs tries to read data;
+//! - a worker token for an empty queue repeats another worker's claim;
+//! - an expired token is used;
+//! - a role is deleted while a token holds it as its second role.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -16,20 +21,20 @@ use super::{NAMESPACE, UNAUTHENTICATED, call_with_retry, connect, connect_with_t
 use crate::history::{AuthEvent, AuthOutcome, Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// A task, its queue, and how many runs it has: more than are cancelled together, where those are few.
+/// A task and its queue. Its `BACKLOG_RUNS` runs exceed one cancellation batch when that bound is small.
 const BACKLOG: &str = "pile";
 const BACKLOG_RUNS: u32 = 3;
 const EMPTY_QUEUE: &str = "empty";
 const WRITE_ROLE: &str = "sweeper";
 const RUN_ROLE: &str = "page";
 const SECOND_ROLE: &str = "usher";
-/// Is sent to somebody, with a header that nobody else is to see; and what that reads as.
+/// A task with a secret header or variable, which the API shows as `REDACTED`.
 const TASK_WITH_SECRET: &str = "letter";
 const REDACTED: &str = "whsec_***";
-/// Who is given a run.
+/// The worker whose claim another token repeats.
 const WORKER: &str = "clerk";
 
-/// All do what they do, if somebody answers while there is time. `visit` tells their tokens from those of others.
+/// Runs every probe, unless `stop` is set first. `round` makes the token names unique.
 pub(super) async fn run(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     if let Some(run) = create_backlog(nodes, stop).await {
         probe_foreign_claim(nodes, stop, round, recorder).await;
@@ -69,7 +74,7 @@ async fn create_backlog(nodes: &mut VecDeque<String>, stop: &AtomicBool) -> Opti
     triggered.await.map(|triggered| triggered.run)
 }
 
-/// Makes a token.
+/// Creates a token with one grant, and returns its secret.
 pub(super) async fn create_token(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -84,7 +89,7 @@ pub(super) async fn create_token(
     created.await.map(|created| created.secret)
 }
 
-/// A worker of another queue asks for the claim of the clerk again.
+/// Repeats a worker's claim id with a token for another queue, which must not get that claim's runs.
 async fn probe_foreign_claim(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     let claim = |queue: &str| ClaimRequest {
         claim_id: Some(round.to_owned()),
@@ -123,7 +128,7 @@ async fn probe_expired_token(nodes: &mut VecDeque<String>, stop: &AtomicBool, ro
     recorder.record(Event::Work(WorkEvent::UsedExpired { since, accepted }));
 }
 
-/// Somebody may say which run goes first, and looks what else he is told.
+/// Changes a run's priority with a token that may not read, and records whether any response reveals data.
 async fn probe_read_leaks(
     nodes: &mut VecDeque<String>,
     stop: &AtomicBool,
@@ -138,7 +143,7 @@ async fn probe_read_leaks(
     for is_shown in shown.into_iter().flatten() {
         recorder.record(Event::Access(AuthEvent::LeakProbe { is_shown }));
     }
-    // He pastes his token where the name of a task belongs.
+    // Pastes the token in place of a task name. The audit log must not store it.
     let _ = token_client.trigger_task(&key, None).await;
     let query = AuditQuery { to: Some(key), ..AuditQuery::default() };
     let found = call_with_retry(nodes, stop, |client| {
@@ -150,7 +155,7 @@ async fn probe_read_leaks(
     }
 }
 
-/// Somebody is page and usher. As long as he is, neither role goes, and the audit does not say that one did.
+/// Tries to delete the second of a token's two roles. That must fail, and the audit log must not record a deletion.
 async fn probe_role_in_use(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     let second_role = &format!("{round}-{SECOND_ROLE}");
     let grant = |role: &str| Grant { role: role.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
@@ -170,7 +175,7 @@ async fn probe_role_in_use(nodes: &mut VecDeque<String>, stop: &AtomicBool, roun
     call_with_retry(nodes, stop, |client| async move { client.delete_role(second_role).await }).await;
 }
 
-/// Somebody deletes the task who may not cancel a run by itself.
+/// Deletes the task and its runs with a token that may not cancel a single run.
 async fn probe_delete_with_runs(nodes: &mut VecDeque<String>, stop: &AtomicBool, round: &str, recorder: &Recorder) {
     let grant = Grant { role: WRITE_ROLE.into(), namespace: Some(NAMESPACE.into()), queues: Vec::new() };
     let Some(key) = create_token(nodes, stop, format!("{round}-{WRITE_ROLE}"), grant).await else { return };
@@ -183,7 +188,7 @@ async fn probe_delete_with_runs(nodes: &mut VecDeque<String>, stop: &AtomicBool,
     probe_secret_redirect(nodes, stop, &key, recorder).await;
 }
 
-/// He has a letter go to another host, with the header that he cannot read; and then a program that sends one.
+/// Tries to point a webhook, and then a command, at another host while keeping a secret that the token cannot read.
 async fn probe_secret_redirect(nodes: &mut VecDeque<String>, stop: &AtomicBool, key: &str, recorder: &Recorder) {
     let webhook = |url: &str, secret: &str| {
         let headers = [("authorization".to_owned(), secret.to_owned())].into();

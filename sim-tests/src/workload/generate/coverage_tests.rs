@@ -1,5 +1,6 @@
-//! Coverage by construction: what exists is what the schema says, and what a sweep's plans never draw is an error,
-//! alone and followed by an update, a pause, a delete, a change of leader and a restart.
+//! Checks that generated plans cover the OpenAPI schema. Every route, query parameter and task field must be generated
+//! or listed here as an exception. Each field must also be followed by an update, a pause, a delete, a leader change
+//! and a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,10 @@ use crate::plan::Fault;
 use crate::scenario;
 use crate::workload::workers::definitions;
 
-/// As many as a sweep has that proves a build.
+/// The number of seeds in a sweep that validates a build.
 const SEEDS: u64 = 500;
 
-/// What no plan draws, and why.
+/// Routes that no plan uses, each with the reason or with the workload that covers it.
 const UNPLANNED_ROUTES: [(&str, &str); 44] = [
     ("get /v1/namespaces/{ns}/secrets", "no checker asks for them"),
     ("put /v1/namespaces/{ns}/secrets/{name}", "the porter's guests'"),
@@ -62,7 +63,7 @@ const UNPLANNED_ROUTES: [(&str, &str); 44] = [
     ("post /v1/namespaces/{ns}/workers/{name}/resume", "the workshop's"),
 ];
 
-/// Parameters that no plan draws, and why.
+/// Query parameters that no plan uses, each with the reason.
 const UNPLANNED_PARAMETERS: [(&str, &str, &str); 36] = [
     ("delete /v1/tokens", "made_by", "as the route"),
     ("get /v1/namespaces/{ns}/runs/{id}/logs", "attempt", "as the route"),
@@ -102,8 +103,8 @@ const UNPLANNED_PARAMETERS: [(&str, &str, &str); 36] = [
     ("get /v1/namespaces/{ns}/queues/{name}/dead", "page_token", "as the route"),
 ];
 
-/// What only tasks of the workshop have, where other checkers judge. Runs for workers would wait for ever in a plan, and what
-/// shares a key cannot be judged task by task.
+/// Task fields that only the worker workload uses, and other checkers verify. In a plan, runs for workers would wait
+/// forever, and runs that share a key cannot be checked task by task.
 const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
     "shards",
     "broadcast",
@@ -121,7 +122,7 @@ const WORKER_WORKLOAD_FIELDS: [&str; 14] = [
     "callback",
 ];
 
-/// What nobody orders in the workshop either: parts of definitions that begin so, and why.
+/// Prefixes of task fields that the worker workload does not use either, each with the reason.
 const UNUSED_FIELDS: [(&str, &str); 10] = [
     ("callback.", "a callback is a webhook, and plans draw those"),
     ("target.exec.shell", "simulated programs are arithmetic: the runner's tests try what real ones are given"),
@@ -135,7 +136,8 @@ const UNUSED_FIELDS: [(&str, &str); 10] = [
     ("target.exec.labels", "nodes are chosen for a command as for a handler"),
 ];
 
-/// What the workshop, the porter, the neighbour and the machines bring together, and the mark by which a sweep knows that it did.
+/// Combinations that workloads and simulated machines produce together, each with the coverage mark that proves it in a
+/// sweep.
 const COMBINATIONS: [(&str, &str, Mark); 8] = [
     ("dedup.mode=replace", "a quota that is reached", Mark::ReplacedAtQuota),
     ("target.exec", "nodes that have no such program", Mark::RunReassigned),
@@ -147,7 +149,7 @@ const COMBINATIONS: [(&str, &str, Mark); 8] = [
     ("get /v1/namespaces/{ns}/workers", "many more lists of another namespace", Mark::ListsTookTurns),
 ];
 
-/// Every field of a schema, as `a.b`, and every variant of those that have some, as `a.b=variant`.
+/// Collects every field of a schema as `a.b`, and every enum value as `a.b=variant`.
 fn collect_schema_fields(document: &Value, schema: &Value, path: &str, found: &mut BTreeSet<String>) {
     if let Some(reference) = schema["$ref"].as_str() {
         let name = reference.rsplit('/').next().unwrap_or_default();
@@ -171,7 +173,7 @@ fn collect_schema_fields(document: &Value, schema: &Value, path: &str, found: &m
     }
 }
 
-/// The same of a definition that was drawn.
+/// Collects the fields and string values of a task definition, in the notation of `collect_schema_fields`.
 fn collect_value_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(members) => {
@@ -189,7 +191,7 @@ fn collect_value_fields(value: &Value, path: &str, found: &mut BTreeSet<String>)
     }
 }
 
-/// The routes by which an action goes.
+/// Returns the routes that an action may call.
 fn routes(action: &Action) -> &'static [&'static str] {
     match action {
         Action::Put { name, idempotency_key, .. } if name.is_empty() || idempotency_key.is_some() => {
@@ -202,7 +204,7 @@ fn routes(action: &Action) -> &'static [&'static str] {
         Action::Delete { .. } => &["delete /v1/namespaces/{ns}/tasks/{name}"],
         Action::Trigger { .. } => &["post /v1/namespaces/{ns}/tasks/{name}/trigger"],
         Action::Get { .. } => &["get /v1/namespaces/{ns}/tasks/{name}"],
-        // What the client has not heard of it looks for in the list.
+        // A client that does not know a run's id lists the runs to find one.
         Action::CancelRun { .. } | Action::CancelRunOf { .. } => {
             &["post /v1/namespaces/{ns}/runs/{id}/cancel", "get /v1/namespaces/{ns}/tasks/{name}/runs"]
         }
@@ -220,7 +222,7 @@ fn routes(action: &Action) -> &'static [&'static str] {
     }
 }
 
-/// What is asked for in the query of an action's route.
+/// Returns the query parameters that an action sets.
 fn parameters(action: &Action) -> Vec<&'static str> {
     let given = |candidates: &[(bool, &'static str)]| {
         candidates.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect::<Vec<_>>()
@@ -250,7 +252,7 @@ fn parameters(action: &Action) -> Vec<&'static str> {
     found
 }
 
-/// What may happen to a task whose definition has this or that.
+/// Events that must follow each task field in some plan.
 const EVENTS: [&str; 5] = ["update", "pause", "delete", "leader change", "restart"];
 
 fn event_of(fault: &Fault) -> Option<&'static str> {
@@ -265,7 +267,7 @@ fn event_of(fault: &Fault) -> Option<&'static str> {
     }
 }
 
-/// What the plans of a sweep draw of definitions, alone and with what follows; and the routes they take.
+/// Generates the plans of a sweep. Returns the task fields used, the (event, field) pairs, and the routes called.
 fn sweep() -> (BTreeSet<String>, BTreeSet<(&'static str, String)>, BTreeSet<&'static str>) {
     let scenario = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
     let (mut generated, mut followed, mut called) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -301,7 +303,7 @@ fn sweep() -> (BTreeSet<String>, BTreeSet<(&'static str, String)>, BTreeSet<&'st
     (generated, followed, called)
 }
 
-/// Which parameters the plans of a sweep give to which routes.
+/// Returns the (route, query parameter) pairs that a fifth of a sweep's plans use.
 fn planned_parameters() -> BTreeSet<(&'static str, &'static str)> {
     let scenario = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
     let plans = (0..SEEDS / 5).map(|seed| plan(&scenario, start(&scenario, seed), seed));
@@ -313,7 +315,7 @@ fn planned_parameters() -> BTreeSet<(&'static str, &'static str)> {
     given.collect()
 }
 
-/// All that a definition may have.
+/// Returns every field and enum value of `TaskSpec`.
 fn all_fields(document: &Value) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     collect_schema_fields(document, &document["components"]["schemas"]["TaskSpec"], "", &mut all);

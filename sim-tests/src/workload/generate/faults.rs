@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Generates the faults of a plan.
 
 use campanile_model::{Millis, NodeId};
 use rand::rngs::SmallRng;
@@ -9,7 +9,7 @@ use super::{QUIET_PERCENT, world_seed};
 use crate::plan::{Fault, NodeRole, NodeSelector, PlannedFault};
 use crate::scenario::{Scenario, Swarm};
 
-/// Faults drawn one after another. Which kinds there are at all is drawn first.
+/// Generates a sequence of faults. It first picks a random subset of the fault kinds (swarm testing).
 pub fn swarm_faults(scenario: &Scenario, swarm: &Swarm, rng: &mut SmallRng) -> Vec<PlannedFault> {
     let nodes = scenario.nodes as usize;
     let fits = |kind: &&str| !SEPARATE_KINDS.contains(kind) && is_enabled(swarm, kind) && is_possible(kind, nodes);
@@ -23,7 +23,8 @@ pub fn swarm_faults(scenario: &Scenario, swarm: &Swarm, rng: &mut SmallRng) -> V
     while at < busy && !enabled.is_empty() {
         let name = enabled[rng.random_range(0..enabled.len())];
         let lasts = rng.random_range(200..=swarm.longest.0.max(201));
-        // A cluster of three survives one lost disk at a time, one of five two; the plan keeps to so many in all.
+        // A cluster of three survives one lost disk at a time, and one of five survives two. The plan never exceeds
+        // that number in total.
         let costly = matches!(name, "wipe_disk" | "bit_flip" | "add_node");
         if !costly || replaced < minority(nodes) {
             replaced += usize::from(costly);
@@ -38,17 +39,17 @@ pub fn swarm_faults(scenario: &Scenario, swarm: &Swarm, rng: &mut SmallRng) -> V
     faults
 }
 
-/// As many of so many nodes as the rest can do without.
+/// Returns how many of `nodes` nodes can fail while a majority remains.
 pub fn minority(nodes: usize) -> usize {
     nodes.saturating_sub(1) / 2
 }
 
-/// Whether a cluster of so many nodes can be struck so, and serves again afterwards.
+/// Returns whether this fault applies to a cluster of this size, and the cluster can recover from it.
 fn is_possible(kind: &str, nodes: usize) -> bool {
     match kind {
-        // One node has no sides.
+        // A single node cannot be partitioned.
         "partition" | "one_way" => nodes > 1,
-        // What nobody else has is lost for good.
+        // Data with no other replica would be lost permanently.
         "wipe_disk" | "bit_flip" => minority(nodes) > 0,
         _ => true,
     }
@@ -58,8 +59,7 @@ pub fn is_enabled(swarm: &Swarm, kind: &str) -> bool {
     swarm.kinds.is_empty() || swarm.kinds.iter().any(|listed| listed == kind)
 }
 
-/// Faults that a seed draws from streams of their own and not among the others: without one of them the rest of the
-/// seed stays what it is.
+/// Fault kinds with their own random streams, so that disabling one changes nothing else in a seed's plan.
 const SEPARATE_KINDS: [&str; 9] = [
     UPGRADE,
     FLAKY_RECEIVER,
@@ -71,7 +71,7 @@ const SEPARATE_KINDS: [&str; 9] = [
     REMOVE_NODE,
     PANIC,
 ];
-/// Nodes of which the others have only half.
+/// Faults that leave a node connected in one direction only.
 pub const ASYMMETRIC: [&str; 4] = ["inbound_cut", "outbound_cut", "peer_port_closed", "wrong_address"];
 pub const REMOVE_NODE: &str = "remove_node";
 pub const UPGRADE: &str = "rolling_upgrade";
@@ -79,17 +79,17 @@ pub const FLAKY_RECEIVER: &str = "receiver_moody";
 pub const LOSE_NODE: &str = "lose_node";
 pub const PANIC: &str = "panic";
 
-/// What draws one part of a seed's world: the same for all its variants.
+/// Returns a named random stream for a seed's world. It is the same for all variants of the seed.
 pub fn world_stream(seed: u64, name: [u8; 8]) -> SmallRng {
     variant_stream(world_seed(seed), name)
 }
 
-/// What draws one part of what is asked for: another one in each variant.
+/// Returns a named random stream for requests. It differs between variants of a seed.
 pub fn variant_stream(seed: u64, name: [u8; 8]) -> SmallRng {
     SmallRng::seed_from_u64(seed ^ u64::from_be_bytes(name))
 }
 
-/// A rolling upgrade, for one seed in five.
+/// Generates a rolling upgrade for one seed in five.
 pub fn upgrade(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Option<PlannedFault> {
     let mut rng = world_stream(seed, *b"upgrade!");
     if !is_enabled(swarm, UPGRADE) || !rng.random_bool(0.2) {
@@ -104,7 +104,7 @@ pub fn upgrade(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Option<PlannedF
     })
 }
 
-/// Receivers err now and then all the time, some seeds' more than others'.
+/// Makes the receiver fail at random throughout the scenario, at a rate that depends on the seed.
 pub fn flaky_receiver(swarm: &Swarm, seed: u64) -> Option<PlannedFault> {
     let per_mille = world_stream(seed, *b"moods---").random_range(0..60);
     let fault = Fault::ReceiverMoody { per_mille };
@@ -115,7 +115,7 @@ pub fn flaky_receiver(swarm: &Swarm, seed: u64) -> Option<PlannedFault> {
     })
 }
 
-/// For two seeds in five, a few times a node that the others cannot reach, or that cannot reach them.
+/// For two seeds in five, generates up to three faults in which a node is unreachable, or cannot reach the others.
 pub fn asymmetric_cuts(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<PlannedFault> {
     let mut rng = world_stream(seed, *b"halves--");
     if !rng.random_bool(0.4) {
@@ -124,7 +124,7 @@ pub fn asymmetric_cuts(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<Pla
     let busy = scenario.span.0 * (100 - QUIET_PERCENT) / 100;
     let generated = (0..rng.random_range(1..=3)).map(|_| {
         let name = ASYMMETRIC[rng.random_range(0..ASYMMETRIC.len())];
-        // Half a leader does more harm than half of any other node.
+        // A half-connected leader does more harm than any other half-connected node.
         let node = NodeSelector::Role(if rng.random_bool(0.7) { NodeRole::Leader } else { NodeRole::Any });
         let fault = match name {
             "inbound_cut" => Fault::InboundCut { node },
@@ -133,14 +133,14 @@ pub fn asymmetric_cuts(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<Pla
             _ => Fault::WrongAddress { node },
         };
         let at = Millis(rng.random_range(0..busy.max(1)));
-        // Long enough to see whether the others come to go on without it.
+        // Long enough to show whether the other nodes proceed without this one.
         let lasts = Some(Millis(rng.random_range(2000..=swarm.longest.0.max(2001) + 5000)));
         PlannedFault { at, duration: lasts, fault }
     });
     generated.filter(|planned| is_enabled(swarm, planned.fault.name())).collect()
 }
 
-/// For one seed in four, a part or two of some node that panic.
+/// For one seed in four, generates one or two component panics.
 pub fn panics(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<PlannedFault> {
     let mut rng = world_stream(seed, *b"panics--");
     if !rng.random_bool(0.25) || !is_enabled(swarm, PANIC) {
@@ -155,15 +155,15 @@ pub fn panics(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<PlannedFault
     generated.collect()
 }
 
-/// Whether a seed has its members change again and again: one in four.
+/// Returns whether a seed has repeated membership changes (one seed in four).
 fn has_membership_changes(seed: u64) -> bool {
     world_stream(seed, *b"changes-").random_bool(0.25)
 }
 
-/// Nodes that join and nodes that are taken out, no matter who is cut off or down at the time: down to one, if it comes so.
-/// The cluster refuses to be left without any.
+/// Generates node additions and removals, regardless of which nodes are cut off or down. The cluster may shrink to one
+/// node; it rejects the removal of the last.
 pub fn membership_changes(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedFault], seed: u64) -> Vec<PlannedFault> {
-    // Where disks are lost, those that are left may be needed for a majority.
+    // When disks or nodes are lost, the remaining nodes may all be needed for a majority.
     let conflicts = faults.iter().any(|planned| planned.fault.changes_members() || planned.fault.name() == LOSE_NODE);
     if conflicts || !has_membership_changes(seed) {
         return Vec::new();
@@ -182,10 +182,10 @@ pub fn membership_changes(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedF
     generated.filter(|planned| is_enabled(swarm, planned.fault.name())).collect()
 }
 
-/// Some nodes, less than half, that stay down when the faults end. They are lost in the quiet at the end, so that all
-/// are there for the other faults.
+/// Generates a minority of nodes that stay down after the faults end. They are lost in the final quiet period, so that
+/// every node takes part in the other faults.
 pub fn node_losses(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedFault], seed: u64) -> Vec<PlannedFault> {
-    // Where members change, or are lost by hand, the rest may be needed for a majority.
+    // When membership changes or the scenario itself loses nodes, the rest may be needed for a majority.
     let conflicts = faults.iter().any(|planned| planned.fault.changes_members() || planned.fault.name() == LOSE_NODE);
     if conflicts || has_membership_changes(seed) || !is_enabled(swarm, LOSE_NODE) {
         return Vec::new();
@@ -203,7 +203,7 @@ pub fn node_losses(scenario: &Scenario, swarm: &Swarm, faults: &[PlannedFault], 
     nodes.into_iter().map(lost).collect()
 }
 
-/// Kinds that can be drawn.
+/// All fault kinds that can be generated.
 pub const KINDS: [&str; 42] = [
     "partition",
     "one_way",
@@ -256,7 +256,7 @@ fn fault(name: &str, scenario: &Scenario, rng: &mut SmallRng) -> Fault {
         1 => NodeSelector::Role(NodeRole::Follower),
         _ => NodeSelector::Role(NodeRole::Any),
     };
-    // Some of the nodes, and neither none nor all.
+    // Picks a subset of the nodes that is neither empty nor complete.
     let subset = |rng: &mut SmallRng| -> Vec<NodeId> {
         let mut side: Vec<NodeId> = nodes.iter().copied().filter(|_| rng.random_bool(0.5)).collect();
         if side.is_empty() {
@@ -312,16 +312,16 @@ fn fault(name: &str, scenario: &Scenario, rng: &mut SmallRng) -> Fault {
     }
 }
 
-/// A clock that is wrong by nothing is right.
+/// Replaces 0 with 1, because a clock error of zero is no fault.
 fn nonzero<T: Default + PartialEq + From<u8>>(by: T) -> T {
     if by == T::default() { T::from(1) } else { by }
 }
 
-/// How far a leader's clock may be off under these faults, in a cluster of so many.
+/// Returns how far a leader's clock may be off under these faults, in a cluster of `nodes` nodes.
 ///
-/// A leader stamps while its clock is within 500 ms of the median of the reachable nodes' and has not jumped by more
-/// than 500 ms since it was compared. So one wrong clock is bounded by both; several at a time can outvote right ones.
-/// A cluster of one has nothing to compare with: once it has noticed that its clock jumped, it takes it for right.
+/// A leader stamps entries while its clock is within 500 ms of the median of the reachable nodes, and has not jumped by
+/// more than 500 ms since the comparison. Both limits bound a single wrong clock, but several wrong clocks can outvote
+/// the correct ones. A single node has nothing to compare with: after it notices a jump, it trusts the new time.
 pub fn clock_error_ms(faults: &[PlannedFault], nodes: u32) -> i64 {
     let clock_faults: Vec<&PlannedFault> = faults
         .iter()

@@ -1,8 +1,8 @@
-//! What is asked of a cluster in which nothing is wrong any more: the closing round of a scenario.
+//! Generates the operations of a scenario's final phase, which runs after all faults have ended.
 //!
-//! It is the same for every seed but for the nodes that are asked, some definitions and the run numbers, so that every
-//! checker has something to look at in every run, whatever the faults left of the rest ([`crate::invariants`] says how
-//! much, at least). Its runs are over a few seconds after its last occurrence, so that the cluster can converge again.
+//! Only the target nodes, some definitions and small time offsets depend on the seed. Every checker therefore has
+//! something to check in every simulation, whatever the faults did to the rest ([`crate::invariants`] states the
+//! minimum). The runs end a few seconds after the last occurrence, so that the cluster can converge again.
 
 use campanile_model::{Millis, NodeId, TaskSpec, Timestamp};
 use rand::RngExt;
@@ -18,12 +18,12 @@ use crate::plan::{Bounds, PlannedOperation};
 use crate::scenario::TimeScale;
 use crate::workload::receiver_responses::FINAL_PHASE_PATHS;
 
-/// No occurrence of it is later.
+/// No occurrence is later than this after the start of the phase.
 const DURATION: Millis = Millis::from_secs(10);
-/// The number of its client, apart from those of plans.
+/// The client number of this phase, distinct from those in plans.
 const CLIENT: u32 = 1000;
 
-/// The operations of the round, when it begins at `start`, and these nodes are members in a world with these bounds.
+/// Generates the operations of a final phase that begins at `start`, for these members and bounds.
 pub fn final_phase_operations(nodes: &[NodeId], start: Timestamp, seed: u64, bounds: &Bounds) -> Vec<PlannedOperation> {
     let mut rng = variant_stream(seed, *b"closing-");
     let backlog = if has_host_backlog(bounds) { host_backlog(nodes.len()) } else { Vec::new() };
@@ -57,7 +57,7 @@ fn actions(rng: &mut SmallRng, start: Timestamp) -> Vec<(u64, Action)> {
             _ => unreachable!("it was written as an object"),
         }
     };
-    // Long before the final state is read: what is too old by then has gone.
+    // Long before the final state is read, so that retention has removed the old runs by then.
     let soon = start.saturating_add(Millis::from_secs(6)).to_string();
     let every = |millis: u64| json!([{"every": format!("{millis}ms")}]);
     let [steady, failing, slow, buffering, four_runs, self_deleting, short_retention, cron, once, pausing] =
@@ -116,10 +116,10 @@ fn actions(rng: &mut SmallRng, start: Timestamp) -> Vec<(u64, Action)> {
         name: name.clone(),
         idempotency_key: key.map(str::to_owned),
     };
-    // Twice by one key: done once.
+    // The same idempotency key twice must create one run.
     at(1_500, trigger(&steady, Some("closing-1")));
     at(1_800, trigger(&steady, Some("closing-1")));
-    // The first of these three is done, and the others are refused.
+    // The first of these three succeeds; the others are rejected.
     at(2_100, on_version(&steady, 1, 1));
     at(2_300, on_version(&steady, 2, 1));
     at(2_500, create(&steady, None));
@@ -160,19 +160,19 @@ fn actions(rng: &mut SmallRng, start: Timestamp) -> Vec<(u64, Action)> {
     at(7_300, Action::Get { name: buffering.clone() });
     at(8_000, Action::Delete { name: failing.clone(), cancel_runs: false, if_version: Some(1) });
     at(9_000, Action::Get { name: short_retention.clone() });
-    // A third of the time one of its runs waits for another attempt.
+    // A third of the time, one of this task's runs waits for a retry.
     for nth in 0..8 {
         at(2_200 + nth * 700, Action::RetryNowOf { name: failing.clone() });
     }
-    // Every other run of it fails: two in a row pause it, and then it begins anew.
+    // Half of this task's runs fail. Two failures in a row pause it, and a resume resets the count.
     for nth in 0..8 {
         at(1_600 + nth * 1000, Action::Resume { name: pausing.clone(), if_version: None });
     }
-    // It has finished, and goes only when it has not run for a while.
+    // This task has finished, and is deleted only after it has been idle for a while.
     for nth in 0..5 {
         at(2_400 + nth * 1500, trigger(&self_deleting, None));
     }
-    // By then it has fired for the last time.
+    // By now this task has fired for the last time.
     at(6_950, Action::Preview { name: four_runs.clone(), count: 5, after: None });
     actions
 }

@@ -1,4 +1,4 @@
-//! Draws a plan from a seed: who asks for what, and what goes wrong. The same for simulated nodes and real ones.
+//! Generates a plan (client operations, faults and bounds) from a seed. Simulated and real clusters use the same plans.
 
 #[cfg(test)]
 mod coverage_tests;
@@ -25,11 +25,11 @@ pub use final_phase::final_phase_operations;
 pub use spec::{HIDDEN_HEADER, SECRETS};
 pub use staged::{DISPATCHER_BOUNDS, has_host_backlog};
 
-/// Of the scenario's span, the end that is left free of new faults and operations.
+/// The percentage at the end of a scenario's span in which no new fault or operation starts.
 const QUIET_PERCENT: u64 = 5;
 
-/// Half a minute before clocks change: in Berlin back (2026-10-25) and forward (2027-03-28), in New York back
-/// (2026-11-01) and forward (2027-03-14), and on Lord Howe by half an hour back (2027-04-03).
+/// Start times 30 seconds before a daylight-saving change: Berlin back (2026-10-25) and forward (2027-03-28), New York
+/// back (2026-11-01) and forward (2027-03-14), and Lord Howe back by half an hour (2027-04-03).
 const DST_STARTS: [Timestamp; 5] = [
     Timestamp::from_millis(1_792_889_970_000),
     Timestamp::from_millis(1_806_195_570_000),
@@ -37,24 +37,24 @@ const DST_STARTS: [Timestamp; 5] = [
     Timestamp::from_millis(1_805_007_570_000),
     Timestamp::from_millis(1_806_764_370_000),
 ];
-/// One seed of so many begins in one of them, unless the scenario says when it begins.
+/// One seed in this many starts at one of `DST_STARTS`, unless the scenario sets its own start.
 const DST_START_EVERY: u64 = 4;
 
-/// Below it, seeds are drawn whole. Above, they are variants: their lower half draws the world (nodes, faults, bounds,
-/// when it begins), as it does by itself, and the whole seed what is asked for, and every chance in the simulation.
+/// Seeds from this value up are variants. The low 32 bits of a seed determine its world (nodes, faults, bounds and
+/// start time). The whole seed determines the requests and every other random choice in the simulation.
 const WORLDS: u64 = 1 << 32;
 
-/// The seed that draws the world of this one.
+/// Returns the part of a seed that determines its world.
 pub fn world_seed(seed: u64) -> u64 {
     seed % WORLDS
 }
 
-/// The same world with other requests and chances, for each number from 1 on.
+/// Returns variant `number` (from 1) of a seed: the same world with other requests and random choices.
 pub fn variant(seed: u64, number: u32) -> u64 {
     world_seed(seed) + WORLDS * u64::from(number)
 }
 
-/// When a scenario begins under a seed, where the clock can be chosen.
+/// Returns the start time of a scenario under a seed, for clusters whose clock can be set.
 pub fn start(scenario: &Scenario, seed: u64) -> Timestamp {
     let is_open = scenario.swarm.is_some() && scenario.start == Scenario::default().start;
     let seed = world_seed(seed);
@@ -62,7 +62,7 @@ pub fn start(scenario: &Scenario, seed: u64) -> Timestamp {
     if is_open && seed.is_multiple_of(DST_START_EVERY) { dst_start } else { scenario.start }
 }
 
-/// How many nodes a scenario has under a seed: three, mostly, for speed, where it leaves that open.
+/// Returns the cluster size under a seed. If the scenario leaves it open, it is usually three, for speed.
 pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
     if scenario.nodes != NODES_FROM_SEED {
         return scenario.nodes;
@@ -78,45 +78,46 @@ pub fn nodes(scenario: &Scenario, seed: u64) -> u32 {
     }
 }
 
-/// A scenario with what a seed decides about the cluster itself: how many nodes, and when it begins.
+/// Returns the scenario with the cluster size and start time that the seed selects.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Scenario {
     Scenario { start: start(scenario, seed), nodes: nodes(scenario, seed), ..scenario.clone() }
 }
 
-/// What nodes sign with for tasks that have no secret of their own, under one seed in three.
+/// Returns the nodes' signing secret for tasks that have none of their own. One seed in three has one.
 pub fn webhook_secret(seed: u64) -> Option<String> {
     let signs = faults::world_stream(seed, *b"secrets-").random_bool(1.0 / 3.0);
     signs.then(|| "whsec_bm9kZXMgc2lnbiB3aXRoIHRoaXMgb25l".to_owned())
 }
 
-/// Where clients have their tasks, under most seeds in a namespace of their own. A cluster of builds that know of no
-/// others has the default one, and so has one that nobody asks for anything.
+/// Returns the namespace of the clients' tasks. Most seeds use a dedicated one. Plans with a rolling upgrade use the
+/// default namespace, because the old build has no others; so do plans without operations.
 pub fn namespace(plan: &Plan, seed: u64) -> &'static str {
     let is_old = plan.faults.iter().any(|planned| matches!(planned.fault, Fault::RollingUpgrade { .. }));
     let has_own = !is_old && !plan.operations.is_empty() && faults::world_stream(seed, *b"name----").random_bool(0.7);
     if has_own { "clients" } else { DEFAULT_NAMESPACE }
 }
 
-/// What the porter draws from, where the cluster asks callers who they are: under most of the seeds whose clients have a namespace
-/// of their own.
+/// Returns the random stream of the auth workload, if that runs: when the scenario requests it, and for most seeds with
+/// a dedicated client namespace. The cluster then requires authentication.
 pub fn auth_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
     let mut rng = faults::world_stream(seed, *b"porter--");
     let is_selected = rng.random_bool(0.6) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
     (scenario.workload.porter || is_selected).then_some(rng)
 }
 
-/// What a workshop draws from, where there is one: under most of the seeds whose clients have a namespace of their own.
+/// Returns the random stream of the worker workload, if that runs: when the scenario requests it, and for most seeds
+/// with a dedicated client namespace.
 pub fn worker_workload_rng(scenario: &Scenario, namespace: &str, seed: u64) -> Option<SmallRng> {
     let mut rng = faults::world_stream(seed, *b"workshop");
     let is_selected = rng.random_bool(0.75) && namespace != DEFAULT_NAMESPACE && scenario.pace == TimeScale::Normal;
     (scenario.workload.workshop || is_selected).then_some(rng)
 }
 
-/// The plan of a scenario under a seed, when its workload begins at `start`.
+/// Generates the plan of a scenario under a seed, for a workload that begins at `start`.
 pub fn plan(scenario: &Scenario, start: Timestamp, seed: u64) -> Plan {
     let scenario = &Scenario { nodes: nodes(scenario, seed), ..scenario.clone() };
     let mut rng = SmallRng::seed_from_u64(world_seed(seed));
-    // From a stream of their own, so that what is asked for and what goes wrong change apart.
+    // Operations have their own stream, so that they vary independently of the faults.
     let mut operations = operations::operations(scenario, start, &mut faults::variant_stream(seed, *b"requests"));
     let (burst_tasks, burst_outage) = staged::overdue_burst(scenario, seed).unzip();
     operations.extend(burst_tasks);
@@ -136,8 +137,8 @@ pub fn plan(scenario: &Scenario, start: Timestamp, seed: u64) -> Plan {
     Plan { faults, operations, bounds: bounds(scenario, seed) }
 }
 
-/// Which bounds are small in a seed's world, and how small. Which share of them is drawn first, so that in some worlds
-/// nearly none is and in others most are. Each has a stream of its own: another bound in the list changes nothing else.
+/// Chooses which bounds are small in a seed's world, and their values. The fraction is chosen first, so some worlds
+/// have almost none and others most. Each bound has its own stream, so adding a bound changes no other.
 fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
     let mut bounds = Bounds::new();
     if scenario.swarm.is_some() && scenario.pace == TimeScale::Normal {
@@ -155,14 +156,15 @@ fn bounds(scenario: &Scenario, seed: u64) -> Bounds {
     bounds
 }
 
-/// A scenario as a seed draws it, written out: there is nothing left to draw, and the seed does the same with it.
+/// Expands a scenario into one that contains the seed's plan explicitly. The seed behaves the same on both.
 pub fn expand_scenario(scenario: &Scenario, seed: u64) -> Scenario {
     let resolved = resolve_scenario(scenario, seed);
     let plan = scenario.plan().unwrap_or_else(|| plan(scenario, resolved.start, seed));
     resolved.with_plan(&plan)
 }
 
-/// The puts of the scenario's own tasks, then the plan's operations; all webhooks go to `receiver`, a host and a port.
+/// Returns puts of the scenario's own tasks followed by the planned operations. All webhooks go to `receiver`
+/// (`host:port`).
 pub fn all_operations(scenario: &Scenario, planned: Vec<PlannedOperation>, receiver: &str) -> Vec<PlannedOperation> {
     let own = scenario.workload.tasks.iter().map(|(name, spec)| PlannedOperation {
         at: Millis(0),
@@ -173,13 +175,13 @@ pub fn all_operations(scenario: &Scenario, planned: Vec<PlannedOperation>, recei
     redirect_webhooks(own.chain(planned).collect(), receiver)
 }
 
-/// The same operations with all their webhooks going to `receiver`, a host and a port.
+/// Points every webhook in these operations at `receiver` (`host:port`).
 pub fn redirect_webhooks(mut operations: Vec<PlannedOperation>, receiver: &str) -> Vec<PlannedOperation> {
     operations.iter_mut().for_each(|operation| change_specs(&mut operation.action, &|spec| redirect(spec, receiver)));
     operations
 }
 
-/// The same operations without what the first build does not know: nobody has moved, and no run is in a hurry.
+/// Removes the features that the first build lacks: following redirects, and `start_by`.
 pub fn strip_newer_features(mut operations: Vec<PlannedOperation>) -> Vec<PlannedOperation> {
     let strip = |spec: &mut TaskSpec| {
         spec.start_by = None;
@@ -201,7 +203,7 @@ fn change_specs(action: &mut Action, change: &impl Fn(&mut TaskSpec)) {
     }
 }
 
-/// There is one receiver: whatever host a definition names, that is where its webhooks go.
+/// Points a task's webhook at the only receiver, whatever host the definition names.
 fn redirect(spec: &mut TaskSpec, receiver: &str) {
     let Target::Http(target) = &mut spec.target else { return };
     let path = target.url.splitn(4, '/').nth(3).unwrap_or_default();
@@ -224,7 +226,7 @@ mod tests {
         Scenario { swarm: Some(Swarm { kinds, ..Swarm::default() }), ..Scenario::default() }
     }
 
-    /// Seeds that found something go on finding it.
+    /// A seed that exposed a bug must keep exposing it.
     #[test]
     fn disabling_a_separate_fault_kind_changes_nothing_else() {
         let full = scenario_with_faults([]);
@@ -294,7 +296,7 @@ mod tests {
         assert!((0..100).all(|seed| nodes(&scenario_with_faults([]), seed) == 3));
     }
 
-    /// What nobody else has is never taken away, and nobody is cut off from nobody.
+    /// A plan never destroys the only copy of data, and never partitions a single node.
     #[test]
     fn faults_never_destroy_the_data_of_any_cluster_size() {
         let names = |nodes, seed| -> Vec<&'static str> {
@@ -310,7 +312,7 @@ mod tests {
         }
     }
 
-    /// It matters who of them leads.
+    /// Both directions matter, because either node may be the leader.
     #[test]
     fn every_pair_of_nodes_is_cut_one_way() {
         for nodes in 2..=5 {
@@ -341,7 +343,7 @@ mod tests {
         }
     }
 
-    /// What a seed does is all in what it draws, and that can be written out: else `shrink` could not take it apart.
+    /// Everything that a seed does must be in its expanded scenario, or `shrink` could not reduce it.
     #[test]
     fn an_expanded_scenario_has_the_same_plan_as_its_seed() {
         let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
@@ -354,7 +356,8 @@ mod tests {
             assert_eq!((&written.workload.tasks, written.span), (&full.workload.tasks, full.span));
             assert_eq!(expand_scenario(&written, seed), written);
         }
-        // One seed in four begins in a night in which the clocks go back. The swarm, which says so, is not in it any more.
+        // One seed in four starts just before a daylight-saving change. The swarm selects that, and an expanded
+        // scenario has no swarm.
         assert_ne!(super::start(&full, 3), super::start(&full, 4));
     }
 }

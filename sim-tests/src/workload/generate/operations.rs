@@ -1,4 +1,4 @@
-//! What clients ask for.
+//! Generates the client operations of a plan.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use crate::history::{Action, UNNAMED};
 use crate::plan::PlannedOperation;
 use crate::scenario::Scenario;
 
-/// Tasks of each client that it keeps coming back to.
+/// The number of task names that each client reuses.
 const NAMES_PER_CLIENT: u32 = 4;
-/// Of a hundred puts, so many change a part of what was put before under the name.
+/// The percentage of puts that change one field of the previous definition of that name.
 const UPDATE_PERCENT: u32 = 60;
 
 pub fn operations(scenario: &Scenario, start: Timestamp, rng: &mut SmallRng) -> Vec<PlannedOperation> {
@@ -26,7 +26,7 @@ pub fn operations(scenario: &Scenario, start: Timestamp, rng: &mut SmallRng) -> 
     }
     let busy = scenario.span.0 * (100 - QUIET_PERCENT) / 100;
     let count = busy * u64::from(load.operations_per_second) / 1000;
-    // In the order of time, so that what was put before is known.
+    // Generate in time order, so that each put can build on the previous one.
     let mut times: Vec<u64> = (0..count).map(|_| rng.random_range(0..busy)).collect();
     times.sort_unstable();
     let mut generator = Generator { timing: TimeContext { pace: scenario.pace, start }, last_specs: BTreeMap::new() };
@@ -49,7 +49,7 @@ pub fn put(name: String, spec: TaskSpec) -> Action {
     }
 }
 
-/// That a restored task begins in.
+/// Picks the initial state of a restored task.
 fn restored_state(rng: &mut SmallRng) -> TaskStatus {
     match rng.random_range(0..6) {
         0 => TaskStatus::Active,
@@ -60,7 +60,7 @@ fn restored_state(rng: &mut SmallRng) -> TaskStatus {
 
 struct Generator {
     timing: TimeContext,
-    /// What was put last, by name.
+    /// The last definition put under each name.
     last_specs: BTreeMap<String, TaskSpec>,
 }
 
@@ -69,7 +69,7 @@ impl Generator {
         let unnamed = rng.random_bool(0.06);
         let name =
             if unnamed { UNNAMED.into() } else { format!("c{client}-{}", rng.random_range(0..NAMES_PER_CLIENT)) };
-        // A condition that a task which is changed now and then meets now and then.
+        // Low version numbers, so that the condition sometimes holds.
         let version = |rng: &mut SmallRng| rng.random_bool(0.15).then(|| rng.random_range(1..4));
         match rng.random_range(0..100) {
             0..36 => self.put(rng, client, name),
@@ -80,7 +80,7 @@ impl Generator {
             56..63 => Action::Delete { name, cancel_runs: rng.random_bool(0.4), if_version: version(rng) },
             63..76 => {
                 let key = rng.random_bool(0.3).then(|| format!("t{client}-{}", rng.random_range(0..20)));
-                // A key stands for one request: what the name means may have changed by the next.
+                // An idempotency key identifies one request, and the placeholder may mean another task next time.
                 Action::Trigger { name, idempotency_key: key.filter(|_| !unnamed) }
             }
             76..80 => Action::CancelRunOf { name },
@@ -99,7 +99,7 @@ impl Generator {
     }
 
     fn put(&mut self, rng: &mut SmallRng, client: u32, name: String) -> Action {
-        // Half of them create one, the others change the last that the client has created.
+        // Half of these create an unnamed task; the rest update the client's latest one.
         if name == UNNAMED && (rng.random_bool(0.5) || !self.last_specs.contains_key(&name)) {
             let spec = self.spec(rng, &name);
             return put(String::new(), spec);
@@ -110,7 +110,7 @@ impl Generator {
         match rng.random_range(0..12) {
             0 => if_version = Some(rng.random_range(1..4)),
             1 if name != UNNAMED => create_only = true,
-            // As from a list that is restored.
+            // Restores a task, as from an exported list.
             10.. if name != UNNAMED => (create_only, initial_state) = (true, Some(restored_state(rng))),
             2 if name != UNNAMED => key = Some(format!("k{client}-{}", rng.random_range(0..20))),
             _ => {}
@@ -127,7 +127,7 @@ impl Generator {
         spec
     }
 
-    /// Some of the client's names, tasks without one, and lines that are refused among them.
+    /// Generates a batch that mixes the client's task names, unnamed tasks and invalid items.
     fn batch(&self, rng: &mut SmallRng, client: u32) -> Action {
         let mut items = Vec::new();
         for number in 0..NAMES_PER_CLIENT {

@@ -1,4 +1,4 @@
-//! Reads of what is long: lists with filters, in pages between which time passes, and previews.
+//! Generates reads: filtered lists with pauses between their pages, and previews.
 
 use campanile_model::{Millis, RunState, TaskSpec, TaskStatus, Timestamp};
 use rand::RngExt;
@@ -7,11 +7,11 @@ use rand::rngs::SmallRng;
 use super::spec::TimeContext;
 use crate::history::{Action, LedgerFilter, Paging, TaskFilter};
 
-/// Sizes of a page, and numbers of occurrences, that have to be refused.
+/// Page sizes and occurrence counts that must be rejected.
 const OUT_OF_RANGE: [u32; 2] = [0, 1001];
-/// Pages that a client asks for at most.
+/// The most pages that a client reads of one list.
 const MAX_PAGES: u32 = 4;
-/// Names that clients' tasks and the scenario's begin with, and what those without one do.
+/// Prefixes that match the names of client tasks, scenario tasks and unnamed tasks.
 const PREFIXES: [&str; 4] = ["c", "later-", "t", "e"];
 
 pub fn tasks(rng: &mut SmallRng, client: u32, timing: TimeContext) -> Action {
@@ -61,7 +61,7 @@ pub fn preview_spec(rng: &mut SmallRng, spec: TaskSpec, timing: TimeContext) -> 
     Action::PreviewSpec { spec: Box::new(spec), count, after }
 }
 
-/// Now and then one of the scenario's own tasks, which nobody deletes and which has more to show with every second.
+/// Sometimes replaces the name with that of a scenario task, which is never deleted and keeps firing.
 fn or_scenario_task(rng: &mut SmallRng, name: String) -> String {
     match rng.random_range(0..5) {
         0 => "every-second".into(),
@@ -87,7 +87,7 @@ fn after(rng: &mut SmallRng, timing: TimeContext) -> Option<Timestamp> {
     rng.random_bool(0.5).then(|| instant(rng, timing))
 }
 
-/// In the span of the default scenario, or a little beside it.
+/// Picks an instant within the default scenario's span, or shortly after it.
 fn instant(rng: &mut SmallRng, timing: TimeContext) -> Timestamp {
     timing.start.saturating_add(Millis(rng.random_range(0..75_000)))
 }

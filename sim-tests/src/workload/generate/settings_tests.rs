@@ -1,5 +1,5 @@
-//! Coverage by construction, of a node's settings: each is drawn as a bound, or by a fault, or stands here with what it is in
-//! a simulation. A new one that nobody has thought of fails.
+//! Checks that every node setting is accounted for in simulation: it is randomized as a bound, changed by a fault, or
+//! listed here with its treatment. A new setting fails the test until it is listed.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use campanile_seam::sim::Bound;
 
 use super::KINDS;
 
-/// Made from the program: it has all of them.
+/// Generated from the program, so it lists every setting.
 const CONFIGURATION_PAGE: &str = "../docs/reference/configuration.md";
 
-/// Drawn small.
+/// Settings that some seeds set to a small value.
 const BOUNDS: [(&str, Bound); 9] = [
     ("catch-up-rate", Bound::CatchUpRate),
     ("delivery-weight", Bound::DeliveryWeight),
@@ -23,11 +23,11 @@ const BOUNDS: [(&str, Bound); 9] = [
     ("snapshot-interval", Bound::SnapshotInterval),
 ];
 
-/// Changed while the cluster works, by a fault.
+/// Settings that a fault exercises while the cluster runs.
 const FAULTS: [(&str, &str); 4] =
     [("peer", "wrong_address"), ("join", "add_node"), ("max-level", "rolling_upgrade"), ("min-free-disk", "disk_full")];
 
-/// What the others are.
+/// All other settings, each with its treatment in simulation.
 const FIXED: [(&str, &str); 32] = [
     ("node", "each machine has its own"),
     ("data", "each machine has its own"),

@@ -1,6 +1,6 @@
-//! Definitions: every field and every variant that there is, and small changes of what was put before.
+//! Generates task definitions that cover every field and variant, and small updates to earlier definitions.
 //!
-//! They are written as clients write them, in JSON, field by field; a field that is not drawn has its default.
+//! Definitions are built as JSON, field by field, as a client would write them. An omitted field has its default.
 
 use campanile_model::{Millis, TaskSpec, Timestamp};
 use rand::RngExt;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::scenario::TimeScale;
 use crate::workload::receiver::{OTHER_HOST_REDIRECT, SAME_HOST_REDIRECT};
 
-/// Where a definition is drawn: under which pace, and when the workload begins.
+/// The time scale and the workload's start time, which generated definitions depend on.
 #[derive(Clone, Copy)]
 pub struct TimeContext {
     pub pace: TimeScale,
@@ -23,7 +23,7 @@ impl TimeContext {
     }
 }
 
-/// The fields of a definition, in the order in which they are drawn.
+/// The fields of a definition, in the order in which they are generated.
 const FIELDS: [&str; 18] = [
     "schedules",
     "target",
@@ -45,7 +45,8 @@ const FIELDS: [&str; 18] = [
     "on_finish",
 ];
 
-/// Zones whose clocks change in the nights in which scenarios begin, and some that never do or not by whole hours.
+/// Time zones with a daylight-saving change at one of the scenario start times, and some with no change or an offset
+/// that is not a whole hour.
 const ZONES: [&str; 7] = [
     "Europe/Berlin",
     "Europe/Berlin",
@@ -56,17 +57,17 @@ const ZONES: [&str; 7] = [
     "UTC",
 ];
 
-/// A header that is not shown again.
+/// A header whose value the API redacts.
 pub const HIDDEN_HEADER: &str = "X-Api-Key";
 
-/// Secrets of tasks.
+/// Signing secrets for tasks.
 pub const SECRETS: [&str; 3] = [
     "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
     "whsec_QUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUE=",
     "whsec_c2ltdWxhdGVkIHJlY2VpdmVycyBrbm93IHRoaXM=",
 ];
 
-/// A definition.
+/// Generates a valid definition.
 pub fn spec(rng: &mut SmallRng, timing: TimeContext) -> TaskSpec {
     let mut fields = Map::new();
     for name in FIELDS {
@@ -75,8 +76,7 @@ pub fn spec(rng: &mut SmallRng, timing: TimeContext) -> TaskSpec {
     parse_spec(fields)
 }
 
-/// What was put before, with a part of it drawn anew. Half of the changes are of something that has nothing to do with
-/// when the task is due.
+/// Returns `before` with one field regenerated. About half of the changes do not affect when the task is due.
 pub fn mutated_spec(before: &TaskSpec, rng: &mut SmallRng, timing: TimeContext) -> TaskSpec {
     let Ok(Value::Object(mut fields)) = serde_json::to_value(before) else { return before.clone() };
     let name = match rng.random_range(0..10) {
@@ -89,7 +89,7 @@ pub fn mutated_spec(before: &TaskSpec, rng: &mut SmallRng, timing: TimeContext) 
     parse_spec(fields)
 }
 
-/// One that has to be refused.
+/// Generates a definition that must be rejected.
 pub fn invalid_spec(rng: &mut SmallRng, timing: TimeContext) -> TaskSpec {
     let mut spec = spec(rng, timing);
     match rng.random_range(0..6) {
@@ -108,7 +108,7 @@ fn regenerate_field(fields: &mut Map<String, Value>, name: &str, rng: &mut Small
         Some(value) => fields.insert(name.to_owned(), value),
         None => fields.remove(name),
     };
-    // One without the other might be the earlier.
+    // The two are generated independently, so the end may not be after the start.
     if let (Some(start), Some(end)) = (instant(fields, "start_at"), instant(fields, "end_at"))
         && end <= start
     {
@@ -132,7 +132,7 @@ fn one_of(rng: &mut SmallRng, words: &[&str]) -> Value {
     json!(words[rng.random_range(0..words.len())])
 }
 
-/// A value for a field; `None` leaves it at its default.
+/// Generates a value for a field; `None` leaves it at its default.
 fn field(name: &str, rng: &mut SmallRng, timing: TimeContext) -> Option<Value> {
     let mut chance = |share: f64| rng.random_bool(share);
     Some(match name {
@@ -148,7 +148,7 @@ fn field(name: &str, rng: &mut SmallRng, timing: TimeContext) -> Option<Value> {
         "timeout" if chance(0.97) => millis(rng, 800..4000),
         "deadline" if chance(0.12) => millis(rng, 500..12_000),
         "overlap" => one_of(rng, &["allow", "allow", "allow", "skip", "buffer_one", "buffer_all", "cancel_other"]),
-        // Shorter than leaders stay away.
+        // Shorter than a typical time without a leader.
         "catch_up" if chance(0.4) => json!({
             "grace": millis(rng, 1000..1500),
             "window": format!("{}s", rng.random_range(2..5)),
@@ -163,7 +163,7 @@ fn field(name: &str, rng: &mut SmallRng, timing: TimeContext) -> Option<Value> {
         "delivery" if chance(0.1) => json!("at_most_once"),
         "jitter" => match rng.random_range(0..20) {
             0..2 => millis(rng, 1..900),
-            // Longer than most periods: several occurrences are held back at a time.
+            // Longer than most periods, so that several occurrences are delayed at once.
             2..4 => millis(rng, 1000..15_000),
             _ => return None,
         },
@@ -204,7 +204,7 @@ fn schedule(rng: &mut SmallRng, timing: TimeContext) -> Value {
         9 if rng.random_bool(0.3) => cron(rng, "*/4 * * * * * 2026-2030"),
         9 if rng.random_bool(0.3) => json!({"cron": "* * * * *"}),
         9 if rng.random_bool(0.3) => {
-            // What wraps, what is wider than its field, and days counted from the end.
+            // A range that wraps, a step wider than its field, and days counted from the end of the month.
             let odd = ["50-10/4 * * * * *", "*/7 * 20-4 */2 * *", "*/90 * * L-3,1-31 * fri-thu"];
             let expression = odd[rng.random_range(0..odd.len())];
             cron(rng, expression)
@@ -213,7 +213,8 @@ fn schedule(rng: &mut SmallRng, timing: TimeContext) -> Value {
     }
 }
 
-/// Times in the hours that clocks leave out or go through twice, fixed ones and others.
+/// Generates a cron expression, with fixed or wildcard minutes, for the hours that a daylight-saving change skips or
+/// repeats.
 fn dst_expression(rng: &mut SmallRng) -> String {
     let first = rng.random_range(0..30);
     match rng.random_range(0..3) {
@@ -232,7 +233,7 @@ fn cron(rng: &mut SmallRng, expression: &str) -> Value {
     cron
 }
 
-/// Paths, of which some have receivers of their own kind: see [`crate::drive::receiver`].
+/// Webhook paths. The `moods/` paths select a receiver behaviour; see [`crate::drive::receiver`].
 const PATHS: [&str; 10] = [
     "hook",
     "hook",
@@ -250,7 +251,7 @@ fn http(rng: &mut SmallRng) -> Value {
     let path = PATHS[rng.random_range(0..PATHS.len())];
     let mut http = json!({"url": format!("http://receiver/{path}")});
     if rng.random_bool(0.1) {
-        // To a receiver that has moved to where the others are, or to another host, which is not to see the header.
+        // The receiver redirects to another path, or to another host, which must not see the header.
         let (prefix, headers) = if path.starts_with("moods") {
             (OTHER_HOST_REDIRECT, json!({HIDDEN_HEADER: "n1ght"}))
         } else {

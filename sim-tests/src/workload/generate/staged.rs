@@ -1,6 +1,8 @@
-//! Two situations that chance hardly ever brings about, staged under some seeds: without them a checker would have
-//! nothing to look at in a thousand seeds. A *crowd* is more for one host than may go there together; a *herd* are
-//! tasks that are all overdue at once.
+//! Stages two situations that random generation almost never produces. Without them, a checker would have nothing to
+//! check in a thousand seeds.
+//!
+//! - A *host backlog*: more webhooks for one host than may be in flight at once.
+//! - An *overdue burst*: many tasks that are all overdue at the same time.
 
 use campanile_model::{HttpTarget, Millis, Retry, Schedule, Target, TaskSpec};
 use campanile_seam::sim::Bound;
@@ -13,13 +15,14 @@ use crate::plan::{Bounds, Fault, PlannedFault, PlannedOperation};
 use crate::scenario::{Scenario, TimeScale};
 use crate::workload::receiver_responses::FINAL_PHASE_PATHS;
 
-/// Each is staged under one seed of so many: under those that leave this remainder. The remainders are not those of
-/// seeds that find something early, so that these stay as they are.
+/// Each situation is staged for the seeds that leave its remainder when divided by this. The remainders avoid the low
+/// seeds that are known to expose bugs, so that those plans do not change.
 const STAGE_EVERY: u64 = 13;
 const BACKLOG_REMAINDER: u64 = 8;
 const BURST_REMAINDER: u64 = 6;
 
-/// Where one of these is small, what waits at a node for a host may be left in the tables.
+/// If one of these bounds is small, the dispatcher may leave waiting attempts in the tables instead of queueing them in
+/// memory.
 pub const DISPATCHER_BOUNDS: [Bound; 5] = [
     Bound::DispatcherQueue,
     Bound::DispatcherQueuePerHost,
@@ -28,20 +31,20 @@ pub const DISPATCHER_BOUNDS: [Bound; 5] = [
     Bound::DispatcherEffects,
 ];
 
-/// Attempts that a node has under way to one host where there is a crowd.
+/// The limit on a node's attempts in flight to one host, in a host backlog.
 const HOST_CONNECTIONS: u64 = 2;
-/// Runs in a crowd: so many for each node, and at most so many in all.
+/// Runs in a host backlog for each node. `BACKLOG_MAX` caps the total.
 const BACKLOG_PER_NODE: usize = 10;
 const BACKLOG_MAX: usize = 70;
 
-/// One more is not worth it any more when its turn comes.
+/// The `start_by` of one extra run, short enough to expire while the run waits in the backlog.
 const SHORT_START_BY: Millis = Millis(400);
 
-/// Tasks in a herd, when the power fails, just before they are due, and for how long.
+/// Tasks in an overdue burst. Power fails at `OUTAGE_AT`, just before they are due, and stays off for `OUTAGE`.
 const BURST_TASKS: usize = 50;
 const OUTAGE_AT: Millis = Millis::from_secs(24);
 const OUTAGE: Millis = Millis::from_secs(6);
-/// So many overdue tasks may be decided in a second then, and so late a task is overdue.
+/// Bounds for an overdue burst: overdue tasks decided per second, and the delay after which a task counts as overdue.
 const BURST_BOUNDS: [(Bound, u64); 2] = [(Bound::CatchUpRate, 30), (Bound::LateAfter, 1500)];
 
 fn is_staged(scenario: &Scenario, seed: u64, remainder: u64) -> bool {
@@ -49,7 +52,7 @@ fn is_staged(scenario: &Scenario, seed: u64, remainder: u64) -> bool {
     is_generated && world_seed(seed) % STAGE_EVERY == remainder
 }
 
-/// Sets the bounds of a world in which something is staged.
+/// Sets the bounds that a staged situation needs, if the seed has one.
 pub fn set_bounds(scenario: &Scenario, seed: u64, bounds: &mut Bounds) {
     if is_staged(scenario, seed, BACKLOG_REMAINDER) {
         bounds.retain(|name, _| DISPATCHER_BOUNDS.iter().all(|bound| bound.name() != name));
@@ -60,7 +63,8 @@ pub fn set_bounds(scenario: &Scenario, seed: u64, bounds: &mut Bounds) {
     }
 }
 
-/// Tasks that are all due at one time, and the power that fails just before.
+/// Returns a batch of tasks that are all due at once, and the power cut just before, if the seed stages an overdue
+/// burst.
 pub fn overdue_burst(scenario: &Scenario, seed: u64) -> Option<(PlannedOperation, PlannedFault)> {
     let may_fail = scenario.swarm.as_ref().is_some_and(|swarm| is_enabled(swarm, "power_cut_all"));
     if !may_fail || scenario.span <= OUTAGE_AT || !is_staged(scenario, seed, BURST_REMAINDER) {
@@ -73,14 +77,14 @@ pub fn overdue_burst(scenario: &Scenario, seed: u64) -> Option<(PlannedOperation
     Some((operation, PlannedFault { at: OUTAGE_AT, duration: Some(OUTAGE), fault: Fault::PowerCutAll }))
 }
 
-/// Whether much is to wait at nodes for one host, in a world with these bounds.
+/// Returns whether these bounds call for a host backlog.
 pub fn has_host_backlog(bounds: &Bounds) -> bool {
     let has_default_capacity = DISPATCHER_BOUNDS.iter().all(|bound| !bounds.contains_key(bound.name()));
     has_default_capacity && bounds.get(Bound::ConnectionsPerHost.name()) == Some(&HOST_CONNECTIONS)
 }
 
-/// What a closing round ends with where so many nodes have a crowd, and when: more for a slow host than may go there at
-/// one time.
+/// Returns the timed actions that end the final phase with a host backlog: more runs for a slow host than `nodes` nodes
+/// may have in flight.
 pub fn host_backlog(nodes: usize) -> Vec<(u64, Action)> {
     let name = "closing-crowd".to_owned();
     let target = Target::Http(HttpTarget::new(format!("http://receiver{}", FINAL_PHASE_PATHS.slow)));
@@ -99,7 +103,7 @@ mod tests {
     use crate::scenario;
     use crate::workload::generate::{plan, resolve_scenario};
 
-    /// Seeds up to fifty, under which a sweep has to have kept all checkers busy.
+    /// Returns the matching seeds among the first fifty, which together must exercise every checker.
     fn seeds_with(matches: impl Fn(&Scenario, u64) -> bool) -> Vec<u64> {
         let full = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
         (1..=50).filter(|seed| matches(&resolve_scenario(&full, *seed), *seed)).collect()

@@ -1,5 +1,5 @@
-//! The office of the workshop: it looks after what failed for good, has finished work done again, and sends workers home for
-//! a while. Now and then there is somebody in it who has no business with the runs of others.
+//! Operator actions in the worker workload: replaying and purging dead letters, retrying and prioritizing runs, and
+//! pausing workers. It also tries to release runs that other workers hold.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::{BULK_TASK, CONCURRENCY_QUEUE, Nodes, RATE_QUEUE};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// A caller of a node that asks nobody who he is.
+/// The caller's name when authentication is off.
 const ANONYMOUS: &str = "anonymous";
 
-/// Looks in once. What nobody answers is left as it is.
+/// Performs one random action. Failed requests are not retried.
 pub(super) async fn step(
     nodes: &mut Nodes,
     workers: &[String],
@@ -60,7 +60,7 @@ pub(super) async fn step(
         4 => {
             let (Some(run), priority) = (last_run, if rng.random_bool(0.5) { 2 } else { -2 }) else { return };
             recorder.record(Event::Work(WorkEvent::Prioritized { run }));
-            // It may be over.
+            // The run may already have finished.
             let _ = nodes.call_once(|client| async move { client.prioritize_run(run, priority).await }).await;
             Vec::new()
         }
@@ -71,7 +71,7 @@ pub(super) async fn step(
         6 => {
             let Some(run) = last_run else { return };
             recorder.record(Event::Work(WorkEvent::RetryNowRequested { run }));
-            // Few wait for another attempt just then.
+            // This usually fails, because few runs are waiting for a retry at this moment.
             let _ = nodes.call_once(|client| async move { client.retry_run_now(run).await }).await;
             Vec::new()
         }
@@ -80,14 +80,14 @@ pub(super) async fn step(
     new_runs.into_iter().for_each(|run| recorder.record(Event::Work(WorkEvent::Triggered { run })));
 }
 
-/// Insists until the worker is given runs again, or is not known.
+/// Resumes a worker, retrying until that succeeds or the worker is unknown.
 pub(super) async fn resume_worker(nodes: &mut Nodes, worker: &str) {
     let resume = |client: Client| async move { client.order_worker(worker, WorkerOrder::Work).await };
     let _ = nodes.call_with_retry(resume).await;
 }
 
-/// Somebody gives back what others are at, of which he knows what everybody may read. Where nobody is asked who he is, the log does
-/// not refuse that: the node that is asked does.
+/// Tries to release other workers' runs, using fencing tokens that any reader can see. Does nothing when authentication
+/// is off, because then only the receiving node rejects this, and not the log.
 async fn release_foreign_runs(nodes: &mut Nodes) {
     let identity = nodes.call_once(|client| async move { client.whoami().await }).await;
     let is_authenticated = identity.is_ok_and(|identity| identity.name != ANONYMOUS);

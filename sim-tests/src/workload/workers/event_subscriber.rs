@@ -1,4 +1,4 @@
-//! Somebody who watches: it follows the events of runs, asks one node after the other, and writes down what it sees.
+//! A subscriber that polls run events from one node after another and records them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +10,20 @@ use super::{ActiveWindow, Nodes, RETRY_DELAY, is_transient};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// So long it waits for a node that is there and cannot tell: one that was cut off is to say itself what it has missed.
+/// How long to stay with a reachable node that returns transient errors, so that a node that was cut off has to serve
+/// the events that it missed.
 const STAY_ON_NODE: Duration = Duration::from_secs(20);
-/// Said by a node that has not come as far as it is asked to go on from.
+/// Part of the error from a node whose log ends before the requested position.
 const POSITION_AHEAD_ERROR: &str = "the log ends at";
 
-/// Watches until the workshop is over and nothing happens any more.
+/// Polls until the workload is over and no events remain.
 pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: Recorder) {
     let mut query = EventQuery::default();
     let (mut is_subscribed, mut last_response) = (false, tokio::time::Instant::now());
     loop {
         let request = query.clone();
         let is_over = window.is_over();
-        // A copy of them: whose turn is next is decided here.
+        // Call on a clone, so that only this loop decides when to move to the next node.
         match nodes
             .clone()
             .call_once(|client: Client| async move { client.run_events(&request, Millis(1000)).await })
@@ -46,7 +47,7 @@ pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: R
                 }
                 query.after = Some(page.next);
                 last_response = tokio::time::Instant::now();
-                // In the end there may be nodes that are no members any more: this one is.
+                // At the end, some nodes may no longer be members. Stay with this one, which is.
                 if !is_over {
                     nodes.rotate();
                 }
@@ -54,10 +55,10 @@ pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: R
             Err(error) if error.problem().is_some_and(|problem| problem.code == "events_gone") => {
                 let is_ahead = error.problem().is_some_and(|problem| problem.detail.contains(POSITION_AHEAD_ERROR));
                 recorder.record(Event::Work(if is_ahead { WorkEvent::PositionAhead } else { WorkEvent::EventsMissed }));
-                // From the next answer on it misses nothing again.
+                // Subscribe again from the current position.
                 (is_subscribed, query.after) = (false, None);
             }
-            // The namespace may not be there yet, or not any more.
+            // The namespace may not exist yet, or no longer.
             Err(error) if error.kind() == ErrorKind::Refused && !is_transient(&error) && is_over => return,
             Err(error) => {
                 let is_reachable = error.kind() == ErrorKind::Refused && is_transient(&error);

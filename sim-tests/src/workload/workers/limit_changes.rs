@@ -1,8 +1,10 @@
-//! The clerk: while runs stand in line he changes how many of them may go at one time, or lets all go; he moves one to
-//! the front, and sends one home. He has things weighed that wait for each other, and one for its time as well. And he
-//! writes tasks back as he has read them, as from a list that somebody has kept. What such a task had decided is not to be
-//! done again. And he sells tickets: who has one that is still good gets no other. Who reserves a seat gives up the one
-//! that is still held for him, and asks again in the same words, to be sure. Who has sat down on the bench keeps it.
+//! Probes that run between the producers' batches. They:
+//!
+//! - change or remove a concurrency limit while runs wait for it;
+//! - prioritize one run and cancel another while both wait for a rate limit;
+//! - mix runs that need a permit with runs that also need a rate slot;
+//! - restore tasks from an export, whose decided occurrences must not fire again;
+//! - trigger tasks with each dedup mode, and repeat a trigger with the same idempotency key.
 
 use campanile_client::{Client, Condition, Error, NamedTask};
 use campanile_model::api::{
@@ -18,43 +20,48 @@ use super::{ActiveWindow, Nodes, queue_probes, queue_task, retry_while_producing
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// When a task that he writes back had its first occurrence. The other one is to come when nobody is here any more.
+/// The first occurrence of a restored task, which is already decided. The second, after `FUTURE_DELAY`, is due after
+/// the test ends.
 const DECIDED_AT: Timestamp = Timestamp::from_millis(1_000_000_000_000);
 const FUTURE_DELAY: Millis = Millis::from_days(1);
 
-/// Where what is to be stamped waits in vain: nobody is there, and soon it is not worth it any more. Who asks for runs elsewhere does
-/// not miss them.
+/// The queue of the task whose concurrency limit is removed. No worker claims from it, so its runs soon miss their
+/// `start_by` and do not affect the workers of other queues.
 pub const LIMIT_REMOVAL_QUEUE: &str = "desk";
 const LIMIT_REMOVAL_TASK: &str = "stamp";
 const LIMIT_REMOVAL_START_BY: Millis = Millis(300);
-/// The run of a ticket is missed after this time, which frees its key.
+/// The `start_by` of the `reject` and `extend` dedup tasks. A missed run frees its key.
 pub const DEDUP_START_BY: Millis = Millis::from_secs(10);
 
-/// Where letters are franked, so far apart. Nobody fetches them, and soon they are not worth it any more.
+/// The queue and rate key of the task whose waiting runs are reordered. Runs enter it `REORDER_SPACING` apart. No
+/// worker claims them, so they soon miss their `start_by`.
 pub const REORDER_QUEUE: &str = "counter";
 pub const REORDER_SPACING: Millis = Millis(500);
 const REORDER_TASK: &str = "franking";
 pub(super) const PROBE_START_BY: Millis = Millis::from_secs(4);
 
-/// Where one thing is weighed at a time, and one parcel in a minute. Nobody takes them away.
+/// The queue and limit key of two tasks that share a concurrency limit of 1. The second is also limited to one run a
+/// minute. No worker claims their runs.
 pub const COMBINED_LIMITS_QUEUE: &str = "scales";
 const CONCURRENCY_ONLY_TASK: &str = "card";
 const BOTH_LIMITS_TASK: &str = "parcel";
 
-/// Each is good for so long, a pass from when it was last shown. That is longer than he is away between two visits, as a rule, and
-/// shorter than between three. Nobody looks at them.
+/// The lifetime of a dedup key; in mode `extend` it counts from the last trigger. It is usually longer than one
+/// interval between probes, and shorter than two.
 pub const DEDUP_TTL: Millis = Millis::from_secs(6);
 const DEDUP_REJECT_TASK: &str = "ticket";
 const DEDUP_EXTEND_TASK: &str = "pass";
+/// No worker claims from this queue.
 const DEDUP_QUEUE: &str = "booth";
-/// A seat is held for as long, and it takes longer until it is known that nobody came.
+/// The task with dedup mode `replace`. Its `start_by` is longer than `DEDUP_TTL`, so a run outlives its key.
 const DEDUP_REPLACE_TASK: &str = "seat";
 const DEDUP_REPLACE_START_BY: Millis = Millis::from_secs(10);
-/// In a park where one goes for a walk, and nobody else. It is free again when its key is.
+/// A `replace` task whose run is started and released, after which it must not be replaced. It has its own queue and
+/// worker, and its deadline equals `DEDUP_TTL`.
 const STARTED_REPLACE_TASK: &str = "bench";
 const STARTED_REPLACE_QUEUE: &str = "park";
 const STARTED_REPLACE_WORKER: &str = "walker";
-/// A run that has just come is there by then.
+/// Long enough for a run that was just triggered to reach its queue.
 const CLAIM_WAIT: Millis = Millis(300);
 
 pub(super) fn started_replace_task() -> (&'static str, TaskSpec) {
@@ -76,16 +83,16 @@ pub(super) fn dedup_tasks() -> [(&'static str, TaskSpec); 3] {
     })
 }
 
-/// Nothing that he does is drawn, so that customers order the same whether he comes or not.
+/// The state of the probes. They use no randomness, so the producers' requests are the same with or without them.
 #[derive(Default)]
 pub(super) struct Probes {
     rounds: u32,
-    /// Tasks that he has written back.
+    /// The names of the restored tasks.
     restored: Vec<String>,
 }
 
 impl Probes {
-    /// Looks in between two orders.
+    /// Runs the probes of the next round.
     pub async fn step(&mut self, nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
         if cfg!(madsim) {
             trigger_deduplicated(self.rounds / 3 % 2 == 1, nodes, window, recorder).await;
@@ -126,13 +133,14 @@ impl Probes {
             let task = task.clone();
             async move { client.create_task(&task, None).await }
         };
-        // One that is there although nobody has said so is refused the next time, and not asked for in the end.
+        // If a create applied but its response was lost, the retry is rejected, and the task is not checked at the end.
         if retry_while_producing(nodes, window, create).await.is_some() {
             self.restored.push(name);
         }
     }
 
-    /// Tells what the tasks have done that he has written back, and what has become of the seats and the copies.
+    /// Records the final runs of the restored tasks, of `DEDUP_REPLACE_TASK` and of the fan-out whose child run is
+    /// retried.
     pub async fn record_final_state(&self, nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
         for task in &self.restored {
             let runs = runs_of(nodes, task).await?;
@@ -157,6 +165,7 @@ impl Probes {
     }
 }
 
+/// Triggers the `extend` or the `reject` dedup task, and records whether the trigger was deduplicated.
 async fn trigger_deduplicated(is_extended: bool, nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
     let (task, sent_at) = (if is_extended { DEDUP_EXTEND_TASK } else { DEDUP_REJECT_TASK }, recorder.now());
     let trigger = |client: Client| async move { client.trigger_task(task, None).await };
@@ -166,7 +175,7 @@ async fn trigger_deduplicated(is_extended: bool, nodes: &mut Nodes, window: &Act
     }
 }
 
-/// Reserves a seat, and asks for it again with the same key: that is one request, whatever was heard of it.
+/// Triggers `DEDUP_REPLACE_TASK` twice with one idempotency key. Both responses must name the same run.
 async fn trigger_replace_twice(round: u32, nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
     let (key, payload) = (format!("seat-{round}"), Some(Json::from_value(&round.into())));
     let trigger = |client: Client| {
@@ -181,7 +190,8 @@ async fn trigger_replace_twice(round: u32, nodes: &mut Nodes, window: &ActiveWin
     }
 }
 
-/// Somebody sits down on the bench, and gets up for a moment. Whoever wants it then hears that it is taken.
+/// Starts a run and releases it, then triggers the task again. The trigger must return that run instead of replacing
+/// it.
 async fn replace_started_run(nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
     let trigger = |client: Client| async move { client.trigger_task(STARTED_REPLACE_TASK, None).await };
     let Some(first) = retry_while_producing(nodes, window, trigger).await else { return };
@@ -194,7 +204,7 @@ async fn replace_started_run(nodes: &mut Nodes, window: &ActiveWindow, recorder:
     }
 }
 
-/// Begins with a run and gives it back. Answers whether that is certain.
+/// Claims, starts and releases a run. Returns whether all three are known to have succeeded.
 async fn start_and_release(run: RunId, nodes: &mut Nodes) -> Result<bool, Error> {
     let claim = ClaimRequest {
         wait: CLAIM_WAIT,
@@ -204,7 +214,7 @@ async fn start_and_release(run: RunId, nodes: &mut Nodes) -> Result<bool, Error>
     let Some(token) = claimed.runs.iter().find(|claimed| claimed.run == run).map(|claimed| claimed.token) else {
         return Ok(false);
     };
-    // What it leaves has to be written down, and so is that it has begun.
+    // A checkpoint forces the heartbeat into the log, which records that the run has started.
     let item = BeatRun { run, token, progress: None, checkpoint: Some(Json::from_value(&"a hat".into())) };
     let heartbeat = BeatRequest { worker: STARTED_REPLACE_WORKER.into(), runs: vec![item] };
     let renewed = nodes.call_once(|client| async move { client.beat(&heartbeat).await }).await?;
@@ -215,7 +225,7 @@ async fn start_and_release(run: RunId, nodes: &mut Nodes) -> Result<bool, Error>
     Ok(has_begun && released.runs.iter().all(|item| item.status == 200))
 }
 
-/// Two are to be stamped one by one, and then, all of a sudden, in whatever order: nobody waits for the other any more.
+/// Triggers two runs under a concurrency limit of 1, then removes the limit. The second run must stop waiting.
 async fn remove_concurrency_limit(nodes: &mut Nodes, window: &ActiveWindow) {
     for (limit, triggers) in [(Some(1), 2), (None, 0)] {
         let concurrency = limit.map(|limit| Concurrency { key: LIMIT_REMOVAL_TASK.into(), limit });
@@ -235,8 +245,7 @@ async fn remove_concurrency_limit(nodes: &mut Nodes, window: &ActiveWindow) {
     }
 }
 
-/// Of those who wait for their letters the last is to be the first, and the one whose turn it would have been goes
-/// home.
+/// Triggers five rate-limited runs, moves the last to the front of the wait queue, and cancels the one that was next.
 async fn reorder_rate_limited_runs(nodes: &mut Nodes, window: &ActiveWindow) {
     let rate_limit = Some(RateLimit { key: REORDER_QUEUE.into(), rate: "2/s".parse().expect("a rate") });
     let spec = &TaskSpec { rate_limit, start_by: Some(PROBE_START_BY), ..queue_task(Vec::new(), REORDER_QUEUE, None) };
@@ -250,14 +259,14 @@ async fn reorder_rate_limited_runs(nodes: &mut Nodes, window: &ActiveWindow) {
         runs.extend(retry_while_producing(nodes, window, trigger).await.map(|started| started.run));
     }
     if let [_, next, .., last] = runs[..] {
-        // Either may be too late.
+        // Either request may come too late.
         let _ = nodes.call_once(|client| async move { client.prioritize_run(last, 50).await }).await;
         let _ = nodes.call_once(|client| async move { client.cancel_run(next).await }).await;
     }
 }
 
-/// The first parcel waits for a card, and the second one for its time. When the first two are taken back, the last card is to
-/// be weighed, although a parcel came before it.
+/// Triggers four runs that share one permit. The middle two also need a rate slot. After the first two are cancelled,
+/// the fourth must get the permit, although the third is ahead of it and still waits for its slot.
 async fn mix_concurrency_and_rate(nodes: &mut Nodes, window: &ActiveWindow) {
     let concurrency = Some(Concurrency { key: COMBINED_LIMITS_QUEUE.into(), limit: 1 });
     let rate_limit = Some(RateLimit { key: COMBINED_LIMITS_QUEUE.into(), rate: "1/m".parse().expect("a rate") });
@@ -279,12 +288,12 @@ async fn mix_concurrency_and_rate(nodes: &mut Nodes, window: &ActiveWindow) {
         runs.extend(retry_while_producing(nodes, window, trigger).await.map(|started| started.run));
     }
     for run in runs.into_iter().take(2) {
-        // It may be too late.
+        // The run may already have ended.
         let _ = nodes.call_once(|client| async move { client.cancel_run(run).await }).await;
     }
 }
 
-/// From now on so many errands and reports may go at one time. Those who stand in line are to hear of it, too.
+/// Sets the concurrency limit of the tasks that share one key. The new limit must also apply to runs that already wait.
 async fn set_shared_limit(limit: u32, nodes: &mut Nodes, window: &ActiveWindow) {
     for (name, spec) in &shared_limit_tasks(limit) {
         let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };

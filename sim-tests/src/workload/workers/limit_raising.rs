@@ -1,8 +1,10 @@
-//! The gatekeeper: he has runs stand in line at a gate that lets one through, by a `concurrency`, a `rate_limit` or both, and then
-//! opens it: each limit is raised or taken away, together or one after the other. Some keys are made of the payload: then no
-//! change of the task finds the line, and the leader has to. He counts who is through, and takes the gate down when all are.
+//! Blocks runs behind a `concurrency` limit, a `rate_limit` or both, each of which admits one run. It then raises or
+//! removes the limits, together or one after the other, counts the admitted runs, and deletes the task once all are
+//! admitted.
 //!
-//! He asks each thing once, and goes on at his next visit: so faults come between any two steps.
+//! Some limit keys are templates of the payload. A task update cannot find their wait queues, so the leader has to.
+//!
+//! Each round takes one step and does not retry, so faults can fall between any two steps.
 
 use campanile_client::{Condition, DeleteTask, Error, RunsOnDelete};
 use campanile_model::api::{BeatRequest, BeatRun, ClaimRequest, TriggerRequest};
@@ -15,26 +17,27 @@ use super::{Nodes, RETRY_DELAY, is_transient, queue_task};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// So many come to a gate.
+/// The number of runs triggered in each trial.
 const RUNS_PER_TRIAL: u32 = 3;
-/// One goes for as long as a simulation lasts, and then all in a moment.
+/// The low rate admits one run in a whole simulation; the high rate admits all of them at once.
 const LOW_RATE: &str = "1/h";
 const HIGH_RATE: &str = "100/s";
 const WORKER: &str = "gatekeeper";
 
 pub(super) struct LimitRaiser {
     rng: SmallRng,
-    /// How many he has put up.
+    /// How many trials have been started.
     trials_started: u32,
     trial: Option<Trial>,
 }
 
+/// One task whose limits block its runs and are then raised.
 struct Trial {
-    /// Of its task, and of the queue behind it.
+    /// The name of the task and of its queue.
     name: String,
-    /// The versions that the task has yet to get, the next one last. With the last of them the gate is open.
+    /// The remaining updates of the task, in reverse order. After the final update, the limits admit every run.
     changes: Vec<TaskSpec>,
-    /// Runs that are sure to have come.
+    /// The number of acknowledged triggers.
     runs: u64,
     stage: Stage,
 }
@@ -42,11 +45,11 @@ struct Trial {
 #[derive(Clone, Copy)]
 enum Stage {
     Limited,
-    /// Nobody has said yet whether it is open.
+    /// The final update was sent, but its outcome is unknown.
     Raising,
-    /// Since then, in microseconds.
+    /// The limits were raised at this time, in microseconds.
     Raised(u64),
-    /// All are through.
+    /// All runs were admitted.
     Done,
 }
 
@@ -55,7 +58,7 @@ impl LimitRaiser {
         Self { rng: SmallRng::from_rng(rng), trials_started: 0, trial: None }
     }
 
-    /// Looks in between two orders.
+    /// Advances the current trial by one step, and starts a new one if none is left.
     pub async fn step(&mut self, nodes: &mut Nodes, recorder: &Recorder) {
         self.advance(nodes, recorder).await;
         if self.trial.is_none() {
@@ -63,7 +66,8 @@ impl LimitRaiser {
         }
     }
 
-    /// Sees the last gate through. Who is not through by then has been counted so, and goes with the gate.
+    /// Advances the last trial until it is done or `until` passes, then deletes its task. Runs that are still blocked
+    /// have already been recorded as such.
     pub async fn finish(&mut self, until: Instant, nodes: &mut Nodes, recorder: &Recorder) {
         while self.trial.is_some() && Instant::now() < until {
             self.advance(nodes, recorder).await;
@@ -97,7 +101,7 @@ impl LimitRaiser {
             runs += u64::from(triggered.is_ok());
         }
         if self.rng.random_bool(0.3) {
-            // Else it has its attempt still.
+            // If this fails, the run simply keeps its permit.
             let _ = abandon(task, nodes).await;
         }
         Ok(Trial { name, changes, runs, stage: Stage::Limited })
@@ -105,7 +109,7 @@ impl LimitRaiser {
 }
 
 impl Trial {
-    /// Takes the next step, and answers whether the gate is gone.
+    /// Takes the next step. Returns whether the trial is done and its task deleted.
     async fn advance(&mut self, nodes: &mut Nodes, recorder: &Recorder) -> Result<bool, Error> {
         match self.stage {
             Stage::Limited => {
@@ -125,7 +129,7 @@ impl Trial {
         Ok(is_over)
     }
 
-    /// How many are through.
+    /// Records and returns how many runs the limits have admitted to the queue.
     async fn count_admitted(
         &self,
         raised_at: Option<u64>,
@@ -148,7 +152,8 @@ impl Trial {
     async fn apply_next_update(&mut self, nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
         let Some(next) = self.changes.pop() else { return Ok(()) };
         let (task, spec, is_final) = (self.name.as_str(), &next, self.changes.is_empty());
-        // What is not answered may come at any time: it must not shut what is open, nor put up what is down.
+        // An unanswered put may apply at any time. The condition stops it from lowering raised limits or re-creating
+        // the deleted task.
         let condition = if is_final { Condition::Present } else { Condition::Version(1) };
         let put = nodes.call_once(|client| async move { client.put_task(task, spec, condition).await }).await;
         match put {
@@ -159,7 +164,7 @@ impl Trial {
         put.map(drop)
     }
 
-    /// Fails only if it may be there still.
+    /// Deletes the task. Fails only if the task may still exist.
     async fn delete_task(&self, nodes: &mut Nodes) -> Result<(), Error> {
         let (task, options) = (self.name.as_str(), DeleteTask { runs: RunsOnDelete::Cancel, version: None });
         match nodes.call_once(|client| async move { client.delete_task(task, options).await }).await {
@@ -169,7 +174,7 @@ impl Trial {
     }
 }
 
-/// A gate that is shut, and [`Trial::changes`].
+/// Generates the initial definition, whose limits block runs, and [`Trial::changes`].
 fn versions(name: &str, rng: &mut SmallRng) -> (TaskSpec, Vec<TaskSpec>) {
     let key = if rng.random_bool(0.5) { name.to_owned() } else { format!("{name}-{{{{ payload }}}}") };
     let labels = if rng.random_bool(0.5) { worker_labels() } else { Labels::new() };
@@ -191,12 +196,12 @@ fn versions(name: &str, rng: &mut SmallRng) -> (TaskSpec, Vec<TaskSpec>) {
     }
 }
 
-/// Behind some gates the runs are only for workers who have it.
+/// Returns the worker labels that some trials require.
 fn worker_labels() -> Labels {
     [("badge".to_owned(), WORKER.to_owned())].into()
 }
 
-/// Begins with the one that is through, and is heard no more: its next attempt has to come through the gate anew.
+/// Claims and starts the admitted run, then lets its lease expire. The next attempt must pass the limits again.
 async fn abandon(queue: &str, nodes: &mut Nodes) -> Result<(), Error> {
     let claim = &ClaimRequest {
         lease: limits::LEASE_MIN,

@@ -1,8 +1,9 @@
-//! Orders whose runs share limits with others, and what follows them.
+//! Tasks with shared limits, successors and callbacks, and tasks that nodes execute: commands, handlers, webhooks and
+//! fan-outs.
 //!
-//! Errands and what is reported of them go one at a time, whatever task they are of, and two for a while (see
-//! [`super::limit_changes`]). Of two letters with one number one is enough, and letters leave apart. A draft takes the place of the
-//! one before, if nobody has begun with that.
+//! Three tasks share one concurrency limit of 1, which [`super::limit_changes`] raises to 2 at times. Two others share
+//! a rate limit: one deduplicates triggers with the same payload, and the other replaces its previous run unless that
+//! has started.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,31 +23,33 @@ use super::{ActiveWindow, CONCURRENCY_QUEUE, GRACE, Nodes, queue_task};
 use crate::history::{Event, FanOutResult, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// So many errands and reports are under way in this queue at one time, at most.
+/// The queue of the tasks that share a concurrency limit. At most `MAX_SHARED_LIMIT` of their runs are in progress at
+/// once.
 pub(super) const SHARED_LIMIT_QUEUE: &str = "side";
 pub(super) const MAX_SHARED_LIMIT: u32 = if cfg!(madsim) { 2 } else { 1 };
+/// The queue of the tasks that share a rate limit.
 pub(super) const SHARED_RATE_QUEUE: &str = "post";
-/// Runs come into these when their keys allow it. Then nothing holds them back.
+/// Queues that runs enter when their limit keys admit them. The queues have no limits of their own.
 pub const KEY_LIMITED_QUEUES: [&str; 2] = [SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE];
 
-/// Each is followed by a report.
+/// Every run of this task triggers `SUCCESSOR_TASK` when it ends.
 const ON_END_TASK: &str = "errand";
 pub(super) const SUCCESSOR_TASK: &str = "report";
-/// An errand that is not worth it later.
+/// A task with a short `start_by`, a successor on failure, and a callback.
 const START_BY_TASK: &str = "hasty";
 const PAYLOAD_DEDUP_TASK: &str = "letter";
 const REPLACEABLE_TASK: &str = "draft";
-/// Only a worker that has a lathe can do it.
+/// A task that only workers with `REQUIRED_LABEL` may claim.
 pub const LABELED_TASK: &str = "turning";
 const REQUIRED_LABEL: (&str, &str) = ("tool", "lathe");
 pub(super) const WORKER_TASKS: [&str; 6] =
     [ON_END_TASK, SUCCESSOR_TASK, START_BY_TASK, PAYLOAD_DEDUP_TASK, REPLACEABLE_TASK, LABELED_TASK];
 
-/// What nodes do themselves: a command, and a function of the service that embeds them, which a process of its own does not
-/// have.
+/// Tasks that nodes execute: a command, and a handler of the embedding service. Standalone node processes have no
+/// handlers.
 pub(super) const EXEC_TASK: &str = "mill";
 pub const HANDLER_TASK: &str = "press";
-/// How long they take, in milliseconds.
+/// How long the command and the handler take, in milliseconds.
 const EXEC_MS: u64 = 5000;
 pub const HANDLER_MS: u64 = 2000;
 /// A command that no node can run.
@@ -55,20 +58,22 @@ pub(super) const UNRUNNABLE_TASK: &str = "quern";
 const FAILING_TASK: &str = "failing";
 /// A queue that is created and deleted.
 const TEMPORARY_QUEUE: &str = "temporary";
-/// The task and the queue of workers that are processes of their own, where nodes are real ones.
+/// The task and queue for workers that run as separate processes, next to real nodes.
 pub const PROCESS_QUEUE: &str = "forge";
-/// Somebody has a webhook sent to a node of the cluster, which is not let go there. Of real nodes nobody here knows the addresses.
+/// A webhook to a node of the cluster, which the egress policy must block. Only in simulation, where node addresses are
+/// known.
 const BLOCKED_WEBHOOK_TASK: &str = "prank";
-/// What none of the workshop's own workers does. In the end it is told how these runs are.
+/// Tasks that this workload's own workers do not run. The final state of their runs is recorded too.
 pub(super) const EXTERNAL_TASKS: &[&str] = if cfg!(madsim) {
     &[BLOCKED_WEBHOOK_TASK, EXEC_TASK, HANDLER_TASK, ZONE_TASK]
 } else {
     &[EXEC_TASK, PROCESS_QUEUE]
 };
-/// So much of it is ordered every time that some is always under way when a real process is struck.
+/// Tasks triggered in every round, so that some run is in progress whenever a fault hits a real process.
 const STEADY_TASKS: &[&str] =
     if cfg!(madsim) { &[] } else { &[EXEC_TASK, EXEC_TASK, EXEC_TASK, PROCESS_QUEUE, PROCESS_QUEUE] };
-/// Each is done in parts by that function, which refuses the first of them. Of the one that is enough, of the other it is not.
+/// Fan-outs of the handler, which permanently fails the first child run. The first task's success ratio tolerates that;
+/// the second task fails.
 const TOLERANT_FAN_OUT_TASK: &str = "harvest";
 const STRICT_FAN_OUT_TASK: &str = "gleaning";
 pub(super) const FAN_OUT_TASKS: &[&str] = if cfg!(madsim) {
@@ -77,51 +82,51 @@ pub(super) const FAN_OUT_TASKS: &[&str] = if cfg!(madsim) {
     &[WORKER_BROADCAST_TASK]
 };
 const FAN_OUT: u32 = 3;
-/// Why the first of them is refused.
+/// The error with which the handler fails the first child run.
 pub const FIRST_CHILD_ERROR: &str = "the first field is bare";
-/// What every worker does once, what every node does, and what the nodes of one wing do.
+/// Broadcasts: to every worker, to every node, and to the nodes of one zone.
 pub const WORKER_BROADCAST_TASK: &str = "stocktaking";
 const NODE_BROADCAST_TASK: &str = "drill";
 const ZONE_BROADCAST_TASK: &str = "patrol";
-/// What any node of the other wing does.
+/// A task for any one node of the other zone.
 const ZONE_TASK: &str = "sentry";
-/// The label of nodes that says where they stand, and what it says of those on patrol, and of those who stand sentry.
+/// The node label that names a zone. `ZONE_BROADCAST_TASK` runs in `WEST`, and `ZONE_TASK` in `EAST`.
 pub const ZONE_LABEL: &str = "wing";
 const WEST: &str = "west";
 pub const EAST: &str = "east";
-/// The file in which programs complain of each other.
+/// The file in which a command reports that another process is executing the same run.
 pub const COLLISIONS_FILE: &str = "complaints";
-/// So many dead letters are sent again in the end.
+/// How many dead letters are replayed at the end.
 const REPLAYED_DEAD_LETTERS: u32 = 3;
-/// How the reason begins for which an attempt has failed that no node could make.
+/// The prefix of the error of an attempt that no node could execute.
 const UNRUNNABLE_ERROR: &str = "no node can run it";
 
-/// In which wing a node stands.
+/// Returns a node's zone.
 pub fn zone(node: NodeId) -> &'static str {
     if node.0.is_multiple_of(2) { WEST } else { EAST }
 }
 
-/// Whether a node has the mill's program: every third does not.
+/// Returns whether a node can run the program of `EXEC_TASK`. Every third node cannot.
 pub fn has_exec_program(node: NodeId) -> bool {
     !node.0.is_multiple_of(3)
 }
 
-/// How long ago a press has ended that is let go so long after it began. One that should have been done by then, and is
-/// not, stood still with its node: it has done nothing since.
+/// Returns how long ago a handler stopped working, when it is dropped `began_ago` after its start. A handler that is
+/// overdue and not done was frozen with its node, and has done nothing since it should have finished.
 pub fn handler_ended_ago(began_ago: Duration, is_done: bool) -> Duration {
     if is_done { Duration::ZERO } else { began_ago.saturating_sub(Duration::from_millis(HANDLER_MS)) }
 }
 
-/// How a run is in the end that nobody here has done.
+/// Builds the final-state event of a run that this workload's workers did not execute.
 pub(super) fn external_run_event(view: &RunView) -> WorkEvent {
     let takes_ms = match view.task.as_deref() {
         Some(EXEC_TASK) => EXEC_MS,
-        // One is a webhook, and the other is never done.
+        // The first is a webhook, and the second never executes.
         Some(BLOCKED_WEBHOOK_TASK | UNRUNNABLE_TASK) => 0,
         _ => HANDLER_MS,
     };
     let unrunnable_at = view.attempts.iter().filter(|attempt| attempt.error.starts_with(UNRUNNABLE_ERROR));
-    // Nobody is to blame for what no node can do.
+    // These errors are expected for the command that no node can run.
     let unrunnable_at = unrunnable_at
         .filter(|_| view.task.as_deref() != Some(UNRUNNABLE_TASK))
         .map(|attempt| attempt.ended_at)
@@ -137,16 +142,16 @@ pub(super) fn external_run_event(view: &RunView) -> WorkEvent {
     }
 }
 
-/// The labels of a worker.
+/// Returns a worker's labels.
 pub(super) fn worker_labels(has_required_label: bool) -> Labels {
     let label = if has_required_label { REQUIRED_LABEL } else { ("tool", "file") };
     [(label.0.to_owned(), label.1.to_owned())].into()
 }
 
-/// Letters leave so far apart.
+/// The interval between runs under the shared rate limit.
 pub const SHARED_RATE_SPACING: Millis = Millis(500);
 
-/// All that is ordered here.
+/// Returns the tasks of this module and of the probes.
 pub(super) fn tasks(locks: Option<&Path>) -> Vec<(&'static str, TaskSpec)> {
     let rate_limited = |key: &str, mode| TaskSpec {
         dedup: Some(Dedup { key: key.into(), ttl: Millis::from_hours(1), mode }),
@@ -204,7 +209,8 @@ pub(super) async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &R
         }
     }
     if all_created && cfg!(madsim) {
-        // The first thing that any node is to do here is for all of them. Then comes what takes longest, and what none can do.
+        // Make a broadcast the first thing that any node executes here. Then trigger the longest command, and those
+        // that cannot succeed.
         for task in [NODE_BROADCAST_TASK, ZONE_BROADCAST_TASK, EXEC_TASK, UNRUNNABLE_TASK, FAILING_TASK] {
             let _ =
                 nodes.call_with_retry(|client| async move { client.trigger_task(task, None).await.map(drop) }).await;
@@ -215,7 +221,8 @@ pub(super) async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &R
     }
 }
 
-/// Tasks whose runs share a limit, which is this. A report goes before errands that came a moment earlier.
+/// Returns the tasks that share a concurrency limit of `limit`. A successor has priority over runs that arrived shortly
+/// before it.
 pub(super) fn shared_limit_tasks(limit: u32) -> [(&'static str, TaskSpec); 3] {
     let concurrency = || Some(Concurrency { key: "one".into(), limit });
     let base = || TaskSpec { concurrency: concurrency(), ..queue_task(Vec::new(), SHARED_LIMIT_QUEUE, None) };
@@ -226,16 +233,17 @@ pub(super) fn shared_limit_tasks(limit: u32) -> [(&'static str, TaskSpec); 3] {
     ]
 }
 
-/// What takes a few seconds.
+/// Returns a command that takes a few seconds.
 fn exec_target(locks: Option<&Path>) -> ExecTarget {
     let Some(locks) = locks else { return ExecTarget::new(vec!["/bin/sleep".into(), (EXEC_MS / 1000).to_string()]) };
     let argv = vec![LOCKING_SCRIPT.into(), locks.display().to_string(), COLLISIONS_FILE.into()];
     ExecTarget { shell: true, ..ExecTarget::new(argv) }
 }
 
-/// A real program has its run's file in the directory `$1` locked for as long as anything of it lives: what does the work has left
-/// its session, inherits the lock, and goes on for longer than a lease if it loses its program. If another one has the lock, it
-/// complains in the file `$2` there; else it leaves its token.
+/// A script that detects two processes executing one run. It locks the run's file in the directory `$1`. The child that
+/// does the work leaves the session, inherits the lock, and outlasts a lease if its parent dies. If the lock is taken,
+/// the script appends the run id to the file `$2` in that directory; otherwise it writes its fencing token to the run's
+/// file.
 const LOCKING_SCRIPT: &str = r#"exec 9>>"$1/$CAMPANILE_RUN_ID"
 flock -n -E 75 9
 case $? in
@@ -246,7 +254,7 @@ esac
 setsid sh -c 'sleep 3; kill -0 $0 || sleep 20' $$ &
 wait"#;
 
-/// It is told of where it fails, and somebody is called who never answers.
+/// Adds a short `start_by`, a successor on failure, and a callback to an address that never responds.
 fn with_start_by(spec: TaskSpec) -> TaskSpec {
     let (start_by, on_failure) = (Some(Millis(1500)), Some(SUCCESSOR_TASK.to_owned()));
     TaskSpec { start_by, on_failure, callback: Some(unreachable_target()), ..spec }
@@ -273,7 +281,8 @@ fn handler_task() -> TaskSpec {
     node_task(Target::Handler(HandlerTarget::new(HANDLER_TASK)))
 }
 
-/// Not all do it in time: some are silent, and some have gone.
+/// Makes a task a broadcast that needs half of its child runs to succeed, because some workers are silent and some
+/// nodes are gone.
 fn as_broadcast(spec: TaskSpec) -> TaskSpec {
     let broadcast = Some(Broadcast::default());
     TaskSpec { broadcast, success_ratio: Some(Ratio(500)), start_by: Some(Millis::from_secs(5)), ..spec }
@@ -283,7 +292,8 @@ fn zone_labels(zone_name: &str) -> Labels {
     [(ZONE_LABEL.to_owned(), zone_name.to_owned())].into()
 }
 
-/// There may be nobody in that wing, or nobody any more once a sentry was lost. `start_by` does not end what has begun.
+/// The zone may have no nodes, or lose its last one during a run. `start_by` does not end a started run, so the task
+/// also has a deadline.
 fn zone_task() -> TaskSpec {
     let target = HandlerTarget { labels: zone_labels(EAST), ..HandlerTarget::new(HANDLER_TASK) };
     let (start_by, deadline) = (Some(Millis::from_secs(5)), Some(Millis::from_secs(30)));
@@ -295,7 +305,7 @@ fn labeled_task() -> TaskSpec {
     TaskSpec { target, on_success: Some(SUCCESSOR_TASK.to_owned()), ..queue_task(Vec::new(), CONCURRENCY_QUEUE, None) }
 }
 
-/// Whether a report is to follow such a run.
+/// Returns whether a run of this task that ends in this state must have a successor.
 pub(super) fn expects_successor(task: &str, state: RunState) -> bool {
     let has_failed = matches!(state, RunState::Failed | RunState::TimedOut | RunState::Missed);
     task == ON_END_TASK
@@ -303,7 +313,7 @@ pub(super) fn expects_successor(task: &str, state: RunState) -> bool {
         || (task == LABELED_TASK && state == RunState::Succeeded)
 }
 
-/// What customers want beside the usual.
+/// Triggers a random selection of this module's tasks, and cancels some of the runs.
 pub(super) async fn trigger_batch(
     nodes: &mut Nodes,
     window: &ActiveWindow,
@@ -318,7 +328,7 @@ pub(super) async fn trigger_batch(
         [ON_END_TASK, START_BY_TASK, ON_END_TASK, LABELED_TASK].into_iter().chain(EXTERNAL_TASKS.iter().copied())
     {
         let run = if rng.random_bool(0.3) { trigger(nodes, window, task, None, rng, recorder).await } else { None };
-        // What is told of where it fails is not told of where nobody wants it any more.
+        // A cancelled run must not trigger its `on_failure` successor.
         if let Some(run) = run.filter(|_| task == START_BY_TASK && rng.random_bool(0.5)) {
             super::cancel(nodes, run, Millis(0), recorder).await;
         }
@@ -326,7 +336,7 @@ pub(super) async fn trigger_batch(
     for task in FAN_OUT_TASKS {
         let run = if rng.random_bool(0.2) { trigger(nodes, window, task, None, rng, recorder).await } else { None };
         if let Some(run) = run.filter(|_| rng.random_bool(0.3)) {
-            // In the first moment its parts are still being made.
+            // A short delay cancels the run while its child runs are still being created.
             let within_ms = if rng.random_bool(0.5) { 10 } else { 2500 };
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..within_ms))).await;
             super::cancel(nodes, run, Millis(rng.random_range(0..2) * GRACE.0), recorder).await;
@@ -342,20 +352,20 @@ pub(super) async fn trigger_batch(
         }
     }
     if rng.random_bool(0.4) {
-        // Whatever becomes of this order, the one before may have given way to it.
+        // This trigger may replace the previous run, whatever its response is.
         last_replaceable.iter().for_each(|run| recorder.record(Event::Work(WorkEvent::CancelRequested { run: *run })));
         *last_replaceable = trigger(nodes, window, REPLACEABLE_TASK, None, rng, recorder).await.or(*last_replaceable);
     }
 }
 
-/// Who has stood sentry, if that is what a run is.
+/// Returns an event with the node of each attempt, if this is a run of `ZONE_TASK`.
 pub(super) fn zone_attempts(view: &RunView) -> impl Iterator<Item = WorkEvent> {
     let attempts = view.attempts.iter().filter(move |_| view.task.as_deref() == Some(ZONE_TASK));
     attempts.map(move |attempt| WorkEvent::ZoneAttempt { run: view.id, node: attempt.node })
 }
 
-/// Now and then creates a one-shot whose webhook goes to somebody who never answers. It fails for good, and its task
-/// would soon be removed if the queue did not keep its dead letter.
+/// Sometimes creates a one-shot task whose webhook goes to an address that never responds. The run fails permanently,
+/// and the task would soon be removed if the queue did not keep its dead letter.
 pub(super) async fn create_failing_one_shot(
     nodes: &mut Nodes,
     window: &ActiveWindow,
@@ -364,7 +374,7 @@ pub(super) async fn create_failing_one_shot(
     let (should_create, key) = (rng.random_bool(0.3), format!("{:016x}", rng.random::<u64>()));
     let spec = TaskSpec {
         retry: Retry { max_attempts: 1, ..Retry::default() },
-        // It is not to be missed, whatever clocks do.
+        // The occurrence must fire despite any clock fault.
         catch_up: CatchUp { window: Millis::from_days(366), ..CatchUp::default() },
         timeout: Millis::from_secs(2),
         ..TaskSpec::new(vec![Schedule::Delay(Millis(0))], Target::Http(unreachable_target()))
@@ -381,12 +391,12 @@ pub(super) async fn create_failing_one_shot(
     }
 }
 
-/// Tells how webhooks have ended, and which of them are dead letters. Until then nobody starts those again or purges them.
+/// Records how the webhooks ended and which are dead letters. None of them may be replayed or purged before this.
 pub(super) async fn record_webhooks(nodes: &mut Nodes, one_shots: &[TaskId], recorder: &Recorder) -> Result<(), Error> {
     let (blocked, mut failed) = (super::runs_of(nodes, BLOCKED_WEBHOOK_TASK).await?, Vec::new());
     for task in one_shots {
         match super::runs_of(nodes, &task.to_string()).await {
-            // It has yet to fire.
+            // The task has no finished run yet.
             Ok(runs) if !runs.iter().any(|run| run.state.is_finished()) => {}
             Err(error) if error.code() != Some("task_not_found") => return Err(error),
             _ => failed.push(*task),
@@ -420,7 +430,7 @@ pub(super) async fn record_webhooks(nodes: &mut Nodes, one_shots: &[TaskId], rec
 pub(super) async fn record_commands(nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
     for (task, takes_ms, should_succeed) in [(EXEC_TASK, EXEC_MS, true), (FAILING_TASK, 0, false)] {
         for run in super::runs_of(nodes, task).await? {
-            // Whether a node has the program is for another checker.
+            // Another checker covers nodes that lack the program.
             for attempt in run.attempts.iter().filter(|attempt| !attempt.error.starts_with(UNRUNNABLE_ERROR)) {
                 let succeeded = attempt.result == campanile_model::AttemptResult::Succeeded;
                 recorder.record(Event::Work(WorkEvent::Attempted {
@@ -436,7 +446,7 @@ pub(super) async fn record_commands(nodes: &mut Nodes, recorder: &Recorder) -> R
     Ok(())
 }
 
-/// Has some dead letters sent again, and then the same ones once more, as somebody does who has not heard the answer.
+/// Replays some dead letters, and then the same ones again, as a client would after a lost response.
 pub(super) async fn replay_dead_letters_twice(nodes: &mut Nodes, recorder: &Recorder) {
     let request = DeadRequest { max: REPLAYED_DEAD_LETTERS, ..DeadRequest::default() };
     let replayed = nodes.call_once(|client| async move { client.replay_dead(HTTP_QUEUE, &request).await }).await;
@@ -465,7 +475,8 @@ async fn list_tasks(nodes: &mut Nodes, query: &TaskQuery) -> Result<Page<TaskVie
     nodes.call_with_retry(list).await
 }
 
-/// Somebody is called who never answers, which would go on for a day: tells how far each call has come, and ends it.
+/// Records the progress of each callback and cancels it. The callbacks go to an address that never responds, and would
+/// be retried for a day.
 pub(super) async fn cancel_callbacks(
     nodes: &mut Nodes,
     ended: &mut BTreeSet<TaskId>,
@@ -478,7 +489,7 @@ pub(super) async fn cancel_callbacks(
             if !task.spec.labels.contains_key("campanile/callback-of") || ended.contains(&task.id) {
                 continue;
             }
-            // One that has yet to fire has a run at the next look, and one that has gone meanwhile has none.
+            // A task that has not fired yet has a run at the next poll; one that was removed meanwhile has none.
             let runs = super::runs_of(nodes, &task.id.to_string()).await.unwrap_or_default();
             for RunView { id: run, state, attempt, .. } in runs {
                 recorder.record(Event::Work(WorkEvent::Callback { run, state, attempt }));
@@ -495,7 +506,7 @@ pub(super) async fn cancel_callbacks(
     }
 }
 
-/// Tells how a run is that is done in parts, and how they are.
+/// Records the final state of a fan-out run and of its child runs.
 pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder: &Recorder) -> Result<(), Error> {
     let Some(parts) = parent.parts else { return Ok(()) };
     let label = Some(("campanile/part-of".to_owned(), parent.id.to_string()));
@@ -505,11 +516,11 @@ pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder
         let page = list_tasks(nodes, &query).await?;
         for task in page.items {
             let runs = match super::runs_of(nodes, &task.id.to_string()).await {
-                // A part that is over does not stay for ever: it has gone since it was listed.
+                // Retention has removed this finished child task since it was listed.
                 Err(error) if error.code() == Some("task_not_found") => continue,
                 runs => runs?,
             };
-            // What somebody has started again later is no part of it any more.
+            // Later runs are manual retries, which do not count toward the parent.
             let first = runs.iter().map(|run| run.id).min();
             for run in &runs {
                 let (expects_successor, caused_by) = (false, None);
@@ -547,7 +558,7 @@ pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder
     Ok(())
 }
 
-/// The run that the customer is told, unless it goes elsewhere.
+/// Triggers a task with an idempotency key and records the run. Returns `None` if the producer gives up.
 async fn trigger(
     nodes: &mut Nodes,
     window: &ActiveWindow,
@@ -557,7 +568,7 @@ async fn trigger(
     recorder: &Recorder,
 ) -> Option<RunId> {
     let (key, request) = (format!("{:016x}", rng.random::<u64>()), TriggerRequest { payload });
-    // What such a run brings about belongs to the same trace.
+    // Successors, callbacks and child runs of a traced run must keep its trace.
     let trace = &rng.random_bool(0.5).then(|| format!("00-{key}{key}-{key}-01"));
     let run = super::retry_while_producing(nodes, window, |client| {
         let (key, request) = (key.clone(), request.clone());
@@ -586,12 +597,12 @@ mod tests {
 
     #[test]
     fn tasks_with_node_labels_have_a_deadline() {
-        // Workers stay to the end.
+        // Workers stay until the end, so their tasks need no deadline.
         let is_for_nodes = |spec: &TaskSpec| !matches!(spec.target, Target::Queue(_));
         let has_labels = |spec: &TaskSpec| spec.target.labels().is_some_and(|labels| !labels.is_empty());
         let drain_timeout = RETRY_DELAY * u32::try_from(MAX_POLLS).unwrap();
         let mut labeled = tasks(None);
-        // A part for one node has a deadline in any case.
+        // A child run for a specific node always has a deadline.
         labeled.retain(|(_, spec)| is_for_nodes(spec) && has_labels(spec) && spec.broadcast.is_none());
         assert!(!labeled.is_empty());
         for (name, spec) in labeled {

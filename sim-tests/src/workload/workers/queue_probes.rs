@@ -1,5 +1,5 @@
-//! What the clerk does himself, as a worker: he takes leaflets from a rack, as many as he gets, and copies the first of two
-//! pages twice. He asks why he does not get a file that is locked away, and why a leaflet is still there.
+//! Probes that act as a worker. They claim as much as a rate-limited queue allows, complete one child run of a fan-out
+//! twice, and ask why a run waits in a rate-limited or paused queue.
 
 use campanile_model::api::{ClaimRequest, ClaimedRun, CompleteRequest, CompleteRun, RetryRequest, WorkResult};
 use campanile_model::{Millis, RunId, TaskSpec};
@@ -9,19 +9,19 @@ use super::{ActiveWindow, Nodes, queue_task, retry_while_producing};
 use crate::history::{Event, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// Where leaflets are, and how fast they may be taken: some together. He reads none of them.
+/// A queue whose rate, `BURST_RATE`, allows a small burst. Runs claimed from it are never started.
 pub const BURST_QUEUE: &str = "rack";
 pub(super) const BURST_RATE: &str = "12/s";
 const BURST_TASK: &str = "leaflet";
-/// More than may be taken together.
+/// More runs than one burst allows.
 const BURST_RUNS: usize = 5;
 
-/// Each has two pages. Nobody copies the second one, and soon it is not worth it any more.
+/// A fan-out with two child runs. The second is never completed, and soon misses its `start_by`.
 pub(super) const RETRIED_CHILD_TASK: &str = "copy";
 const FAN_OUT: u32 = 2;
 const RETRIED_CHILD_QUEUE: &str = "copier";
 
-/// It is locked, and nobody gets anything out of it: the queue is paused.
+/// A queue that is always paused.
 pub(super) const PAUSED_QUEUE: &str = "cabinet";
 const PAUSED_QUEUE_TASK: &str = "file";
 
@@ -37,7 +37,7 @@ pub(super) fn tasks() -> [(&'static str, TaskSpec); 3] {
     ]
 }
 
-/// He takes what he gets, and asks for more at once.
+/// Triggers more runs than a burst allows, claims twice in a row, and asks why the last run waits.
 pub(super) async fn claim_burst(nodes: &mut Nodes, window: &ActiveWindow, recorder: &Recorder) {
     let mut last = None;
     for _ in 0..BURST_RUNS {
@@ -66,14 +66,15 @@ pub(super) async fn explain_paused_run(nodes: &mut Nodes, window: &ActiveWindow,
     }
 }
 
-/// Asks why a run is where it is that came into this queue.
+/// Records the explanation of the state of a run in `queue`.
 async fn explain(run: RunId, queue: &str, nodes: &mut Nodes, recorder: &Recorder) {
     if let Ok(explanation) = nodes.call_once(|client| async move { client.why(run).await }).await {
         recorder.record(Event::Work(WorkEvent::Explained { run, queue: queue.to_owned(), why: explanation.why }));
     }
 }
 
-/// He copies the first page, and then again, while the second one waits. There may be some of an earlier visit, too.
+/// Completes the first child run, retries it and completes it again, while the second is unfinished. A claim may also
+/// return child runs of earlier rounds.
 pub(super) async fn complete_child_twice(nodes: &mut Nodes, window: &ActiveWindow) {
     retry_while_producing(nodes, window, |client| async move { client.trigger_task(RETRIED_CHILD_TASK, None).await })
         .await;
@@ -90,9 +91,9 @@ pub(super) async fn complete_child_twice(nodes: &mut Nodes, window: &ActiveWindo
     }
 }
 
-/// What nobody answers he does not have.
+/// Claims runs from a queue. Returns none if the request fails.
 async fn claim(nodes: &mut Nodes, queue: &str) -> Vec<ClaimedRun> {
-    // The parts of a run come a moment later.
+    // Child runs are created a moment after their parent.
     let (max, wait) = (MAX_CLAIMED, Millis(500));
     let request = ClaimRequest { max, wait, ..ClaimRequest::new(WORKER, vec![queue.to_owned()]) };
     let claimed = nodes.call_once(|client| async move { client.claim(&request).await }).await;

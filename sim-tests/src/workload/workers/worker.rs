@@ -1,4 +1,4 @@
-//! The workers: each of another character, and each writes down what it asked for and what it was told.
+//! Workers, one correct and the others faulty in different ways. Each records its requests and their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,35 +20,38 @@ use super::{
 use crate::history::{Claimed, CompletionOutcome, Event, HeartbeatOutcome, WorkEvent};
 use crate::workload::recorder::Recorder;
 
-/// How often a worker says how a run ended, if nobody answers.
+/// How many times a worker sends a completion that fails.
 const COMPLETION_TRIES: usize = 3;
-/// How often it asks for its claim again, if it cannot make up its mind to begin: for longer than it is given the same runs.
+/// How many times a worker repeats a claim without starting its runs: for longer than the cluster returns the same
+/// runs.
 const CLAIM_REPEATS: usize = 45;
-/// About so long take an answer, the next request and their entries together, at most.
+/// A rough upper bound on the time for a response, the next request and their log entries.
 const ROUND_TRIP: Duration = Duration::from_millis(40);
-/// A number with this behind it is the same.
+/// A suffix that changes how a JSON number is written, but not its value.
 const ZERO_EXPONENT: &str = "e0";
-/// Of so many checkpoints one is larger than it may be.
+/// One checkpoint in this many exceeds the size limit.
 const OVERSIZED_CHECKPOINT_EVERY: u32 = 16;
-/// More than there is to do.
+/// A progress above 100%.
 const INVALID_PROGRESS: Ratio = Ratio(1001);
-/// Nobody has made this queue. A worker may look into it all the same.
+/// A queue that does not exist. A worker may still name it in a claim.
 const MISSING_QUEUE: &str = "absent";
 
-/// What a worker does with the runs that it has.
+/// How a worker treats the runs that it has claimed. A worker is named after its variant, so renaming one changes the
+/// simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Behavior {
-    /// Beats when a third of its lease is over, and completes.
+    /// Sends a heartbeat after each third of its lease, and completes its runs.
     Diligent,
-    /// Is never heard again, and gives its claims no names.
+    /// Sends neither heartbeats nor completions, and gives its claims no ids.
     Silent,
-    /// Works longer than its lease without a word, says then how far it is, and completes late.
+    /// Often outlasts its lease without a heartbeat, then reports progress and completes late.
     Slow,
-    /// Asks for its claims again, though one of the runs may be cancelled, and completes twice, the second time otherwise.
+    /// Repeats its claims, sometimes after cancelling one of the runs. Repeats its completions, also with a different
+    /// output or result.
     Forgetful,
-    /// Gives back what it has claimed, begun or not, and says so twice.
+    /// Releases or declines its runs, started or not, and sends that twice.
     Reluctant,
-    /// Fails.
+    /// Fails its runs.
     Unlucky,
 }
 
@@ -61,13 +64,13 @@ pub(super) struct Worker {
     window: Arc<ActiveWindow>,
     recorder: Recorder,
     rng: SmallRng,
-    /// Checkpoints that it has sent.
+    /// How many checkpoints this worker has sent.
     checkpoints_sent: u32,
-    /// A run of its last claim that nobody misses, and when its lease ends, as far as the worker can tell.
+    /// A run of the last claim that is safe to cancel, and when the worker expects its lease to expire.
     cancellable: Option<(RunId, Instant)>,
 }
 
-/// A diligent worker, and two or three others. Each begins with another node.
+/// Creates one correct worker and two or three faulty ones. Each starts at the next node.
 pub(super) fn create_workers(
     nodes: &Nodes,
     window: &Arc<ActiveWindow>,
@@ -113,7 +116,7 @@ impl Worker {
         while !self.window.is_over() {
             let sent_at = self.recorder.now();
             let Some(mut runs) = self.claim(claim).await else {
-                // What it would have been told it may yet learn.
+                // Retry with the same claim id, which may still return the runs of the lost response.
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             };
@@ -130,7 +133,7 @@ impl Worker {
                 self.nodes.rotate();
                 runs = self.claim(claim).await.unwrap_or_default();
                 if cancelled.is_some() {
-                    // It hears how long it has left for that.
+                    // The heartbeat's response says how much of the grace period is left.
                     runs = self.heartbeat(runs, false).await;
                 }
                 let mut repeats = if cancelled.is_none() && self.rng.random_bool(0.1) { CLAIM_REPEATS } else { 0 };
@@ -155,14 +158,14 @@ impl Worker {
         if begins && behavior != Behavior::Silent {
             runs = self.heartbeat(runs, true).await;
         }
-        // Each attempt leaves something else.
+        // The current time gives each attempt a different output.
         let output = self.recorder.now();
         if matches!(behavior, Behavior::Silent | Behavior::Slow) && self.rng.random_bool(0.5) {
             self.cancel_at_lease_expiry().await;
         }
         match behavior {
             Behavior::Diligent => {
-                // Some runs take longer than a lease, and some longer than an attempt may. In the end all are to be done soon.
+                // Some runs outlast a lease, and some the attempt timeout. While draining, runs finish at once.
                 let heartbeats = if self.window.is_producing() { self.rng.random_range(0..9) } else { 0 };
                 for nth in 1..=heartbeats {
                     tokio::time::sleep(self.lease.to_std() / 3).await;
@@ -173,7 +176,7 @@ impl Worker {
             Behavior::Silent => self.sleep_lease_thirds(3, 6).await,
             Behavior::Slow => {
                 self.sleep_lease_thirds(2, 8).await;
-                // Whatever it is told, it says how they ended, too.
+                // Complete the runs even if the heartbeat reports them lost.
                 self.heartbeat(runs.clone(), true).await;
                 self.complete(&runs, WorkResult::Succeed, output).await;
             }
@@ -188,7 +191,7 @@ impl Worker {
             Behavior::Reluctant => {
                 self.sleep_lease_thirds(0, 2).await;
                 let cluster = self.nodes.call_once(|client| async move { client.cluster().await }).await;
-                // Builds before that level forget what was given back.
+                // Below this level, the cluster does not recognize a repeated release.
                 let is_remembered = cluster.is_ok_and(|cluster| cluster.level >= Level::PACE);
                 let result = if self.rng.random_bool(0.5) { WorkResult::Release } else { WorkResult::Decline };
                 self.complete(&runs, result, output).await;
@@ -200,20 +203,20 @@ impl Worker {
         }
     }
 
-    /// Has its spare run cancelled just when the leader decides what becomes of its lease.
+    /// Cancels a run just as the leader handles the expiry of its lease.
     async fn cancel_at_lease_expiry(&mut self) {
         let Some((run, ends)) = self.cancellable else { return };
         tokio::time::sleep_until(ends - self.rng.random_range(Duration::ZERO..ROUND_TRIP)).await;
         cancel(&mut self.nodes, run, GRACE, &self.recorder).await;
     }
 
-    /// So many thirds of its lease.
+    /// Sleeps for a random time between `min` and `max` thirds of the lease.
     async fn sleep_lease_thirds(&mut self, min: u64, max: u64) {
         let thirds = min * self.lease.0 / 3..=max * self.lease.0 / 3;
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(thirds))).await;
     }
 
-    /// The runs that it is told it has; nothing, if it was told nothing.
+    /// Claims runs and records them. Returns `None` if the request failed.
     async fn claim(&mut self, nth: u64) -> Option<Vec<Held>> {
         let claim = nth.to_string();
         let mut queues = vec![RATE_QUEUE, CONCURRENCY_QUEUE, SHARED_LIMIT_QUEUE, SHARED_RATE_QUEUE];
@@ -259,15 +262,15 @@ impl Worker {
         Some(response.runs.iter().map(|run| Held { run: run.run, token: run.token }).collect())
     }
 
-    /// Asks for one more queue by itself, and is there for the others all the same.
+    /// Claims from the empty queue alone. The worker must stay registered for its other queues.
     async fn claim_from_empty_queue(&mut self) {
         let labels = worker_labels(self.has_required_label);
         let request = ClaimRequest { labels, ..ClaimRequest::new(&self.name, vec![EMPTY_QUEUE.to_owned()]) };
         let _ = self.nodes.call_once(|client| async move { client.claim(&request).await }).await;
     }
 
-    /// Says that it has these runs, and perhaps how far it is: then it leaves a checkpoint, which is the time of now. Answers
-    /// which of them it goes on with.
+    /// Sends a heartbeat for these runs. With `saves`, it includes progress and the current time as a checkpoint.
+    /// Returns the runs to continue with.
     async fn heartbeat(&mut self, runs: Vec<Held>, saves: bool) -> Vec<Held> {
         if runs.is_empty() {
             return runs;
@@ -323,8 +326,8 @@ impl Worker {
             .collect()
     }
 
-    /// Says how these runs ended, until that is answered or it gives up. The output goes along if they have succeeded, written in one
-    /// of two ways.
+    /// Completes these runs, retrying a few times. A success carries the output, written in one of two equivalent
+    /// forms.
     async fn complete(&mut self, runs: &[Held], result: WorkResult, output: u64) {
         if runs.is_empty() {
             return;
@@ -380,7 +383,7 @@ impl Worker {
         }
     }
 
-    /// Of a request that nobody took.
+    /// Records the rejection of a whole request.
     fn record_rejection(&self, error: &Error) {
         if let Some(problem) = error.problem() {
             self.record(WorkEvent::Refused { worker: self.name.clone(), code: problem.code.clone() });
@@ -392,12 +395,12 @@ impl Worker {
     }
 }
 
-/// When the leader finds a lease ended that lasts so long from now.
+/// Returns when the leader will consider a lease expired that has `expires_in` left.
 fn lease_expiry(expires_in: Millis) -> Instant {
     Instant::now() + expires_in.to_std() + LEASE_CLOCK_MARGIN.to_std()
 }
 
-/// What a worker has left: 0 is none of that.
+/// Parses a worker's output or checkpoint. Returns 0 for any other value.
 pub(super) fn parse_number(value: &Json) -> u64 {
     value.as_str().trim_end_matches(ZERO_EXPONENT).parse().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! One life of a node, from start to whatever ends it, and what is seen of it meanwhile.
+//! Runs one incarnation of a node from start to exit, and records its state in the history meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -16,17 +16,17 @@ use crate::history::{Event, Members, NodeEvent, RaftState, Rows, STOP_REQUESTED,
 use crate::workload::recorder::Recorder;
 use crate::world::livelock;
 
-/// After so many looks at least its state is digested, if it has changed; and after a twentieth of those it has had, as
-/// digesting reads the whole of a state that grows.
+/// The minimum number of polls between two digests of a changed state. The interval grows to a twentieth of the polls
+/// so far, because a digest reads the whole state, which keeps growing.
 const MIN_POLLS_PER_DIGEST: u32 = 40;
-/// A port for peers that none of them knows.
+/// A peer port that no other node knows.
 const WRONG_PEER_PORT: u16 = 7811;
-/// After so many looks a leader's rows are counted.
+/// The number of polls between two counts of the leader's rows.
 const POLLS_PER_ROW_COUNT: u32 = 100;
-/// What a node has to do gets so long when it is told to stop.
+/// How long a node may take to drain in a graceful shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One life of a node, from start to whatever ends it.
+/// Starts the node, and runs it until it fails or is asked to shut down.
 pub(super) async fn run_node(mut incarnation: Incarnation) {
     let node = incarnation.config.replica.node;
     incarnation.terminate.mark_unchanged();
@@ -61,12 +61,12 @@ pub(super) async fn run_node(mut incarnation: Incarnation) {
                 outcome
             }
         };
-    incarnation.recorder.record(Event::Node { node, what: NodeEvent::Stopped { reason: reason } });
-    // The world may be gone already; then nobody needs to know.
+    incarnation.recorder.record(Event::Node { node, what: NodeEvent::Stopped { reason } });
+    // The simulation may have ended already, in which case the exit is irrelevant.
     let _ = incarnation.exit_sender.send(NodeExit { node, is_graceful });
 }
 
-/// Counts the rows of a state, and holds them against each other.
+/// Counts the rows of a state, and checks them for consistency with each other.
 fn count_rows(node: NodeId, view: &View) -> StoreResult<Rows> {
     let RowCounts { tasks, runs, first_key, first_timer, is_lease_first } = view.row_counts()?;
     let mut shards: BTreeMap<NodeId, u64> = BTreeMap::new();
@@ -96,7 +96,7 @@ fn observation_failed(node: NodeId, what: &str, error: &impl ToString) -> Event 
     Event::ObservationFailed { node, what: what.to_owned(), error: error.to_string() }
 }
 
-/// Those who vote, and those who do not yet.
+/// Returns the voters and learners in a node's status.
 fn members(node: NodeId, status: &Status) -> Members {
     let (learners, voters): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|member| member.role == Role::Learner);
     let ids = |nodes: Vec<&campanile_raft::NodeStatus>| nodes.into_iter().map(|member| member.id).collect();
@@ -104,7 +104,8 @@ fn members(node: NodeId, status: &Status) -> Members {
     Members { node, term, index, joint: status.joint, voters: ids(voters), learners: ids(learners) }
 }
 
-/// Says how the node is, as often as it changes.
+/// Polls the node forever. Publishes its summary, and records changes of its Raft state, plus periodic row counts and
+/// digests.
 async fn poll(
     replica: Replica,
     recorder: Recorder,
@@ -170,7 +171,8 @@ async fn poll(
                 Err(error) => observation_failed(node, "its digest", &error),
             });
         }
-        // Not in step with what happens every so often: it would see always, or never, what is so for a moment.
+        // Vary the interval. Polling in step with a periodic event would see a short-lived state either always or
+        // never.
         tokio::time::sleep(interval + Duration::from_millis(u64::from(round % 7))).await;
     }
 }

@@ -1,4 +1,4 @@
-//! How each fault strikes.
+//! Applies each kind of fault to the simulated cluster.
 
 use campanile_model::NodeId;
 use campanile_seam::{self as seam, supervisor::breaks};
@@ -11,7 +11,7 @@ use crate::plan::{Fault, NodeSelector, PlannedFault, both_ways};
 use crate::world::api_address;
 
 impl Nemesis {
-    /// Does a fault. Whom it struck; or why it struck nobody.
+    /// Injects a fault. Returns the affected nodes and links, or the reason why it had nothing to affect.
     pub(super) fn inject(&mut self, planned: &PlannedFault) -> Result<ActiveFault, &'static str> {
         let all: Vec<NodeId> = self.cluster.hosts.keys().copied().collect();
         let others = |node: NodeId| -> Vec<NodeId> { all.iter().copied().filter(|other| *other != node).collect() };
@@ -99,7 +99,8 @@ impl Nemesis {
             Fault::RollingUpgrade { back, .. } => {
                 self.cluster.release_newest_build();
                 let all = self.cluster.outdated();
-                // Never all of them, or the level may be raised, and there is no way back.
+                // Upgrade only half before rolling back. With all nodes upgraded, the feature level may rise, which
+                // forbids a rollback.
                 let half = &all[..if *back { all.len() / 2 } else { 0 }];
                 active.nodes = [half, half, &all].concat();
             }
@@ -192,11 +193,11 @@ impl Nemesis {
                 let node = select(self, *node)?;
                 self.cluster.hosts[&node].clock.freeze();
             }
-            // See `begin`.
+            // `begin` passes these faults to the receiver.
             Fault::ReceiverHangs | Fault::ReceiverAnswers { .. } | Fault::ReceiverSlow { .. } => {}
             Fault::ReceiverGone | Fault::ReceiverMoody { .. } => {}
         }
-        // A cut that cuts nothing must not be told: it would excuse what it did not do.
+        // Do not record a cut that cuts no link: checkers would excuse failures that it did not cause.
         if only_cuts_links(&planned.fault) && active.links.is_empty() {
             return Err("there was no link to cut");
         }
@@ -208,7 +209,7 @@ impl Nemesis {
     }
 }
 
-/// Whether all that the fault does is to cut links, at once.
+/// Returns whether the fault does nothing except cut links when it begins.
 fn only_cuts_links(fault: &Fault) -> bool {
     matches!(
         fault,

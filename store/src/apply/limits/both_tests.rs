@@ -1,4 +1,4 @@
-//! Who goes that has to have a place and a time.
+//! Tests of runs that have both a concurrency limit and a rate limit.
 
 use campanile_model::*;
 use proptest::prelude::*;
@@ -6,14 +6,14 @@ use proptest::prelude::*;
 use crate::apply::limits::tests::run_timers_until;
 use crate::apply::testing::*;
 
-/// Of which so many go at one time, and so fast.
+/// Builds a task with an optional concurrency limit (key `place`) and an optional rate limit (key `time`).
 fn with_limits(limit: Option<u32>, rate: Option<&str>) -> TaskSpec {
     let concurrency = limit.map(|limit| Concurrency { key: "place".into(), limit });
     let rate_limit = rate.map(|rate| RateLimit { key: "time".into(), rate: rate.parse().unwrap() });
     TaskSpec { concurrency, rate_limit, ..manual_task() }
 }
 
-/// How many stand in line for a place, and how many for a time.
+/// Returns how many runs wait for a permit, and how many for a rate slot.
 fn waiting(m: &Machine) -> (u64, u64) {
     let view = m.view();
     (
@@ -28,7 +28,7 @@ fn prioritize(m: &mut Machine, run: RunId, priority: i8) {
 
 #[test]
 fn run_waiting_for_a_slot_holds_no_permit() {
-    // Builds before let it keep the place.
+    // At the older level the run keeps its permit.
     for (level, state) in [(Level::PACE, RunState::Pending), (Level::ACCOUNTS, RunState::Running)] {
         let mut m = Machine::at_level(level).with_node();
         m.create("a", with_limits(Some(1), Some("1/1d")), None);
@@ -121,7 +121,7 @@ fn run_whose_limit_was_removed_leaves_the_combined_queue() {
         }
         let [_, _, freed] = ["a", "a", "b"].map(|task| m.trigger(task));
         m.put("b", spec, None);
-        // The leader finds it.
+        // The leader checks the run again.
         let token = m.get_run(freed).token;
         m.attempt(freed, token, AttemptAction::Retry);
         let mut started: Vec<(i64, RunId)> = m.ready_attempts().into_iter().map(|run| (0, run)).collect();
@@ -163,7 +163,7 @@ fn runs_queued_at_an_old_level_still_start() {
 }
 
 proptest! {
-    /// Neither limit is passed, and for a place that is free nobody waits but for his time.
+    /// Neither limit is exceeded, and no run waits in the permit queue while a permit is free.
     #[test]
     fn waiting_for_one_limit_does_not_consume_the_other(
         steps in proptest::collection::vec((0..10u8, 0..6usize), 1..80),
@@ -203,7 +203,7 @@ proptest! {
             }
             for (ms, run) in started {
                 if m.get_run(run).task != ids[3] {
-                    // A moment late is made up for.
+                    // Lateness of up to 50 ms is made up for.
                     prop_assert!(slots_used * 500 <= ms + 50, "{run} went at {ms}, after {slots_used} others");
                     slots_used += 1;
                 }

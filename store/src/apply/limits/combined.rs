@@ -1,14 +1,14 @@
-//! Runs that have to have both a place under a `concurrency` key and a time under a `rate_limit` key.
+//! Admits runs that need both a permit of a `concurrency` key and a rate slot of a `rate_limit` key.
 //!
-//! One that lacks either holds neither, so that nobody waits for a run that may not go. Those with the same two keys stand
-//! in a line of their own, and the next of them stands for all of them where that is waited for which they lack: first
-//! for the time, and then, as long as there is no place, for that. It takes the time only when it has the place. So a
-//! place that is free, and a time that comes, move a run or two, however many wait.
+//! A run that lacks either holds neither, so a blocked run never holds up others. Runs with the same two keys wait in a
+//! combined queue. Only its head also joins the queue of a limit: first for a rate slot, then for a permit if none is
+//! free. It takes the slot only once it has the permit. So a free permit or a due slot moves one or two runs, however
+//! many wait.
 //!
-//! Where others want every place and every time, the two would never come together. So one that had to leave a place to
-//! others takes its next time with it into the line for places.
+//! If other runs took every permit and every slot, the head would starve. So a run that had to pass up a permit keeps
+//! its next slot while it waits for another permit.
 //!
-//! Builds before [`Level::ACCOUNTS`] gave out the place first, and a run held it while it waited for its time.
+//! Below [`Level::ACCOUNTS`], a run takes the permit first and holds it while it waits for a slot.
 
 use campanile_model::{Admission, BlockedOn, Level, Run, RunPolicyState};
 use campanile_seam::sometimes;
@@ -20,7 +20,8 @@ use crate::keys;
 use crate::tables;
 
 impl Apply<'_> {
-    /// The line of those who have both of a run's keys. None, if it has one at most.
+    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and the level
+    /// supports such queues.
     pub(super) fn combined_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
         let (concurrency, rate) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
         let level_reached = self.cached.globals.level >= Level::ACCOUNTS;
@@ -28,7 +29,7 @@ impl Apply<'_> {
             .then(|| keys::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key))
     }
 
-    /// Whether a run may start its next attempt now. One that may not is left where it waits, and goes on by itself.
+    /// Returns whether a run with both limits may start its next attempt now. Otherwise the run is stored as waiting.
     pub(super) fn admit_combined(&mut self, run: &mut Run, combined_key: &[u8]) -> StoreResult<bool> {
         let had_permit = run.flow.as_deref().is_some_and(|flow| flow.gate == Admission::Through);
         let queue = tables::wait_queue(&self.read(), combined_key)?;
@@ -45,7 +46,8 @@ impl Apply<'_> {
             Admission::Both { since: self.time, lacks: BlockedOn::Turn },
         )?;
         tables::put_live_run(self.overlay, run);
-        // Its attempt was lost, and the next one has to have a time of its own.
+        // A run whose attempt was lost still holds a permit. It releases the permit, because the next attempt needs a
+        // new slot.
         let released_key = run.flow.as_deref().filter(|_| had_permit).and_then(|flow| self.permit_wait_queue(flow));
         if let Some(key) = &released_key {
             let mut queue = tables::wait_queue(&self.read(), key)?;
@@ -59,7 +61,7 @@ impl Apply<'_> {
         Ok(false)
     }
 
-    /// Among those with both of a run's keys another one may be next.
+    /// Advances a run's combined queue, whose head may have changed, and its rate queue.
     pub fn advance_combined_queue(&mut self, run: &Run) -> StoreResult<()> {
         if let Some(combined_key) = run.flow.as_deref().and_then(|flow| self.combined_wait_queue(flow)) {
             self.promote_combined_head(&combined_key)?;
@@ -67,13 +69,13 @@ impl Apply<'_> {
         self.grant_rate_slots_for(run)
     }
 
-    /// Lets those go who wait for the same times as a run, as far as these have come.
+    /// Grants the slots that are due in a run's rate queue.
     pub(super) fn grant_rate_slots_for(&mut self, run: &Run) -> StoreResult<()> {
         let rate_key = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow));
         rate_key.map_or(Ok(()), |key| self.grant_rate_slots(&key).map(drop))
     }
 
-    /// A run waits no more, and somebody else stands for those with both of its keys.
+    /// Removes a run from its combined queue and from the queue of a limit, and promotes the next head.
     pub(super) fn leave_combined_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(combined_key) = run.flow.as_deref().and_then(|flow| self.combined_wait_queue(flow)) else {
             return Ok(());
@@ -84,7 +86,8 @@ impl Apply<'_> {
         self.promote_combined_head(&combined_key)
     }
 
-    /// There is a place for a run that stands in line for it. If its time is not there as well, the place is for others.
+    /// Starts a run for which a permit is free, if it also gets a rate slot. Otherwise the run waits for a slot, and
+    /// leaves the permit to others.
     pub(super) fn on_permit_available(&mut self, run: Run) -> StoreResult<()> {
         let Some(rate_key) = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow)) else { return Ok(()) };
         let has_slot = run.flow.as_deref().is_some_and(|flow| flow.is_paced);
@@ -97,7 +100,8 @@ impl Apply<'_> {
         self.grant_rate_slots(&rate_key).map(drop)
     }
 
-    /// The time of a run has come. It has taken it if there is a place, or if it is to keep it.
+    /// Starts a run whose rate slot is due, or makes it wait for a permit. The caller has taken the slot only if a
+    /// permit is free or the run is to keep the slot.
     pub(super) fn on_rate_slot_available(&mut self, mut run: Run) -> StoreResult<()> {
         if self.is_permit_available(&run)? {
             return self.start_combined_run(run);
@@ -110,7 +114,7 @@ impl Apply<'_> {
         self.move_to_wait_queue(run, BlockedOn::Place).map(drop)
     }
 
-    /// From now on a run waits for this, and stands in the line for it.
+    /// Records what a run is blocked on, and moves it to the matching wait queue.
     pub(super) fn move_to_wait_queue(&mut self, mut run: Run, blocked_on: BlockedOn) -> StoreResult<Run> {
         self.leave_current_wait_queue(&run)?;
         let since = waiting_since(&run);
@@ -123,21 +127,21 @@ impl Apply<'_> {
         Ok(run)
     }
 
-    /// Whether there is a place that nobody else waits for.
+    /// Returns whether a permit is free and no other run waits for it.
     pub(super) fn is_permit_available(&self, run: &Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.permit_wait_queue(flow)) else { return Ok(true) };
         let (queue, limit) = (tables::wait_queue(&self.read(), &key)?, self.concurrency_limit_of(run)?);
-        // Without a limit it passes all who wait for a place.
+        // A run whose limit was removed bypasses the wait queue.
         Ok(limit.is_none() || (queue.waiting == 0 && has_capacity(&queue, limit)))
     }
 
-    /// Whether nobody waits for the times of a run, or it does not have to.
+    /// Returns whether a run's rate queue is empty, or no rate applies to the run any more.
     fn can_bypass_rate_queue(&self, run: &Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow)) else { return Ok(true) };
         Ok(tables::wait_queue(&self.read(), &key)?.waiting == 0 || self.rate_limit_of(run)?.is_none())
     }
 
-    /// The next of those with the same two keys waits for a time, if it does not wait for anything yet.
+    /// Puts the head of a combined queue into the rate queue, unless it already waits for a slot or a permit.
     fn promote_combined_head(&mut self, combined_key: &[u8]) -> StoreResult<()> {
         let Some(first) = tables::wait_queue(&self.read(), combined_key)?.first else { return Ok(()) };
         let (_, run) = self.next_waiting_run(combined_key, first)?;
@@ -147,7 +151,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// A run has its time, and there is a place for it.
+    /// Starts a run that has its rate slot and for which a permit is free.
     fn start_combined_run(&mut self, mut run: Run) -> StoreResult<()> {
         self.leave_combined_queue(&run)?;
         self.take_permit(&mut run)?;

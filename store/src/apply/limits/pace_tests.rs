@@ -1,4 +1,4 @@
-//! Who begins when under a rate.
+//! Tests of when, and in which order, rate-limited runs start.
 
 use std::cmp::Reverse;
 
@@ -42,7 +42,7 @@ fn slot_goes_to_the_head_of_the_queue_when_due() {
     let runs = ["a", "a", "a", "b", "a"].map(|task| m.trigger(task));
     assert_eq!(m.view().rate_wait_queue("default", "k").unwrap().waiting, 4);
     m.run(Command::PrioritizeRun { namespace: "default".into(), run: runs[4], priority: 9 });
-    // It would have been the next one, and takes no time with it.
+    // A cancelled run uses up no slot.
     m.run(Command::CancelRun { namespace: "default".into(), run: runs[1] });
     assert_eq!(run_timers_until(&mut m, at(60)), [(500, runs[4]), (1000, runs[3]), (1500, runs[2])]);
     assert_eq!(m.view().rate_wait_queue("default", "k").unwrap(), WaitQueue::default());
@@ -61,7 +61,7 @@ fn rate_queue_has_one_timer() {
 
 #[test]
 fn new_rate_applies_to_waiting_runs() {
-    /// The rate from now on, how many begin at once, and who begins when.
+    /// The new rate, how many runs start at once, and the start time and index of each later run.
     type Case = (Option<&'static str>, usize, &'static [(i64, usize)]);
     let cases: [Case; 4] = [
         (Some("10/s"), 2, &[(5050, 3), (5150, 4)]),
@@ -163,7 +163,7 @@ fn expired_run_gets_no_slot() {
     m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..rate_limited("1/m") }, None);
     m.create("patient", rate_limited("1/m"), None);
     let [_, first, second, patient] = ["a", "a", "a", "patient"].map(|task| m.trigger(task));
-    // Nobody led the cluster when they were to be given up.
+    // The cluster had no leader when their `start_by` passed.
     m.now = at(60);
     for run in [first, second] {
         assert!(m.ready_attempts().is_empty());
@@ -176,7 +176,7 @@ fn expired_run_gets_no_slot() {
 }
 
 proptest! {
-    /// Two go in a second as long as there are any, and each time the one whose turn it is.
+    /// Two runs start each second while any wait, in the order of the queue.
     #[test]
     fn no_slot_is_lost_or_granted_twice(steps in proptest::collection::vec((0..9u8, 0..6usize), 1..60)) {
         let priorities = [i8::MIN, 0, 2, i8::MAX];

@@ -1,12 +1,12 @@
-//! The rate of a key: when its attempts begin, and whose turn it is.
+//! Rate limits: when attempts with one key may start, and in which order.
 //!
-//! The times of a key lie apart (the generic cell rate algorithm of ATM, I.371), and none is given out before it has
-//! come. A run that comes too early stands in line, and goes by priority and age as before a `concurrency` key. The next
-//! time has one timer, however many runs stand there. So a run that waits costs nothing, one that leaves takes no time
-//! with it, and a new rate holds from the next time on.
+//! The slots of a key are evenly spaced (the generic cell rate algorithm, ITU-T I.371), and none is reserved ahead. A
+//! run that is too early joins a wait queue, ordered by priority and age as for a `concurrency` key. The queue has one
+//! timer, for the next slot, however many runs wait. So waiting costs nothing, a run that leaves wastes no slot, and a
+//! new rate applies from the next slot.
 //!
-//! Builds before [`Level::PACE`] gave each run a time of its own as it came. Runs that have one keep it, and the line
-//! begins behind them.
+//! Below [`Level::PACE`], each run reserves a future slot on arrival. Such runs keep their slots when the level is
+//! raised, and the queue starts after them.
 
 use campanile_model::codec::Trailing;
 use campanile_model::{
@@ -22,15 +22,15 @@ use crate::error::StoreResult;
 use crate::keys::{self, TtlKeyKind};
 use crate::tables;
 
-/// So much may begin at once after a pause: what comes in this time, and one at least.
+/// The burst allowed after an idle period: the slots of this time span, and at least one.
 const BURST: Millis = Millis(250);
-/// What comes in this time goes together: a thousand in a second are fifty entries, and not a thousand.
+/// Slots within this time span are granted together, so 1000 runs a second take 50 entries rather than 1000.
 const COALESCE_WINDOW: Millis = Millis(20);
-/// So late may a time be given out, as the log takes a moment, and those behind it are not later for it.
+/// A slot may be granted this late without delaying the following slots. This covers the latency of the log.
 const LATE_TOLERANCE: Millis = Millis(50);
 
 impl Apply<'_> {
-    /// Whether a run may start its next attempt by the rate of its key. One that may not is left where it waits.
+    /// Returns whether a run's rate limit lets it start its next attempt now. Otherwise the run is stored as waiting.
     pub(super) fn admit_by_rate(&mut self, run: &mut Run) -> StoreResult<bool> {
         let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
         let Some(limit) = &flow.flow.rate else { return Ok(true) };
@@ -42,7 +42,7 @@ impl Apply<'_> {
         let (key, priority) =
             (keys::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
         let queue = tables::wait_queue(&self.read(), &key)?;
-        // If its task has no rate any more, it passes all who wait for one.
+        // A run whose rate limit was removed bypasses the wait queue.
         let bypasses_queue = queue.waiting == 0 || self.rate_limit_of(run)?.is_none();
         if bypasses_queue && self.try_take_rate_slot(run, false, true)?.is_none() {
             if let Some(flow) = run.flow.as_mut() {
@@ -51,7 +51,7 @@ impl Apply<'_> {
             return Ok(true);
         }
         sometimes!(RunRateLimited);
-        // Its task may say another rate than those of the others: then its time comes before the line is woken.
+        // A new head's task may have another rate, so its slot may come before the queue's timer expires.
         let is_new_head = queue.first.is_none_or(|(first, _)| priority > first);
         self.block_in_wait_queue(run, &key, queue, Admission::Slowed { since: self.time })?;
         tables::put_live_run(self.overlay, run);
@@ -61,17 +61,17 @@ impl Apply<'_> {
         Ok(false)
     }
 
-    /// The timer of a run's line has rung, or there is another rate. Whether anybody goes.
+    /// Handles the expiry of a rate queue's timer, or a changed rate. Returns whether any run advanced.
     pub(super) fn wake_rate_queue(&mut self, run: Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(false) };
         let mut queue = tables::wait_queue(&self.read(), &key)?;
         if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
-            // If the clock that found it due was ahead of the log's, it rings again.
+            // If the leader's clock was ahead of log time, the timer is armed again below.
             queue.bell = Trailing::default();
             tables::put_wait_queue(self.overlay, &key, &queue);
         }
         if self.rate_limit_of(&run)?.is_none() {
-            // Those who stand before it may have to wait all the same.
+            // The runs ahead of it may still have to wait.
             self.start_with_rate_slot(run, &key, queue)?;
             self.grant_rate_slots(&key)?;
             return Ok(true);
@@ -79,22 +79,22 @@ impl Apply<'_> {
         Ok(self.grant_rate_slots(&key)? > 0)
     }
 
-    /// A run leaves its line before its time has come. The caller writes the run.
+    /// Removes a run from its rate queue before its slot is due. The caller writes the run.
     pub(super) fn leave_rate_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(flow) = run.flow.as_deref() else { return Ok(()) };
         let Some(key) = self.current_wait_queue(flow) else { return Ok(()) };
         let mut queue = tables::wait_queue(&self.read(), &key)?;
         let owns_timer = queue.bell.as_ref().is_some_and(|timer| timer.run == run.id);
         self.remove_run_and_wakeup(run, &key, &mut queue)?;
-        // It was to wake the others: one of them does, as its own task's rate has it.
+        // The queue's timer was this run's. The next run takes over, at its own task's rate.
         if owns_timer {
             self.grant_rate_slots(&key)?;
         }
         Ok(())
     }
 
-    /// The task's rate may have been raised since it was `before`, or taken away: those who wait by its own key hear of
-    /// it. Of keys that payloads make the leader finds them.
+    /// Grants slots to runs that wait on the task's own rate key, if an update has raised or removed the limit
+    /// `before`. The leader finds runs whose keys come from payloads.
     pub fn on_rate_raised(&mut self, task: &TaskState, before: Option<RateLimit>) -> StoreResult<()> {
         let Some(before) = before.filter(|_| self.cached.globals.level >= Level::PACE) else { return Ok(()) };
         let current = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|limit| limit.rate);
@@ -105,15 +105,16 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Lets those go who are next, as far as their times have come, and has the line woken when the next one comes.
-    /// Answers how many went.
+    /// Grants the slots that are due to the waiting runs, in order, and arms the queue's timer for the next slot.
+    /// Returns the number of runs that advanced.
     pub(super) fn grant_rate_slots(&mut self, key: &[u8]) -> StoreResult<u32> {
         let mut granted = 0;
         loop {
             let queue = tables::wait_queue(&self.read(), key)?;
             let Some(first) = queue.first else { return Ok(granted) };
             let (_, run) = self.next_waiting_run(key, first)?;
-            // The others go with the next entry. One that is too late is given up then, and takes no time with it.
+            // Runs over this entry's limit wait for the next entry. A run past its deadline is given up then, and uses
+            // no slot.
             let may_start =
                 self.admitted_in_entry < MAX_ADMITTED_PER_ENTRY && run.expires_at().is_none_or(|at| at > self.time);
             let consume =
@@ -129,7 +130,7 @@ impl Apply<'_> {
         }
     }
 
-    /// Has a line woken then, if nothing wakes it before.
+    /// Arms a rate queue's timer for `at`, unless it is already armed for that time or earlier.
     fn arm_wakeup(&mut self, run: &Run, key: &[u8], mut queue: WaitQueue, at: Timestamp) {
         if queue.bell.as_ref().is_some_and(|timer| timer.at <= at) {
             return;
@@ -140,7 +141,7 @@ impl Apply<'_> {
         tables::put_wait_queue(self.overlay, key, &queue);
     }
 
-    /// A run has its time.
+    /// Starts a waiting run whose slot is due, unless it still needs a permit.
     fn start_with_rate_slot(&mut self, mut run: Run, key: &[u8], mut queue: WaitQueue) -> StoreResult<()> {
         if run.blocked_on().is_some() {
             return self.on_rate_slot_available(run);
@@ -154,7 +155,7 @@ impl Apply<'_> {
         self.start_attempt(run, token)
     }
 
-    /// A run stands in the line no more, and wakes it no more.
+    /// Removes a run from a wait queue, clears the queue's timer if it was this run's, and writes the queue's row.
     pub(super) fn remove_run_and_wakeup(&mut self, run: &Run, key: &[u8], queue: &mut WaitQueue) -> StoreResult<()> {
         let priority = run.flow.as_ref().map_or(0, |flow| flow.flow.priority);
         self.remove_waiting_run(key, (priority, run.id), queue)?;
@@ -165,7 +166,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Where the next free time of a run's key is kept, and the rate. There may be none any more.
+    /// Returns the key of the row that holds a run's next free slot, and the current rate. `None` if no rate applies
+    /// any more.
     pub(super) fn rate_limit_of(&self, run: &Run) -> StoreResult<Option<(Vec<u8>, Rate)>> {
         let Some(flow) = run.flow.as_deref() else { return Ok(None) };
         let Some(limit) = &flow.flow.rate else { return Ok(None) };
@@ -175,8 +177,8 @@ impl Apply<'_> {
         Ok(rate.map(|rate| (row_key, rate)))
     }
 
-    /// Whether the next time of a run's key has come, which it `takes` then or leaves to others. Otherwise says when to look
-    /// again.
+    /// Returns `None` if the next slot of a run's key is due, and takes the slot if `consume` is set. Otherwise returns
+    /// when to check again.
     pub(super) fn try_take_rate_slot(
         &mut self,
         run: &Run,
@@ -189,8 +191,8 @@ impl Apply<'_> {
             [BURST, COALESCE_WINDOW, LATE_TOLERANCE].map(|span| u128::from(span.0) * NANOS_PER_MILLI);
         let burst_allowance = burst.saturating_sub(interval);
         let last = tables::idempotency(&self.read(), &row_key)?.map_or(0, |last| last.fingerprint);
-        // The next free time, by how far apart they lay when that was said. Where builds before have said it, it
-        // stands.
+        // The low 64 bits hold the next free slot, and the high bits the interval at that time, so that the slot can be
+        // adjusted to a new rate. Rows of older levels have no interval, and their slot stands.
         let (free, old_interval) = (last & u128::from(u64::MAX), last >> 64);
         let next = if old_interval == 0 { free } else { free - old_interval + interval };
         let allowed_at = next.saturating_sub(burst_allowance);
@@ -203,14 +205,14 @@ impl Apply<'_> {
         let late = if has_waited { late.saturating_sub(burst_allowance) } else { 0 };
         let slot = next.max(now.saturating_sub(late));
         let free = slot + interval;
-        // Once that has passed, there is nothing to remember.
+        // After its expiry the row would no longer delay any run.
         let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
         self.put_expiring_key(row_key, &IdempotencyRow { fingerprint, expires_at, reply: Reply::Done })?;
         Ok(None)
     }
 
-    /// Gives a run the next free time, even if it is to come: it is this run's, whatever becomes of it. So builds
-    /// before [`Level::PACE`] have it. Whether it has come.
+    /// Reserves the next free slot for a run, even a future one, as levels below [`Level::PACE`] require. The slot is
+    /// used up whatever happens to the run. Returns whether the slot is due.
     fn reserve_rate_slot(&mut self, run: &mut Run, row_key: Vec<u8>, rate: Rate) -> StoreResult<bool> {
         let (now, interval) = (nanos(self.time), rate.interval_nanos());
         let next_free = tables::idempotency(&self.read(), &row_key)?.map_or(0, |row| row.fingerprint);
@@ -235,7 +237,6 @@ impl Apply<'_> {
     }
 }
 
-/// Nanoseconds in a millisecond.
 const NANOS_PER_MILLI: u128 = 1_000_000;
 
 fn nanos(at: Timestamp) -> u128 {

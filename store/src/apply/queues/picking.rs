@@ -1,4 +1,5 @@
-//! Which runs of a queue go next: the most urgent, and of each priority one share after the other.
+//! Chooses the next runs of a queue. The most urgent priority goes first, and within a priority the fairness buckets
+//! take turns. Picking writes nothing: the caller applies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,22 +11,25 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::keys::{QueuePosition, Rank};
 
-/// The runs that go next, in their order, and what that makes of the index.
+/// The picked runs in order, and the resulting changes to the queue's index.
 pub(super) struct PickResult {
     pub runs: Vec<QueuePosition>,
+    /// The new head of each rank that runs were picked from, or `None` if the rank is now empty.
     pub heads: BTreeMap<Rank, Option<RankHead>>,
+    /// For each priority, the fairness bucket that was served last.
     pub last_served: BTreeMap<i8, FairnessBucket>,
 }
 
-/// Picks runs of a queue, one after the other.
+/// Picks runs from one queue for one worker.
 pub(super) struct Picker<'a> {
     pub read: &'a dyn Read,
     pub key: &'a [u8],
     pub queue: &'a CachedQueue,
-    /// The places of those labels that the worker does not have.
+    /// Indexes of the label selectors that the worker does not match.
     pub unmatched: BTreeSet<u16>,
-    /// Ranks of which some were picked, and what is left of them.
+    /// The new head of each rank that runs were picked from, or `None` if the rank is now empty.
     pub changed_heads: BTreeMap<Rank, Option<RankHead>>,
+    /// For each priority, the fairness bucket that was served last.
     pub last_served: BTreeMap<i8, FairnessBucket>,
 }
 
@@ -41,7 +45,7 @@ impl Picker<'_> {
         head.and_then(|head| head.prefetched.front().copied())
     }
 
-    /// The rank whose turn it is among those of one priority.
+    /// Returns the next rank of this priority, in round-robin order of fairness buckets.
     fn next_rank_of(&self, priority: i8) -> Option<Rank> {
         let last_served = self.last_served.get(&priority).copied().unwrap_or_default();
         let last_rank_of = |share| Rank::new(priority, share, u16::MAX);
@@ -50,13 +54,13 @@ impl Picker<'_> {
         let after = self.queue.heads.range(after);
         let before = self.queue.heads.range(Rank::new(priority, FairnessBucket(0), 0)..=last_rank_of(last_served));
         let next = after.chain(before).map(|(rank, _)| *rank).find(|rank| self.peek(*rank).is_some())?;
-        // Within a share the oldest goes first, whatever labels it wants.
+        // Within a bucket the oldest run goes first, whatever its label selector.
         let bucket_ranks = Rank::new(priority, next.bucket, 0)..=last_rank_of(next.bucket);
         let first = |rank: &Rank| Some((self.peek(*rank)?.run, *rank));
         self.queue.heads.range(bucket_ranks).filter_map(|(rank, _)| first(rank)).min().map(|(_, rank)| rank)
     }
 
-    /// The most urgent rank: by priority, and by how long its next run has waited.
+    /// Returns the most urgent rank, by its priority and by how long its next run has waited.
     fn most_urgent(&self) -> Option<Rank> {
         let mut best: Option<(Timestamp, Rank)> = None;
         let mut after = Bound::Unbounded;

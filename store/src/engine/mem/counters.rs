@@ -1,5 +1,5 @@
-//! What a simulated disk has done, counted. A simulation does the same each time, so these say more of what our code
-//! costs than any clock.
+//! I/O counters of the simulated disk. A simulation is deterministic, so these measure the code's cost more reliably
+//! than a clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,11 +9,11 @@ use crate::engine::{Batch, Op};
 pub struct DiskStats {
     pub batches: u64,
     pub syncs: u64,
-    /// Rows put and deleted; a range that is deleted counts as one.
+    /// Rows put or deleted. A range deletion counts as one.
     pub rows_written: u64,
-    /// Of keys and values.
+    /// Bytes of keys and values.
     pub bytes_written: u64,
-    /// Rows looked up, found or not, and rows of scans.
+    /// Point lookups, whether or not they found a row, plus rows returned by scans.
     pub rows_read: u64,
 }
 

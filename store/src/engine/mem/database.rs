@@ -1,5 +1,5 @@
-//! A database of the simulated disk: persistent ordered maps, of which a copy costs nothing, so that a snapshot is a
-//! clone and the durable state is another.
+//! A database on the simulated disk. It is made of persistent ordered maps, which are cheap to clone, so snapshots and
+//! the durable state are simply clones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -12,7 +12,7 @@ use super::{DiskHandle, File, lock, power_failed};
 use crate::engine::{Batch, Engine, Family, Op, Read, Rows, Statistic, path};
 use futures::future::BoxFuture;
 
-/// The name a family's rows have as a file of a checkpoint.
+/// Suffix of the checkpoint file that holds one family's rows.
 const ROWS_SUFFIX: &str = ".rows";
 
 #[derive(Clone, Default)]
@@ -40,7 +40,7 @@ impl Tables {
         }
     }
 
-    /// Every batch has been checked by [`Tables::check`] before it is applied, so the family is there.
+    /// Modifies one family. [`Tables::check`] has verified that the family exists.
     fn change(&mut self, family: Family, change: impl FnOnce(&mut Table)) {
         change(self.families.entry(family).or_default());
     }
@@ -80,37 +80,37 @@ fn unknown_family(family: Family) -> io::Error {
 
 #[derive(Default)]
 pub(super) struct Database {
-    /// What a power failure leaves.
+    /// The rows that survive a power failure.
     durable: Tables,
-    /// What was written since, oldest first.
+    /// Batches written since the last sync, oldest first.
     unsynced: VecDeque<Batch>,
-    /// How many batches were ever made durable: the number of the first one in `unsynced`.
+    /// Number of batches made durable so far, which is also the sequence number of the first one in `unsynced`.
     synced: u64,
-    /// What reads see: `durable` and `unsynced` together.
+    /// The rows that reads see: `durable` with `unsynced` applied.
     current: Tables,
     is_open: bool,
-    /// Rows whose bytes have changed by themselves: reading one finds that its checksum is wrong.
+    /// Rows corrupted by a simulated bit flip. They fail their checksum when the database is opened.
     damaged: BTreeSet<(Family, Arc<[u8]>)>,
-    /// A sync failed: what is on the disk is unknown, so nothing may be written on top.
+    /// A sync failed. The disk's content is unknown, so further writes are refused.
     failed: bool,
-    /// The power went while this database was open; what is left of it has a new `Database`.
+    /// The power failed while this database was open. A new `Database` holds the surviving rows.
     powered_off: bool,
 }
 
 impl Database {
-    /// An empty one, whose work is counted here.
+    /// Creates an empty database that records its I/O in `counters`.
     pub fn new(counters: Arc<Counters>) -> Self {
         let tables = Tables { counters, ..Tables::default() };
         Self { durable: tables.clone(), current: tables, ..Self::default() }
     }
 
-    /// Whether there is such a key or value.
+    /// Returns whether any key or value satisfies `predicate`.
     pub fn any_key_or_value(&self, predicate: impl Fn(&[u8]) -> bool) -> bool {
         let mut rows = self.current.families.values().flat_map(|table| table.iter());
         rows.any(|(key, value)| predicate(key) || predicate(value))
     }
 
-    /// Adds one file of a checkpoint.
+    /// Loads one file of a checkpoint.
     pub fn load(&mut self, directory: &str, file: &str, families: &[Family], rows: &[u8]) -> io::Result<()> {
         let family = file.strip_suffix(ROWS_SUFFIX).and_then(|name| families.iter().find(|family| family.0 == name));
         let Some(&family) = family else {
@@ -125,7 +125,7 @@ impl Database {
         Ok(())
     }
 
-    /// Takes the lock and makes sure that exactly these families are there.
+    /// Takes the lock and creates missing families. Fails if the database has a family that is not in `families`.
     pub fn open(&mut self, directory: &str, families: &[Family]) -> io::Result<()> {
         if self.is_open {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, format!("{directory} is open already")));
@@ -150,7 +150,8 @@ impl Database {
         Ok(())
     }
 
-    /// The power goes. Returns the database that the next life finds.
+    /// Simulates a power failure, and returns the database that the restarted node will find. `survivors` maps the
+    /// number of unsynced batches to the number that survive.
     pub fn fail_power(&mut self, survivors: impl FnOnce(usize) -> usize) -> Database {
         self.powered_off = true;
         let surviving = if self.unsynced.is_empty() { 0 } else { survivors(self.unsynced.len()) };
@@ -165,8 +166,8 @@ impl Database {
         self.current.bytes()
     }
 
-    /// Damages one durable row, if there is any. It is found when the database is opened again, which reads every row
-    /// here; RocksDB finds it when it reads the block.
+    /// Corrupts one durable row, if there is one. The next open reports it, whereas RocksDB would report it on reading
+    /// the block.
     pub fn flip_bit(&mut self, random: u64) {
         let rows =
             || self.durable.families.iter().flat_map(|(family, table)| table.keys().map(move |key| (*family, key)));
@@ -196,7 +197,7 @@ impl Database {
         Ok(())
     }
 
-    /// The number that the next batch will have.
+    /// Returns the sequence number of the next batch.
     fn next_sequence(&self) -> u64 {
         self.synced + self.unsynced.len() as u64
     }
@@ -218,7 +219,7 @@ impl Database {
     }
 }
 
-/// An open database. It, and every snapshot of it, keeps the database from being opened a second time.
+/// An open database. The database cannot be opened again while the engine or any of its snapshots exists.
 pub(super) struct MemEngine {
     open: Arc<OpenGuard>,
 }
@@ -239,14 +240,14 @@ impl MemEngine {
         MemEngine { open: Arc::new(OpenGuard { disk, database }) }
     }
 
-    /// Clones what reads see now.
+    /// Clones the tables that reads currently see.
     fn tables(&self) -> io::Result<Tables> {
         let database = lock(&self.open.database);
         database.check_alive()?;
         Ok(database.current.clone())
     }
 
-    /// Syncs everything below batch number `until`.
+    /// Syncs all batches numbered below `until`.
     fn sync(&self, until: u64) -> io::Result<()> {
         let mut state = self.open.disk.lock_state()?;
         let mut database = lock(&self.open.database);
@@ -331,7 +332,7 @@ impl Engine for MemEngine {
 
 struct MemSnapshot {
     tables: Tables,
-    /// As with RocksDB, a database is not closed while somebody reads from it.
+    /// As with RocksDB, a snapshot keeps its database open.
     _open: Arc<OpenGuard>,
 }
 
@@ -345,7 +346,7 @@ impl Read for MemSnapshot {
     }
 }
 
-/// Rows one after the other, each as length and bytes of its key, then of its value.
+/// Encodes each row as its length-prefixed key followed by its length-prefixed value.
 fn encode_rows(table: &Table) -> Vec<u8> {
     let mut out = Vec::new();
     for field in table.iter().flat_map(|(key, value)| [key, value]) {
@@ -355,7 +356,7 @@ fn encode_rows(table: &Table) -> Vec<u8> {
     out
 }
 
-/// `None` if the bytes end inside a row.
+/// Decodes the output of [`encode_rows`]. Returns `None` if the input ends inside a row.
 fn decode_rows(mut bytes: &[u8]) -> Option<Table> {
     fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
         let length = u64::from_be_bytes(*bytes.split_off(..8)?.first_chunk()?);

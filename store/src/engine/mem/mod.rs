@@ -1,11 +1,12 @@
-//! A disk in memory for simulation and tests. It outlives the node that uses it, keeps what was not synced apart, and
-//! loses it with the power.
+//! An in-memory disk for simulation and tests. It outlives the node that uses it, and loses unsynced writes on a power
+//! failure.
 //!
-//! [`MemDisk`] is the hardware: its owner can cut its power or make it fail. A node gets [`MemDisk::attach`],
-//! which is the disk for one life of the node: after a power failure it answers nothing but errors, so that what is
-//! left of a dead node cannot write under the feet of the next one. Nothing here reads a clock or draws a random
-//! number, and all order is key order; how long a sync takes, and how much unsynced data a power failure happens to
-//! spare, is told by the owner.
+//! [`MemDisk`] is the hardware: its owner can cut the power or inject faults. A node uses the handle from
+//! [`MemDisk::attach`]. After a power failure that handle returns only errors, so that leftover tasks of the crashed
+//! node cannot write while the restarted node runs.
+//!
+//! This module never reads a clock or draws a random number, and always iterates in key order. The owner decides how
+//! long a sync takes and how much unsynced data survives a power failure.
 
 mod counters;
 mod database;
@@ -22,13 +23,13 @@ pub use self::counters::DiskStats;
 use self::database::{Database, MemEngine};
 use super::{Disk, Engine, Family, Purpose, Space, path};
 
-/// What `space` says the disk is large.
+/// The capacity that [`Disk::space`] reports.
 const TOTAL_BYTES: u64 = 1 << 40;
 
-/// Called for every synced write; the write is durable when the future is ready.
+/// Called for every synced write. The write is durable when the future completes.
 type SyncDelay = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The hardware. Clones are the same disk.
+/// The simulated hardware. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<DiskState>>,
@@ -36,12 +37,12 @@ pub struct MemDisk {
 
 #[derive(Default)]
 struct DiskState {
-    /// Counts power failures: who attached before the last one is cut off.
+    /// Number of power failures so far. Handles from an earlier epoch are invalid.
     epoch: u64,
     files: BTreeMap<String, File>,
     databases: BTreeMap<String, Arc<Mutex<Database>>>,
     full: bool,
-    /// Everything that would write fails.
+    /// Every write fails with an I/O error.
     failing: bool,
     fail_next_sync: bool,
     sync_delay: Option<SyncDelay>,
@@ -50,7 +51,7 @@ struct DiskState {
 
 struct File {
     content: Vec<u8>,
-    /// How many of the bytes would be there after a power failure; `None` if not even the name would.
+    /// Number of bytes that survive a power failure. `None` if the file itself does not survive.
     durable: Option<usize>,
 }
 
@@ -59,19 +60,19 @@ impl MemDisk {
         MemDisk::default()
     }
 
-    /// The disk as one life of a node sees it.
+    /// Returns a handle for a node, valid until the next power failure.
     pub fn attach(&self) -> Arc<dyn Disk> {
         let epoch = lock(&self.state).epoch;
         Arc::new(DiskHandle { state: self.state.clone(), epoch })
     }
 
-    /// Cuts the power: everything unsynced is gone, and those who are attached are cut off. Attach again to go on.
+    /// Cuts the power: all unsynced data is lost, and existing handles become invalid. Attach again to continue.
     pub fn power_off(&self) {
         self.power_off_keeping(|_, _| 0);
     }
 
-    /// Cuts the power. For each database, `spare(directory, unsynced)` says how many of its unsynced batches, counted
-    /// from the oldest, had reached the disk by themselves.
+    /// Cuts the power, but keeps some unsynced batches. For each database, `survivors(directory, unsynced)` returns how
+    /// many of the oldest ones had reached the disk anyway.
     pub fn power_off_keeping(&self, mut survivors: impl FnMut(&str, usize) -> usize) {
         let mut state = lock(&self.state);
         state.epoch += 1;
@@ -89,28 +90,28 @@ impl MemDisk {
         }
     }
 
-    /// Makes the next sync of anything fail. A database whose sync failed refuses writes until the power has been off.
+    /// Makes the next sync on this disk fail. A database whose sync failed refuses writes until the next power failure.
     pub fn fail_next_sync(&self) {
         lock(&self.state).fail_next_sync = true;
     }
 
-    /// Takes [`Self::fail_next_sync`] back, if no sync has come since.
+    /// Cancels [`Self::fail_next_sync`] if no sync has failed yet.
     pub fn cancel_sync_failure(&self) {
         lock(&self.state).fail_next_sync = false;
     }
 
-    /// While full, everything that would write fails.
+    /// Sets whether the disk is full. While it is, every write fails.
     pub fn set_full(&self, full: bool) {
         lock(&self.state).full = full;
     }
 
-    /// While failing, everything that would write ends with an I/O error.
+    /// Sets whether the disk is failing. While it is, every write returns an I/O error.
     pub fn set_failing(&self, failing: bool) {
         lock(&self.state).failing = failing;
     }
 
-    /// Changes one bit of what is durable, as old disks do; which one is told by `draw`. A reader of the row meets its
-    /// checksum. Call it while the power is off.
+    /// Simulates bit rot in one durable row, chosen by `random`. The next open of its database fails the checksum. Call
+    /// this while the power is off.
     pub fn flip_bit(&self, random: u64) {
         let state = lock(&self.state);
         let databases = state.databases.len() as u64;
@@ -119,12 +120,12 @@ impl MemDisk {
         }
     }
 
-    /// Whether a bit was flipped that nobody can mend.
+    /// Returns whether [`Self::flip_bit`] has corrupted a row. The damage cannot be repaired.
     pub fn is_damaged(&self) -> bool {
         lock(&self.state).databases.values().any(|database| lock(database).is_damaged())
     }
 
-    /// Whether somebody who reads it finds a text there.
+    /// Returns whether `text` appears in any file, key or value on the disk.
     pub fn contains_text(&self, text: &str) -> bool {
         let has_text = |bytes: &[u8]| bytes.windows(text.len()).any(|window| window == text.as_bytes());
         let state = lock(&self.state);
@@ -132,12 +133,12 @@ impl MemDisk {
             || state.databases.values().any(|database| lock(database).any_key_or_value(has_text))
     }
 
-    /// All that its databases have done, whatever has become of them.
+    /// Returns the total I/O of all databases that this disk has held, including removed ones.
     pub fn stats(&self) -> DiskStats {
         lock(&self.state).counters.get()
     }
 
-    /// Makes each synced write of a database take as long as the future that `delay` returns.
+    /// Delays each synced write of a database until the future from `delay` completes.
     pub fn set_sync_delay(&self, delay: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static) {
         lock(&self.state).sync_delay = Some(Arc::new(delay));
     }
@@ -151,7 +152,7 @@ impl DiskState {
         if self.full { Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full")) } else { Ok(()) }
     }
 
-    /// Takes the planned failure, if there is one.
+    /// Fails once if [`MemDisk::fail_next_sync`] was called.
     fn check_sync(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.fail_next_sync) {
             return Err(io::Error::other("the simulated disk failed to sync"));
@@ -172,7 +173,7 @@ impl DiskState {
     }
 }
 
-/// Locks, also after a panic elsewhere: every change under these locks is whole at each step that can panic.
+/// Locks `mutex` and ignores poisoning: data under these locks is consistent at every point that can panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -181,7 +182,7 @@ fn power_failed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the simulated disk lost its power")
 }
 
-/// One life's access to the disk.
+/// A handle to the disk, valid until the next power failure.
 #[derive(Clone)]
 struct DiskHandle {
     state: Arc<Mutex<DiskState>>,
@@ -189,7 +190,7 @@ struct DiskHandle {
 }
 
 impl DiskHandle {
-    /// The platter, if this life is not over.
+    /// Locks the disk's state. Fails if the power has failed since this handle was created.
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = lock(&self.state);
         if state.epoch == self.epoch { Ok(state) } else { Err(power_failed()) }

@@ -1,4 +1,4 @@
-//! A table of the simulated disk: a persistent ordered map, of which a copy costs nothing, and a cursor that owns one.
+//! A table of the simulated disk: a persistent ordered map that is cheap to clone, and a cursor that owns such a clone.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,7 +11,7 @@ use crate::engine::KeyValue;
 
 type Bytes = Arc<[u8]>;
 
-/// Rows of one family, in the order of their keys.
+/// The rows of one family, in key order.
 #[derive(Clone)]
 pub(super) struct Table {
     rows: RedBlackTreeMapSync<Bytes, Bytes>,
@@ -37,7 +37,7 @@ impl Table {
         }
     }
 
-    /// Removes the rows from `start` on, before `end`.
+    /// Removes the rows in `[start, end)`.
     pub fn remove_range(&mut self, start: &[u8], end: &[u8]) {
         if start >= end {
             return;
@@ -49,7 +49,7 @@ impl Table {
         }
     }
 
-    /// Takes a row off the account. Returns whether there is one.
+    /// Subtracts a row's size from the byte count. Returns whether the row exists.
     fn subtract_size(&mut self, key: &[u8]) -> bool {
         let row = self.rows.get(key).map(|value| (key.len() + value.len()) as u64);
         self.bytes -= row.unwrap_or(0);
@@ -68,23 +68,24 @@ impl Table {
         self.rows.iter()
     }
 
-    /// What keys and values take together.
+    /// Returns the total size of all keys and values.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Walks this state of the table, whatever becomes of it meanwhile.
+    /// Scans the table as it is now. The cursor does not see later changes.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Cursor {
         let (lower, upper) = (lower.map(Arc::from), upper.map(Arc::from));
         Cursor { table: self.clone(), lower, upper, reverse, buffer: VecDeque::new(), batch: FIRST_BATCH }
     }
 }
 
-/// Rows that a cursor takes with its first seek: most readers want a few. Each seek takes twice as many as the last.
+/// Rows that a cursor fetches with its first seek; most readers need only a few. Each further seek doubles the number.
 const FIRST_BATCH: usize = 4;
 const LARGEST_BATCH: usize = 256;
 
-/// Walks a table it owns. As it cannot hold an iterator into what it owns, it seeks, and takes some rows each time.
+/// Iterates over a table that it owns. It cannot hold an iterator that borrows from itself, so it seeks repeatedly and
+/// buffers some rows each time.
 pub(super) struct Cursor {
     table: Table,
     lower: Bound<Bytes>,
@@ -99,7 +100,7 @@ fn borrowed(bound: &Bound<Bytes>) -> Bound<&[u8]> {
 }
 
 impl Cursor {
-    /// Whether nothing is left between the bounds; the map would not take such a range.
+    /// Returns whether the range between the bounds is empty. The map would panic on such a range.
     fn is_empty(&self) -> bool {
         match (borrowed(&self.lower), borrowed(&self.upper)) {
             (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

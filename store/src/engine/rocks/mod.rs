@@ -1,8 +1,8 @@
-//! RocksDB as an [`Engine`]: the one place that knows it.
+//! RocksDB as an [`Engine`]. No code outside this module uses RocksDB.
 //!
-//! Families are column families. The log's writes go through RocksDB's write-ahead log; the state's do not, they are
-//! durable when [`Engine::flush`] has written all families to files in one atomic step, or when RocksDB did so by
-//! itself. How a database is tuned is said in `tuning`.
+//! Families are column families. The log's writes go through RocksDB's write-ahead log. The state's writes do not: they
+//! become durable when all families are flushed to files in one atomic step, by [`Engine::flush`] or by RocksDB itself.
+//! The settings are in `tuning`.
 
 mod torn_wal;
 mod tuning;
@@ -24,13 +24,13 @@ use self_cell::self_cell;
 pub use self::tuning::SharedMemory;
 use super::{Batch, Engine, Family, KeyValue, Op, Purpose, Read, Rows, Statistic, fs, path};
 
-/// The family RocksDB insists on; nothing is stored in it.
+/// The column family that RocksDB requires. Nothing is stored in it.
 const DEFAULT_FAMILY: &str = "default";
 
-/// A statistic's name, what it is, and RocksDB's name of it.
+/// A statistic's name, its help text, and the RocksDB property that it comes from.
 type Property = (&'static str, &'static str, &'static PropName);
 
-/// What each family has of its own: added up.
+/// Per-family statistics, summed over all families.
 const FAMILY_STATISTICS: [Property; 6] = [
     ("memtable_bytes", "Bytes of rows that are not in files yet", properties::CUR_SIZE_ALL_MEM_TABLES),
     ("memtables_to_flush", "Full memtables that wait for their flush", properties::NUM_IMMUTABLE_MEM_TABLE),
@@ -40,7 +40,7 @@ const FAMILY_STATISTICS: [Property; 6] = [
     ("pending_compaction_bytes", "Bytes that merging has to rewrite", properties::ESTIMATE_PENDING_COMPACTION_BYTES),
 ];
 
-/// What the families of a database share.
+/// Statistics that are the same for all families of a database.
 const DATABASE_STATISTICS: [Property; 3] = [
     ("block_cache_bytes", "Bytes of blocks in the cache, which both databases share", properties::BLOCK_CACHE_USAGE),
     (
@@ -53,15 +53,15 @@ const DATABASE_STATISTICS: [Property; 3] = [
 
 pub struct RocksEngine {
     database: Arc<Database>,
-    /// The disk's directory, in which checkpoints are written.
+    /// The disk's root directory, under which checkpoints are written.
     root: PathBuf,
     purpose: Purpose,
 }
 
-/// An open database; it is closed when the engine and every snapshot are gone.
+/// An open database. It closes when the engine and all snapshots have been dropped.
 struct Database {
     db: DB,
-    /// Its directory's name on the disk, for messages.
+    /// The name of its directory on the disk, for error messages.
     name: String,
     families: Vec<Family>,
 }
@@ -101,7 +101,8 @@ impl Database {
             Ok(handle) => handle,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
-        // RocksDB's bounds are inclusive below and exclusive above; the least key after `k` is `k` and a zero byte.
+        // RocksDB's lower bound is inclusive and its upper bound exclusive. The smallest key after `k` is `k` plus a
+        // zero byte.
         let after = |key: &[u8]| [key, &[0]].concat();
         let start = match lower {
             Bound::Unbounded => Vec::new(),
@@ -134,7 +135,7 @@ impl Database {
 
 fn to_io_error(name: &str, error: rocksdb::Error) -> io::Error {
     let text: &str = error.as_ref();
-    // RocksDB's words for a lock that another process has, and for one that this process has.
+    // RocksDB's messages for a lock held by another process, and by this process.
     let is_locked = text.contains("While lock file") || text.contains("lock hold by current process");
     let hint = if is_locked { "the directory is locked: another node uses it. " } else { "" };
     let kind = match error.kind() {
@@ -153,10 +154,10 @@ fn read_options() -> ReadOptions {
     options
 }
 
-/// Rows of a scan as they are asked for.
+/// A lazy iterator over the rows of a scan.
 struct Cursor<'a> {
     database: &'a Database,
-    /// Stands on the row to give next; `None` after the end or an error.
+    /// Positioned on the next row to return. `None` after the end or an error.
     rows: Option<DBRawIterator<'a>>,
     reverse: bool,
 }
@@ -167,7 +168,7 @@ impl Iterator for Cursor<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let rows = self.rows.as_mut()?;
         let Some((key, value)) = rows.item() else {
-            // The end, unless the status says that it is an error.
+            // The iterator has either reached the end or failed.
             let status = rows.status();
             self.rows = None;
             return status.err().map(|error| Err(self.database.error(error)));
@@ -223,7 +224,7 @@ impl RocksEngine {
             match op {
                 Op::Put { family, key, value } => rows.put_cf(self.database.family(family)?, key, value),
                 Op::Delete { family, key } => rows.delete_cf(self.database.family(family)?, key),
-                // RocksDB takes an inverted range for an error, but an empty one for nothing to do.
+                // RocksDB treats an inverted range as an error, so skip it like an empty one.
                 Op::DeleteRange { start, end, .. } if start >= end => {}
                 Op::DeleteRange { family, start, end } => {
                     rows.delete_range_cf(self.database.family(family)?, start, end);
@@ -263,7 +264,7 @@ impl Engine for RocksEngine {
                     options.set_sync(true);
                     self.write_with(batch, &options)
                 }
-                // Earlier writes are in no log that could be synced.
+                // The state has no write-ahead log to sync, so only a flush makes earlier writes durable.
                 Purpose::State => {
                     self.write(batch)?;
                     self.flush()
@@ -295,10 +296,10 @@ impl Engine for RocksEngine {
         Checkpoint::new(&self.database.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&target))
             .map_err(|error| self.database.error(error))?;
-        // RocksDB syncs what it wrote and what it copies; the links, and the directories above, are ours to sync.
+        // RocksDB syncs the files that it writes or copies, but not the hard links or the parent directories.
         fs::sync_ancestors(&self.root, &target)?;
 
-        // Adds no file to the copy.
+        // A read-only open adds no files to the checkpoint.
         let families = self.database.families.clone();
         let names = families.iter().map(|family| family.0);
         let db = DB::open_cf_for_read_only(&tuning::checkpoint_options(), &target, names, false)

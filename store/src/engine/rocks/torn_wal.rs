@@ -1,28 +1,28 @@
-//! What a power cut may leave at the end of a write-ahead log.
+//! Recovery from a write-ahead log that a power failure left with a tail of zeros.
 //!
-//! The file system may know how long the file had become, and lack some of what was written to it: that reads as zeros.
-//! RocksDB drops a last record that the file's end cuts off, but takes one that ends in zeros for damage. Nobody was told
-//! that either of them is durable: a sync would have written the length and all that is in it.
+//! The file system may have persisted a file's new length but not all of its data; the missing part reads as zeros.
+//! RocksDB drops a last record that is cut off by the end of the file, but treats one that ends in zeros as corruption.
+//! Both are safe to drop: neither was acknowledged, because a sync would have persisted both the length and the data.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Disks write whole sectors: what one has not written begins with a sector.
+/// Disks write whole sectors, so unwritten data starts at a sector boundary.
 const SECTOR: u64 = 512;
-/// Bytes read at a time, from the end on.
+/// Bytes read at a time while scanning backwards from the end of the file.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// A log without the zeros at its end.
+/// A write-ahead log whose trailing zeros have been truncated.
 pub struct Truncation {
     file: File,
-    /// How long it was with them.
+    /// The file's length before the truncation.
     original_length: u64,
 }
 
 impl Truncation {
-    /// Cuts them off the newest log of a database. `None` if there are none.
+    /// Truncates the trailing zeros of the database's newest write-ahead log. Returns `None` if there are none.
     pub fn of_newest_wal(directory: &Path) -> io::Result<Option<Self>> {
         let Some(path) = newest_wal(directory)? else { return Ok(None) };
         let file = OpenOptions::new().read(true).write(true).open(path)?;
@@ -35,7 +35,7 @@ impl Truncation {
         Ok(Some(Self { file, original_length: length }))
     }
 
-    /// Puts them back: something else is wrong with it.
+    /// Restores the zeros. Used when the log turns out to be corrupt for another reason.
     pub fn undo(self) -> io::Result<()> {
         self.file.set_len(self.original_length)
     }
@@ -45,7 +45,7 @@ fn newest_wal(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        // Their names are numbers: of six digits, until there are more.
+        // The names are numbers padded to six digits, so compare their lengths first.
         if path.extension().is_some_and(|extension| extension == "log") {
             newest = newest.max(Some((path.as_os_str().len(), path)));
         }
@@ -53,7 +53,7 @@ fn newest_wal(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Up to where a file has something else than zeros.
+/// Returns the offset just after the file's last non-zero byte.
 fn data_end(file: &File, length: u64) -> io::Result<u64> {
     let mut buffer = vec![0_u8; CHUNK_BYTES as usize];
     let mut end = length;
@@ -100,7 +100,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
         let open = || -> io::Result<Arc<dyn Engine>> { disk.open("log", Purpose::Log, &[ROWS]) };
-        // The last record is longer than what has reached the disk of it.
+        // Zeroes the end of the last record, as if it had not reached the disk.
         let zero_tail = || {
             let log = newest_wal(&directory.path().join("log")).unwrap().unwrap();
             let file = OpenOptions::new().write(true).open(log).unwrap();
@@ -118,7 +118,7 @@ mod tests {
         assert!(engine.get(ROWS, b"synced").unwrap().is_some());
         assert_eq!(engine.get(ROWS, b"torn").unwrap(), None);
 
-        // Damage further in front is no power cut's.
+        // A power failure cannot explain corruption before the tail.
         block_on(engine.write_synced(put("more", 20_000))).unwrap();
         engine.write(put("torn", 100_000)).unwrap();
         drop(engine);

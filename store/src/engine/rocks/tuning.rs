@@ -1,8 +1,10 @@
-//! How the databases are tuned, and why. Measurements behind the numbers are in the book (docs, "Facts measured").
+//! RocksDB settings, and the measurements behind them.
 //!
-//! Memory is bounded per disk, not per family: one block cache, which also holds index and filter blocks, one bound for
-//! the memtables of the state, and small ones for the log. Background work is bounded in jobs and in bytes a second, so
-//! that a burst of writes does not stall the commits that follow it.
+//! Memory is bounded per disk, not per column family: one block cache, which also holds index and filter blocks, one
+//! budget for the state's memtables, and small memtables for the log. Background work is limited in jobs and in bytes a
+//! second, so that a burst of writes does not stall the commits after it.
+//!
+//! Measured without gain: universal compaction, HyperClockCache, uncompressed tasks and 2 KiB blocks.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, DataBlockIndexType, Error,
@@ -15,73 +17,71 @@ use crate::keys;
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
 
-/// Data, index and filter blocks of all databases of a disk. Half a million tasks that recur after always the same time
-/// fire in any order as fast as with 16 or 64 MiB (the system keeps the files in its own cache), and a node with ten
-/// million tasks is hardly larger than one with a hundred thousand. Those that recur by the calendar would gain from
-/// more.
+/// Data, index and filter blocks of all databases on a disk. The OS page cache holds the files, so 500,000
+/// fixed-interval tasks fire as fast with 8 MiB as with 16 or 64, and a node with ten million tasks stays near 110 MiB.
+/// Cron tasks read their definitions when they fire, and would gain from a larger cache.
 const BLOCK_CACHE_BYTES: usize = 8 * MIB;
 
-/// Memtables of all state databases of a disk together. RocksDB flushes at seven eighths of it. The log is not counted:
-/// it would be flushed in crumbs whenever the state has come near the bound.
+/// All memtables of the state databases on a disk. RocksDB flushes at seven eighths of it. The log has its own budget:
+/// with a shared one, it was flushed in 0.5 MB files whenever the state came near the limit.
 const STATE_MEMTABLES_BYTES: usize = 48 * MIB;
 
-/// One memtable of the state. On random keys larger ones are slower: 64 MB was three times as fast as 256 MB.
+/// One memtable of the state. Larger ones are slower with random keys: 64 MB was three times as fast as 256 MB.
 const STATE_MEMTABLE_BYTES: usize = 32 * MIB;
 
-/// One memtable of the log. Its keys are in order and its tail is cached beside it, so a large one has no use.
+/// One memtable of the log. Its keys are sequential and its tail has a separate cache, so a larger one gains nothing.
 const LOG_MEMTABLE_BYTES: usize = 16 * MIB;
 
-/// Files opened at one time by each database; their index blocks live in the cache.
+/// Maximum open files per database. Their index blocks live in the block cache.
 const OPEN_FILES: i32 = 256;
 
-/// Flushes and compactions running at one time in each database.
+/// Maximum concurrent flushes and compactions per database.
 const BACKGROUND_JOBS: i32 = 2;
 
-/// Bound of flush and compaction writes of each database, flushes first. It is fixed: the self-tuning limiter went down
-/// to a twentieth in quiet times, and the flush at the next burst then held up writers for two seconds.
+/// Rate limit on flush and compaction writes per database; flushes have priority. The limit is fixed: the auto-tuned
+/// limiter dropped to a twentieth while idle, and the flush at the next burst then stalled writers for two seconds.
 const BACKGROUND_BYTES_PER_SECOND: i64 = 96 << 20;
 const BACKGROUND_REFILL_MICROSECONDS: i64 = 100_000;
 const BACKGROUND_FAIRNESS: i32 = 10;
 
-/// The log is cut from the front by snapshots; more of it than this makes RocksDB flush so that it can drop the rest.
+/// Total size of the log database's write-ahead log. Above it, RocksDB flushes so that it can delete the oldest files.
 const WAL_BYTES: u64 = 128 << 20;
 
-/// Rows of the state that are read, and packed, together. Larger blocks are cheaper to write, merge and scan, and dearer
-/// where single rows are wanted that are not in the cache: fires of half a million recurring tasks read their rows and
-/// definitions in any order, and half as fast with twice as much.
+/// Size of the state's data blocks, the unit of reading and compression. Large blocks are cheaper to write, compact and
+/// scan, and slower for point reads. With 16 KiB everywhere, fires in key order were fastest and scattered fires
+/// slowest, so tasks and definitions use 4 KiB. At twice that size, scattered fires of 500,000 tasks were half as fast.
 const BLOCK_BYTES: usize = 16 << 10;
 const POINT_READ_BLOCK_BYTES: usize = 4 << 10;
 const POINT_READ_FAMILIES: [Family; 2] = [keys::TASKS, keys::SPECS];
 
-/// Index and filter of a file are cut into blocks too. Whole, they are up to 110 kB a file: reading one row from a file
-/// that was not in the cache pushed out as much as thirty blocks of rows, and such large pieces that come and go leave
-/// holes in the heap, half as large as the cache itself.
+/// Each file's index and filter are partitioned into blocks of this size. Unpartitioned, they take up to 110 kB a file:
+/// reading one row from an uncached file evicted up to thirty data blocks, and the large short-lived allocations
+/// fragmented the heap by half the size of the cache.
 const METADATA_BLOCK_BYTES: usize = 4 << 10;
 
-/// A row in a block of those families is found by its hash: so full is the table of hashes.
+/// Load factor of the hash index inside each data block of [`POINT_READ_FAMILIES`].
 const BLOCK_HASH_RATIO: f64 = 0.75;
 
-/// The part of a memtable of tasks that is a Bloom filter: most tasks that fire were last written long ago, and to
-/// search a list of 300,000 rows for what is not there was a seventh of what it cost to apply their fires.
+/// Size of the `tasks` memtable's Bloom filter, as a fraction of the memtable. Most tasks that fire were last written
+/// long ago, and searching a memtable of 300,000 rows for absent keys took a seventh of the time to apply their fires.
 const TASKS_FILTER_RATIO: f64 = 0.1;
 
-/// Files of level 0 at which they are merged into the next. Below it every flush soon costs a rewrite of what it overlaps
-/// (4: a fifth fewer fires in a burst of a million), above it reads look into too many files (12: half as many).
+/// Level 0 is compacted at this many files. In a burst of a million fires, 4 was about a fifth slower (more rewriting)
+/// and 12 was slower too (reads check more files): 38,691 fires a second, against 54,618 with 8.
 const LEVEL_ZERO_FILES: i32 = 8;
 
-/// A file of the last level is not rewritten merely to clear its rows of the sequence numbers that snapshots needed until
-/// it is this old, in seconds. Rows are written in the order of their keys and their files moved down as they are, and
-/// each commit ends a snapshot: RocksDB rewrote every file at once, 50 of 63 merges under a load of batches. (No setter
-/// for it: RocksDB's name of the option.)
+/// Seconds before a bottommost file is compacted only to clear the sequence numbers that snapshots needed. Rows are
+/// written in key order, so their files move down unchanged, and every commit releases a snapshot. Without the delay,
+/// RocksDB rewrote each file at once: 50 of 63 compactions under batch load. The binding has no setter for this option.
 const BOTTOMMOST_COMPACTION_DELAY: &str = "bottommost_file_compaction_delay=600";
 
-/// A file in which this many of [`DELETIONS_WINDOW`] rows in a row, or half of all, are deletions is compacted soon:
-/// scans over a family whose rows are short-lived would wade through them.
+/// A file is marked for compaction if this many of any [`DELETIONS_WINDOW`] consecutive rows, or half of all its rows,
+/// are tombstones. Otherwise, scans of families with short-lived rows would have to skip them all.
 const DELETIONS_TRIGGER: usize = 2_048;
 const DELETIONS_WINDOW: usize = 4_096;
 const DELETIONS_RATIO: f64 = 0.5;
 
-/// The memory that the databases of a disk share.
+/// The block cache and memtable budget that the databases on a disk share.
 pub struct SharedMemory {
     blocks: Cache,
     memtables: WriteBufferManager,
@@ -91,7 +91,8 @@ impl Default for SharedMemory {
     fn default() -> SharedMemory {
         SharedMemory {
             blocks: Cache::new_lru_cache(BLOCK_CACHE_BYTES),
-            // No stall at the bound: a flush begins below it, and a stalled commit would cost more than the excess.
+            // Do not stall at the limit: a flush starts below it, and a stalled commit would cost more than the excess
+            // memory.
             memtables: WriteBufferManager::new_write_buffer_manager(STATE_MEMTABLES_BYTES, false),
         }
     }
@@ -108,7 +109,7 @@ pub fn database_options(purpose: Purpose, memory: &SharedMemory) -> Options {
     options.set_ratelimiter(BACKGROUND_BYTES_PER_SECOND, BACKGROUND_REFILL_MICROSECONDS, BACKGROUND_FAIRNESS);
     options.set_bytes_per_sync(MIB as u64);
 
-    // RocksDB's own log says little and stays small.
+    // Keep RocksDB's own info log quiet and small.
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(MIB);
@@ -117,8 +118,8 @@ pub fn database_options(purpose: Purpose, memory: &SharedMemory) -> Options {
 
     match purpose {
         Purpose::Log => {
-            // A power cut leaves a torn record at the very end, which is dropped: nobody was told that it is durable.
-            // Anything wrong before that is an error, because dropping it could drop what was acknowledged.
+            // A power failure can leave a torn record at the very end. It was never acknowledged, so it is dropped.
+            // Earlier corruption is an error, because skipping it could lose acknowledged writes.
             options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
             options.set_track_and_verify_wals_in_manifest(true);
             options.set_max_total_wal_size(WAL_BYTES);
@@ -131,26 +132,27 @@ pub fn database_options(purpose: Purpose, memory: &SharedMemory) -> Options {
     options
 }
 
-/// Of a copy that is opened for a look, and only to read.
+/// Returns the options for briefly opening a checkpoint read-only.
 pub fn checkpoint_options() -> Options {
     let mut options = Options::default();
-    // With a bound, only a few files are opened before they are read.
+    // With a limit, RocksDB opens only a few files in advance.
     options.set_max_open_files(OPEN_FILES);
     options.set_max_file_opening_threads(1);
-    // As the log has it. Otherwise RocksDB wants to note in a copy of the log that it is off now, and crashes because
-    // it may only read.
+    // This must match the log's setting. Otherwise RocksDB tries to record the change in a checkpoint of the log, and
+    // crashes because it is read-only.
     options.set_track_and_verify_wals_in_manifest(true);
     options
 }
 
-/// Of the family of this name.
+/// Returns the options for the column family `name`.
 pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Result<Options, Error> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&memory.blocks);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
-    // Those of files of level 0 are not pinned: they would stay so when their files are moved down unchanged, as those
-    // of tasks that are put in batches are. With ten million tasks they took 27 MiB, whatever the bound.
+    // Level-0 index and filter blocks are not pinned, because they would stay pinned when their files move down
+    // unchanged, as files of batch-created tasks do. With ten million tasks they took 27 MiB, regardless of the cache
+    // size.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
     blocks.set_metadata_block_size(METADATA_BLOCK_BYTES);
@@ -161,7 +163,7 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Re
     options.set_max_bytes_for_level_base(256 * MIB as u64);
     options.set_level_compaction_dynamic_level_bytes(true);
 
-    // When writes are slowed, and when they are stopped, if compaction does not keep up.
+    // Thresholds for slowing and stopping writes when compaction falls behind.
     options.set_level_zero_file_num_compaction_trigger(LEVEL_ZERO_FILES);
     options.set_level_zero_slowdown_writes_trigger(20);
     options.set_level_zero_stop_writes_trigger(36);
@@ -169,7 +171,7 @@ pub fn family_options(name: &str, purpose: Purpose, memory: &SharedMemory) -> Re
     options.set_hard_pending_compaction_bytes_limit(32 * GIB);
 
     match purpose {
-        // Read back within seconds, mostly from memory, then deleted: compressing it would be wasted.
+        // Entries are read back within seconds, mostly from memory, and then deleted, so compression would be wasted.
         Purpose::Log => {
             options.set_compression_type(DBCompressionType::None);
             options.set_write_buffer_size(LOG_MEMTABLE_BYTES);
@@ -219,7 +221,7 @@ mod tests {
         assert_eq!(db.get_cf(family, [0; 4]).unwrap().as_deref(), Some(&[7; 32][..]));
         let property = |name| db.property_int_value_cf(family, name).unwrap().unwrap();
         assert!(property(properties::BLOCK_CACHE_USAGE) > 0);
-        // A filter takes ten bits a row. The table of what is in its parts stays, and that of the index.
+        // A filter takes ten bits a row. Only the top-level indexes of the filter and index partitions stay pinned.
         let pinned = property(properties::BLOCK_CACHE_PINNED_USAGE);
         assert!(pinned < u64::from(ROWS) * 10 / 8 / 4, "{pinned} bytes are pinned");
     }

@@ -1,4 +1,4 @@
-//! What holds between runs, the queues and lines that they wait in, and the leases of workers.
+//! Checks the invariants between runs, queues, wait queues and worker leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use crate::keys::{self, QueuePosition, Rank, Subspace};
 use crate::{dead_letters, tables};
 
 impl View {
-    /// Queues count and hold just those runs that say so, and every lease has a timer.
+    /// Checks that each queue's entries and counts match its runs, that every lease has a timer, and that dead letters
+    /// and run blobs belong to existing runs.
     pub(super) fn check_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let (mut waiting, mut leased) = (BTreeMap::<Vec<u8>, u64>::new(), BTreeMap::<Vec<u8>, u64>::new());
         let queues = tables::queues(self.read(), &keys::subspace_prefix(self.partition(), Subspace::Queue))?;
@@ -82,10 +83,10 @@ impl View {
         Ok(())
     }
 
-    /// Each line counts just those runs that say so, and knows the first of them.
+    /// Checks that each wait queue's entries, counts and first run match the runs that are blocked on it.
     pub(super) fn check_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let (mut expected, mut entry_keys) = (BTreeMap::<Vec<u8>, WaitQueue>::new(), BTreeSet::new());
-        // Of those who have two keys: whether one of them stands for all where they are waited for.
+        // For each combined wait queue: whether one of its runs represents it in the concurrency or rate wait queue.
         let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
         for run in rows.live.values() {
             let Some(flow) = run.flow.as_deref().filter(|flow| flow.gate != Admission::Outside) else { continue };
@@ -149,7 +150,7 @@ impl View {
         Ok(())
     }
 
-    /// Runs whose leases end with a timer of this instant.
+    /// Returns the runs listed in the lease timers at `until`.
     fn leases_at(&self, rows: &Rows, until: Timestamp) -> StoreResult<Vec<RunId>> {
         let keys = rows.timers.values().flatten().map(|row| row.key);
         let keys = keys.filter(|key| key.wake_at == until && matches!(key.timer, Timer::Leases(_)));
